@@ -3,7 +3,7 @@
 # .ci/callgrind.baseline:
 #   bash .ci/callgrind.sh            fails if a kernel needs over TOLERANCE_PERCENT more instructions than its baseline
 #   bash .ci/callgrind.sh --record   replaces the baseline; explain the reason in the commit
-# The count of a run with N iterations is subtracted from that of one with 2 N, which excludes startup and setup.
+# Each kernel is run with N and with 2 N iterations. The difference of the two counts excludes startup and setup.
 # Counts vary by about one per cent between runs, independent of the load of the machine. Another compiler, processor
 # or profile needs a new baseline. The check is skipped with a message if valgrind is missing.
 set -euo pipefail
@@ -54,8 +54,8 @@ if [ "${1:-}" = --record ]; then
 fi
 judged=1
 if ! grep -qF "$made_by" "$baseline"; then
-    # Hash functions select their code by processor, and compilers generate different code.
-    echo "callgrind: the baseline is of another compiler or processor, so that differences are shown and not judged" >&2
+    # The counts are not comparable: hash functions use processor-specific code, and compilers generate different code.
+    echo "callgrind: the baseline is from another compiler or processor; differences do not fail the check" >&2
     judged=0
 fi
 failed=0

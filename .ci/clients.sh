@@ -30,7 +30,8 @@ if [ ${#missing[@]} -gt 0 ]; then
         echo "warning: could not install ${missing[*]}; the tests that need it are skipped" >&2
     fi
 fi
-# promtool checks the alert rules. Debian's package would also start a Prometheus, so only the program is taken from it.
+# promtool checks the alert rules. Installing Debian's package would also start a Prometheus server, so only promtool is
+# extracted from the package.
 tools="$MERIDIAN_CACHE/tools/bin"
 export PATH="$PATH:$tools"
 if ! command -v promtool >/dev/null; then
@@ -42,7 +43,7 @@ if ! command -v promtool >/dev/null; then
     fi
     rm -rf "$unpacked"
 fi
-# The web console is tested in a real browser, and its types are checked.
+# The web console is tested in a real browser, and its code is type-checked with tsc.
 if ! command -v chromium >/dev/null || ! command -v tsc >/dev/null; then
     echo "Installing for the tests of the console: chromium, node-typescript"
     if ! install_packages chromium fonts-dejavu-core node-typescript; then

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks licences, bans, sources and security advisories with cargo-deny, which is installed once in the cache folder.
-# Advisories need a database from the network. If it can't be fetched, the check is reported as skipped.
+# The advisory check downloads a database. If the download fails, that check is reported as skipped.
 set -euo pipefail
 . .ci/tools.sh
 install_tool cargo-deny

@@ -1,6 +1,6 @@
-# Sourced by the Makefile and .ci/run: sets the build folder and the RocksDB archive that all profiles share.
-# Both are in one cache folder outside the clone, so that a fresh clone reuses earlier builds.
-# After rustup has installed Rust, the current shell does not have it on its PATH yet.
+# Sourced by the Makefile and .ci/run: sets the paths of the build folder and of the RocksDB archive. Both are in one
+# cache folder outside the clone, so that a fresh clone reuses earlier builds.
+# After rustup has installed Rust, the current shell does not have cargo on its PATH yet.
 command -v cargo >/dev/null || [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"
 export MERIDIAN_CACHE="${MERIDIAN_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/meridian}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$MERIDIAN_CACHE/target}"

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Runs the fuzz targets of tests/fuzz, all at once, for FUZZ_SECONDS each (60): .ci/fuzz.sh [build] [TARGET...]
-#   build   only compiles them
+# Runs the fuzz targets of tests/fuzz, all at once, for FUZZ_SECONDS seconds each (default: 60).
+# Usage: .ci/fuzz.sh [build] [TARGET...]
+#   build   compiles the targets without running them
 # The targets run at the lowest priority, because CI runs them in parallel with the tests. Useful inputs are kept in the
-# cache folder for the next run. cargo-fuzz is installed there once. If it can't be installed, the script reports that
-# and succeeds. tests/tests/fuzz_seeds.rs checks the seeds without cargo-fuzz.
+# cache folder for the next run. cargo-fuzz is installed in that folder once. If the installation fails, the script
+# prints a message and exits with status 0. tests/tests/fuzz_seeds.rs checks the seeds without cargo-fuzz.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/env.sh
@@ -28,7 +29,7 @@ fuzz() {
     local target=$1 learned="$MERIDIAN_CACHE/fuzz/$1" log status=0
     mkdir -p "$learned"
     log=$(mktemp)
-    # An input may use 1 GiB and 300 s. The time limit is high because parallel tests leave little processor time.
+    # Each input may use 1 GiB of memory and run for 300 s. The time limit is high because tests run at the same time.
     "$CARGO_TARGET_DIR/$triple/release/$target" "$learned" "tests/fuzz/seeds/$target" -timeout=300 -rss_limit_mb=1024 \
         -max_total_time="${FUZZ_SECONDS:-60}" -artifact_prefix="$learned." >"$log" 2>&1 || status=$?
     if [ "$status" = 0 ]; then

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Builds the binary of the previous release once, for the test of rolling upgrades (tests/tests/upgrade.rs). Its commit
-# is in tests/previous-release; the binary is kept in the cache folder.
+# Builds the binary of the previous release once, for the test of rolling upgrades (tests/tests/upgrade.rs). The file
+# tests/previous-release names the commit of that release. The binary is kept in the cache folder.
 #
-# The build shares the target folder, so only the crates of the workspace are compiled. They get a different version
-# number. Cargo derives the names of artifacts from the version, so the artifacts of the current build stay valid.
+# This build uses the same target folder as the current build, so only the crates of the workspace are compiled. These
+# crates get a different version number. Cargo derives the names of artifacts from the version, so the artifacts of the
+# current build stay valid.
 set -euo pipefail
 . .ci/env.sh
 use_rocksdb_archive
@@ -18,7 +19,8 @@ echo "Building the previous release once (some minutes, kept in $folder) ..."
 version=0.0.0-previous
 source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
-# The files get the current time. Otherwise cargo would reuse code that it generated for another release.
+# The extracted files get the current time as their modification time. Otherwise cargo would reuse code that it
+# generated for another release.
 git archive "$commit" | tar -x --touch -C "$source"
 sed -i "/^\[workspace.package\]/,/^\[/s/^version = .*/version = \"$version\"/" "$source/Cargo.toml"
 sed -i "/^name = \"meridian/{n;s/^version = .*/version = \"$version\"/}" "$source/Cargo.lock"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compiles RocksDB into one archive: rocksdb.sh ARCHIVE
 # The build script of librocksdb-sys compiles 340 files separately and parses the same headers each time. This script
-# compiles GROUP files together, like RocksDB's unity build, which takes a quarter of the time. It uses the same
+# compiles them in groups of $GROUP files, like RocksDB's unity build, and needs a quarter of the time. It uses the same
 # sources, definitions and C++ standard as librocksdb-sys/build.rs with the features lz4 and zstd.
 set -euo pipefail
 archive=$1

@@ -2,10 +2,11 @@
 # Runs all tests of the workspace and, in parallel, the make targets given as arguments. The last line of the output is
 # the summary: N passed, N failed.
 #
-# `cargo test` runs test binaries sequentially. Most of them wait for clusters, so this script runs several in parallel.
-# New binaries start first. The others are ordered by the duration of their last run, longest first. Long tests start
-# many nodes, so at most JOBS/2 long and JOBS/4 short ones run at a time. The output of a binary is printed when it
-# ends. Tests whose header contains "Runs alone" measure times, so they run sequentially after all others.
+# `cargo test` runs test binaries sequentially. Most of them spend their time waiting for test clusters, so this script
+# runs several in parallel. New binaries start first. The others are ordered by the duration of their last run, longest
+# first. Long tests start many nodes, so long and short tests have separate limits: at most JOBS/2 long tests and JOBS/4
+# short tests run at a time. The output of a binary is printed when it ends. Tests whose header contains "Runs alone"
+# measure durations, so they run sequentially after all others.
 set -uo pipefail
 jobs=${JOBS:-$(($(nproc) * 2))}
 LONG_SECONDS=30
@@ -29,7 +30,7 @@ run() {
         verdict="FAILED with status $status"
         echo "$name" >>"$work/failed"
     fi
-    # A test that failed may have ended early. Its time would put a long test into the lane of the short ones.
+    # Record the duration only on success. A long test that failed early would otherwise be scheduled as a short test.
     [ "$status" != 0 ] || echo $((SECONDS - began)) >"$seconds_of/$name"
     flock "$work" bash -c 'echo "== $1: $2 in $3 s"; cat "$4"' print "$name" "$verdict" $((SECONDS - began)) "$log"
 }

@@ -1,12 +1,12 @@
 # Tests that need containers source this file. It uses a running container engine if there is one. Otherwise, if run as
-# root, it installs Docker from Debian and starts it with a separate data folder, socket and pid file. The engine is
-# stopped at the end of the test. A second test that needs an engine waits until then.
+# root, it installs Docker from Debian and starts an engine with a separate data folder, socket and pid file. That
+# engine is stopped at the end of the test. A second test that needs an engine waits until then.
 engine_home="${MERIDIAN_CACHE:?}/docker"
 engine_wait_s=60
 # A Unix socket, so that no port is needed.
 engine_socket="$engine_home/docker.sock"
 
-# Returns 1 if no engine is available, with the reason in engine_missing.
+# If no engine is available, stores the reason in engine_missing and returns 1.
 start_engine() {
     export PATH="$PATH:/usr/sbin:/sbin"
     if command -v docker >/dev/null && timeout 20 docker info >/dev/null 2>&1; then

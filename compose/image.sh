@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the image `meridian` from an existing binary: image.sh BINARY. When sourced, it only defines `build_image`.
-# The Debian base image is pulled or, if no registry can be reached, created from Debian packages.
+# The Debian base image is pulled from a registry. If no registry can be reached, it is created from Debian packages.
 set -euo pipefail
 
 pull_wait_s=60

@@ -38,14 +38,15 @@ clean_up() {
 }
 trap clean_up EXIT
 
-# Only `init` has access to all secrets: each node has its own volume with its own key. This check needs no engine.
+# Checks that only the `init` container has access to all secrets. Each node has its own volume with its own key. This
+# check needs no container engine.
 for each in compose/three-*.yml; do
     [ "$(grep -c -- '- cluster:' "$each")" = 1 ] || fail "$each gives a node the secrets of the whole cluster"
 done
 start_engine || skip "$engine_missing"
 find_compose || skip "$engine_missing"
 [ -z "$(docker ps -q --filter name='^dc-[abc]-[0-9]$')" ] ||
-    skip "containers named dc-a-1 … run already: is the tour up?"
+    skip "containers named dc-a-1 … are already running: is the tour up?"
 base_image >/dev/null || skip "a Debian base image can neither be pulled nor made"
 build_image "$binary"
 for each in compose/three-*.yml; do "${compose[@]}" -f "$each" config -q || fail "$each is not accepted"; done
@@ -66,7 +67,8 @@ run_section() {
     sed 's/^/   /' "$shown"
 }
 expect() { grep -q -e "$1" "$shown" || fail "section $2 should have shown: $1"; }
-# Checks a duration that the section has printed: within MAX TEXT SECTION. Limits allow for a busy machine.
+# Usage: within MAX TEXT SECTION. Checks that the duration printed after TEXT is at most MAX seconds. The limits are
+# high enough for a busy machine.
 within() {
     local seconds
     seconds=$(sed -n "s/.*$2 \([0-9]*\) s.*/\1/p" "$shown")
@@ -77,7 +79,7 @@ count() { grep -c -e "$1" "$shown" || true; }
 run_section 1
 [ "$(count serves)" = 3 ] || fail "three datacenters should serve"
 [ "$(docker exec dc-a-1 find /cluster -name '*.key')" = /cluster/tls/node.key ] ||
-    fail "dc-a-1 should see its own key alone"
+    fail "dc-a-1 should see only its own key"
 run_section 2
 expect "one write crosses" 2
 run_section 3 # requests use --fail: a failure on either side of the partition ends the section

@@ -2,9 +2,9 @@
 //! production `DataWatermark`. It is the simulation's counterpart of the lane in `node/replication`. The lane runs on
 //! the first node of each datacenter.
 //!
-//! Invariants: a mirror reports only synced bytes, except for parked ranges (ranges that failed to transfer and are
-//! retried later). After a restart, the watermark starts at its last committed value, and the rest of its state is
-//! rebuilt from new reports (closed-before-watermark).
+//! Invariants: the length that a mirror reports covers only synced bytes and parked ranges. A range is parked when its
+//! transfer has failed; it is retried later. After a restart, the watermark starts at its last committed value, and the
+//! rest of its state is rebuilt from new reports (closed-before-watermark).
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
-//! Simulates one raft group in which disks are replaced and nodes boot in any order. It tests the production rule for
-//! which nodes must confirm a boot (`meridian_topology::awaited_confirmations`).
+//! Simulates one raft group in which disks are replaced and nodes boot in any order. It tests the production code that
+//! decides which nodes must confirm a boot (`meridian_topology::awaited_confirmations`).
 //!
-//! This is a small simulation, separate from `World`. Each seed runs many instances of it. Logs are compared as in
+//! This is a small simulation, separate from `World`. Many groups are simulated for each seed. Logs are compared as in
 //! raft, by their last term and their length. A log contains the writes and the registrations of nodes.
 //!
 //! Invariant: only a minority of the nodes of a group ever lose their disks.
@@ -34,7 +34,8 @@ struct Node {
     alive: bool,
     /// Other nodes have confirmed this boot, so the node votes.
     votes: bool,
-    /// The node is not allowed to start again, because its disk was lost and other nodes still have its registration.
+    /// The node is not allowed to start again, because it has lost its disk and is still registered in the logs of
+    /// other nodes.
     refused: bool,
 }
 
@@ -95,8 +96,8 @@ impl Group {
         Ok(())
     }
 
-    /// Boots the node `own`. It queries the other nodes for the state of their disks, and checks whether their logs
-    /// contain its registration from an earlier boot. Some responses are lost.
+    /// Boots the node `own`. The node queries the other nodes for the state of their disks. It also checks whether
+    /// their logs show that it registered during an earlier boot. Some responses are lost.
     fn boot(&mut self, own: NodeId, ids: &BTreeSet<NodeId>, rng: &mut Rng, plant: Sown) {
         let responds = |id: &NodeId, node: &Node, rng: &mut Rng| *id != own && node.alive && !rng.chance(100);
         let responded: Vec<_> = self.nodes.iter().filter(|(id, node)| responds(id, node, rng)).collect();

@@ -5,12 +5,13 @@
 //!
 //! Each time the bucket is created again, it gets a new id. The oracle treats each of these incarnations as a separate
 //! bucket. The coordinator runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and
-//! leaves write freezes behind. The module `left_write_freezes` cleans them up.
+//! leaves write freezes behind. The module `left_write_freezes` lifts these write freezes.
 //!
 //! Invariants: each attempt to delete the bucket first sets (raises) a write freeze in the catalog of the coordinating
-//! datacenter, and does so only once. That write freeze is committed before any partition is frozen. A deletion is
-//! proposed only when every member has committed its write freeze, no member has an object in the bucket, and the
-//! coordinating datacenter has applied each member's logs up to that member's write freeze.
+//! datacenter. The attempt raises this write freeze only once. This write freeze is committed before any partition is
+//! frozen. A deletion is proposed only when three conditions hold: every member has committed its write freeze; no
+//! member has an object in the bucket; the coordinating datacenter has applied each member's logs up to that member's
+//! write freeze.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,8 +30,8 @@ use crate::workload::{Kind, State};
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS, Violation};
 
-/// The repeatedly deleted bucket: the index of its first incarnation in `World::buckets`, its name, and the maximum
-/// number of incarnations.
+/// These three constants describe the bucket that is repeatedly deleted. `MORTAL` is the index of its first incarnation
+/// in `World::buckets`. `INCARNATIONS` is the maximum number of incarnations.
 pub const MORTAL: usize = 2;
 pub const MORTAL_NAME: &str = "gamma";
 pub const INCARNATIONS: u32 = 12;
@@ -52,7 +53,8 @@ pub struct WriteFreezeReport {
     pub applied: Vec<Vec<OriginCursor>>,
 }
 
-/// A running deletion of a bucket, or a running move of its home. It exists only while its coordinator is alive.
+/// A running operation that deletes a bucket or moves the bucket's home to another datacenter. This state exists only
+/// while the coordinator of the operation is alive.
 #[derive(Debug)]
 pub struct Deletion {
     datacenter: usize,
@@ -246,9 +248,9 @@ impl World {
                 }
             }
         }
-        // Request a new report from each member that lags. In a deletion, a member lags if it still has objects, whose
-        // deletes it may not have applied yet. In a move, the new home lags if it has not applied all writes of the
-        // other members.
+        // Request a new report from each member that lags. In a deletion, a member lags if it still has objects: these
+        // objects may have been deleted elsewhere, and the member may not have applied the deletes yet. In a move, the
+        // new home lags if it has not applied all writes of the other members.
         let (partitions, is_careless) = (self.partitions, self.has_bug(ShellMistake::HomeMovesUnprepared));
         let Some(deletion) = self.deletions.get_mut(&call) else { return Ok(()) };
         let lagging: Vec<usize> = match home {
@@ -277,12 +279,13 @@ impl World {
             return Ok(());
         };
         let is_move = self.deletions.get(&call).is_some_and(|deletion| deletion.home.is_some());
-        self.tally.add(if is_move { "… homes that stayed" } else { "… bucket deletions given up" }, 1);
+        self.tally.add(if is_move { "… home moves abandoned" } else { "… bucket deletions abandoned" }, 1);
         self.refused(operation_index); // ending the operation also lifts its write freezes
         Ok(())
     }
 
-    /// Ends the write freeze attempt of a deletion or move whose client operation has ended, whatever the outcome.
+    /// Ends the write freeze attempt of a deletion or move. Called when the client's operation has ended, whether it
+    /// succeeded or failed.
     pub fn deletion_ended(&mut self, operation_index: usize) {
         let found = self.deletions.iter().find(|(_, deletion)| deletion.operation_index == operation_index);
         let Some(call) = found.map(|(call, _)| *call) else { return };
@@ -304,8 +307,8 @@ impl World {
         true
     }
 
-    /// Raises or lifts a write freeze in every partition of a datacenter. If a partition has no leader, the requester
-    /// retries.
+    /// Raises or lifts a write freeze in every partition of a datacenter. Does nothing if any partition has no leader;
+    /// the requester then retries.
     pub fn write_freeze(
         &mut self,
         datacenter: usize,
@@ -327,7 +330,7 @@ impl World {
     }
 
     /// Handles the commit of a write freeze in one group. When all partitions have committed it, the requester receives
-    /// a report. A write freeze in the catalog is only recorded in its `Deletion`.
+    /// a report. A write freeze in the catalog produces no report: its commit is only recorded in `Deletion::holds`.
     pub fn write_freeze_applied(&mut self, place: Place, job: u64) -> Checked {
         let Some(found) = self.write_freeze_jobs.get_mut(&job) else { return Ok(()) };
         found.left.remove(&place.group);

@@ -20,10 +20,11 @@ use crate::workload::etag_of;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// How far a stamp may be ahead of the most advanced wall clock. A node's clock counts only if its `ClockGuard`
-/// accepted it as correct. The value is the sum of three terms, each based on the limit for clock skew. A clock may
-/// jump by the limit. The upper bound for stamps that a node stores on disk is ahead of its clock by half the limit. A
-/// clock may differ from its peers by the limit.
+/// How far a stamp may be ahead of the most advanced wall clock. Only clocks that a `ClockGuard` has accepted as
+/// correct are considered. The value is the sum of three terms, each based on the limit for clock skew:
+/// - A clock may jump by the limit.
+/// - A node stores an upper bound for its stamps on disk. This bound is ahead of the node's clock by half the limit.
+/// - A clock may differ from the clocks of its peers by the limit.
 const STAMP_AHEAD_MS_MAX: i64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT as i64 + CLOCK_SKEW_MS_MAX_DEFAULT as i64 / 2;
 
 impl World {
@@ -39,8 +40,8 @@ impl World {
         Ok(())
     }
 
-    /// C11: a stamp from another datacenter is merged only if it is at most the permitted skew ahead of the receiver's
-    /// clock (promise 7 in docs/rules.md).
+    /// C11: a stamp from another datacenter is merged only if it is not ahead of the receiver's clock by more than the
+    /// permitted skew (promise 7 in docs/rules.md).
     pub fn check_remote_stamp(&mut self, last: Option<Stamp>, wall: Timestamp) -> Checked {
         let Some(last) = last else { return Ok(()) };
         self.tally.add("C11 remote stamp within the skew", 1);
@@ -51,8 +52,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the datacenter's own log contains each mutation exactly once, by comparing its length with the
-    /// oracle.
+    /// Checks that the datacenter's own log contains each mutation exactly once. The length of the log must match the
+    /// oracle's count of mutations.
     pub fn check_log(&self, place: Place) -> Checked {
         let state = self.state(place)?;
         let expected = self.oracle.datacenters[place.datacenter].groups[place.group].own_count + 1;
@@ -63,7 +64,7 @@ impl World {
     }
 
     /// C2 and C4: each key shows the mutation with the greatest stamp that this datacenter has applied, and no deleted
-    /// row returns.
+    /// row reappears.
     pub fn check_rows(&mut self, datacenter: usize, keys: &[KeyIndex]) -> Checked {
         for key in keys {
             self.tally.add("C2 row is the greatest applied, each commit", 1);
@@ -202,7 +203,7 @@ impl World {
         Ok(())
     }
 
-    /// C7: a LIST returns every visible object of the bucket under its prefix, and nothing else.
+    /// C7: a LIST returns every visible object of the bucket that matches the requested prefix, and nothing else.
     pub fn check_list(
         &mut self,
         datacenter: usize,

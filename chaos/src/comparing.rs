@@ -17,7 +17,8 @@ use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
 /// A probe is the periodic check of the simulation (`World::probe`). Only one in this many probes sends a comparison
-/// request. Requests are expensive, because each keeps a copy of the group's whole state until its reply arrives.
+/// request. Requests are expensive, because each request keeps a copy of the group's whole state until the reply
+/// arrives.
 const PROBES_IN_REQUEST: u64 = 2;
 
 /// A comparison in progress. `sent` contains the request that waits for its reply, and a snapshot of the local rows
@@ -88,12 +89,12 @@ impl World {
         Ok(!is_restored)
     }
 
-    /// Processes the reply to the previous probe's request, and sends the next request. Returns false when the
+    /// Processes the reply to the previous request, and sends the next request. Returns false when the
     /// comparison is complete.
     fn compare_on(&mut self, comparing: &mut Comparing) -> Checked<bool> {
         if let Some((view, request)) = comparing.sent.take() {
             self.take_reply(comparing, &view, &request)?;
-            self.tally.add("C3 no difference but what is on its way", 1);
+            self.tally.add("C3 differences are only writes in transit", 1);
         }
         let view = self.datacenters[comparing.here].groups[comparing.group].kv.clone();
         comparing.sent = comparing.comparison.next(&view).map_err(unreadable)?.map(|request| (view, request));

@@ -17,7 +17,7 @@ use crate::planted::Sown;
 use crate::volume::{Mirror, Registry, Volume};
 use crate::{DATACENTERS, NODES};
 
-/// A group of a datacenter.
+/// Identifies one raft group in one datacenter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     pub datacenter: usize,
@@ -45,17 +45,18 @@ pub struct Datacenter {
     pub incarnation: Incarnation,
     /// Whether the datacenter's disks were ever restored from a copy.
     pub restored: bool,
-    /// The members that this datacenter knows; empty while it is not a member itself.
+    /// The member datacenters of the cluster, as far as this datacenter knows them. Empty while this datacenter is not
+    /// a member.
     pub members: Vec<DatacenterId>,
-    /// When the datacenter joined. It accepts no client operations until it has all writes from before that time. The
-    /// field is then reset to `None`.
+    /// When the datacenter joined. It accepts no client operations until it has all writes that were made before it
+    /// joined. The field is then reset to `None`.
     pub joined_at: Option<Timestamp>,
     /// The stable times of all members, as far as this datacenter knows them.
     pub stable: StableView<Sown>,
     plant: Sown,
 }
 
-/// A datacenter's state for one other datacenter.
+/// The state of replication from one other datacenter (the source) to this datacenter.
 pub struct Source {
     /// The metadata streams from this source, indexed by group.
     pub lanes: Vec<Lane>,
@@ -74,7 +75,7 @@ pub struct Lane {
     pub call: Option<u64>,
     /// The datacenter that the last pull was sent to, if it was not the source.
     pub relay: Option<usize>,
-    /// Decides whether to pull the log from another member because the source does not respond.
+    /// If the source does not respond, this decides whether to pull the log from another datacenter.
     pub choice: RelayChoice,
 }
 
@@ -141,7 +142,7 @@ impl Datacenter {
         }
     }
 
-    /// Restores a copy of all disks. Old volumes accept no further appends (rollback-detected).
+    /// Restores a copy of all disks. The restored volumes accept no further appends (rollback-detected).
     pub fn restore(&mut self, copy: &DiskCopy) {
         for (group, rows) in self.groups.iter_mut().zip(&copy.rows) {
             group.restore(rows.clone());

@@ -1,6 +1,6 @@
 //! Sends messages over the simulated links, and passes each one to its handler on arrival.
 //!
-//! Invariant: a message is lost if its link is cut when it arrives, or if the receiving datacenter is down.
+//! Invariant: a message is lost if, at its arrival time, the link is cut or the receiving datacenter is down.
 
 use crate::Checked;
 use crate::datacenter::Place;

@@ -59,7 +59,7 @@ impl World {
         Ok(())
     }
 
-    /// Makes a live node the leader. It commits the entries of its predecessor before it serves requests
+    /// Makes a live node the leader. The new leader commits the entries of its predecessor before it serves requests
     /// (stamps-only-rise).
     pub fn elect(&mut self, place: Place, term: u64) -> Checked {
         let group = self.group(place);
@@ -97,12 +97,12 @@ impl World {
     }
 
     /// Takes a new stamp from the clock of `node`, and makes it the closed timestamp of each volume whose primary is
-    /// that node. Retries later if the clock must wait. With `whole`, also advances the closed timestamps of the
+    /// that node. Retries later if the clock must wait. If `whole` is set, also advances the closed timestamps of the
     /// registry and all groups.
     ///
-    /// A volume's closed timestamp must come from its primary. After a restart, the primary's stamps are only
-    /// guaranteed to be above its own earlier stamps. They could be below a closed timestamp that came from another
-    /// node.
+    /// A volume's closed timestamp must come from its primary. After a restart, the primary guarantees only that its
+    /// new stamps are above its own earlier stamps. If another node had chosen the closed timestamp, the new stamps
+    /// could be below that timestamp.
     pub fn close(&mut self, datacenter: usize, node: usize, whole: bool) {
         if !self.datacenters[datacenter].nodes[node].alive {
             return;

@@ -1,6 +1,7 @@
 //! Faults of links, power, clocks and disks. Their kind, place, time and duration are drawn at the start of a run.
 //!
-//! Invariants: every fault of a run has ended when the healed phase begins; the effect of a fault is undone only once.
+//! Invariants: a run ends with a phase without faults (the healed phase), and every fault has ended when that phase
+//! begins. The effect of a fault is undone only once.
 
 use crate::datacenter::{Place, SYNC_MS_MAX};
 use crate::run::SAFETY_MS;
@@ -9,14 +10,14 @@ use crate::{Checked, DATACENTERS, NODES};
 
 /// Number of faults in a run: minimum and maximum.
 const FAULTS_PER_RUN: (u64, u64) = (8, 13);
-/// Some faults are postponed until there is a mutation to interrupt. During this many milliseconds before the healed
-/// phase, faults are no longer postponed.
+/// Some faults are postponed until there is a mutation to interrupt. Postponing stops this many milliseconds before the
+/// healed phase begins.
 const LAST_STRIKE_MS: u64 = 600;
 /// Duration of a fault: minimum and maximum.
 const DURATION_MS: (u64, u64) = (300, 4_000);
 /// Probability, per thousand, that one of a datacenter's disks is wiped during a run.
 const WIPED_PER_MILLE: u64 = 250;
-/// Number of volumes in each datacenter that are sealed while they accept appends.
+/// How many times per run each datacenter seals a volume that is accepting appends.
 const SEALED_UNDER_LOAD: u64 = 2;
 /// Probability, per thousand, that a crash or leader change is postponed by another millisecond if no mutation is in
 /// progress.
@@ -91,8 +92,8 @@ impl World {
             self.schedule(copied_ms, Event::Fault(Fault::CopyDisks { datacenter }));
             self.schedule(restored_ms, Event::Fault(Fault::RestoreDisks { datacenter }));
         }
-        // At most one disk per datacenter is wiped. A volume has at most two replicas there, so it can't survive the
-        // loss of two disks.
+        // At most one disk per datacenter is wiped. A volume has at most two replicas there, so it might not survive
+        // the loss of two disks.
         for datacenter in 0..DATACENTERS {
             if self.rng.chance(WIPED_PER_MILLE) {
                 let node = self.rng.index(NODES);
@@ -132,8 +133,8 @@ impl World {
             9 => Fault::CrashDatacenter { datacenter },
             10 | 11 => Fault::LeaderChange(Place { datacenter, group }),
             12 | 13 => {
-                // Each clock jumps by a different amount. After equal jumps the wrong clocks could form a majority,
-                // and the clock guard would be right to trust them.
+                // Each clock jumps by a different amount. After equal jumps, the wrong clocks would agree with each
+                // other and could form a majority. The clock guard would then be right to trust them.
                 let by_ms = i64::try_from(6_000 + 4_000 * number + self.rng.below(1_000)).expect("small");
                 let by_ms = if self.rng.chance(400) { -by_ms } else { by_ms };
                 Fault::ClockJump { datacenter, node, by_ms }
@@ -152,7 +153,8 @@ impl World {
         if self.healed_at_ms.is_some() {
             return Ok(());
         }
-        // A fault that would have no effect now is postponed, but not so long that the run ends without it.
+        // A fault that would have no effect now is postponed. The delay is limited, so that the fault still occurs in
+        // this run.
         let has_time = self.now_ms < SAFETY_MS - LAST_STRIKE_MS;
         let finds_none = matches!(fault, Fault::LeaderChange(place) if self.group(*place).leader.is_none());
         if has_time && (finds_none || (self.waits_for_work(fault) && self.rng.chance(WAITING_PER_MILLE))) {

@@ -1,11 +1,11 @@
 //! Simulates one partition of a cluster in which a datacenter is destroyed and then forgotten (permanently removed). It
-//! tests how the survivors agree on which of its data remains (`meridian_replicator::Survivors`), and how keys with
-//! lost bytes fall back to older versions (`meridian_index::lost_versions`, `Operation::FallBack`).
+//! tests how the survivors agree on which data of the lost datacenter remains (`meridian_replicator::Survivors`), and
+//! how keys with lost bytes fall back to older versions (`meridian_index::lost_versions`, `Operation::FallBack`).
 //!
-//! This is a small simulation, separate from `World`. Each seed runs many instances of it. The first datacenter writes
-//! to one volume. Each survivor has a prefix of that volume as a mirror, and a part of the first datacenter's log. Then
-//! the first datacenter is destroyed. One survivor does not respond at first, and clients continue to write to all
-//! survivors.
+//! This is a small simulation, separate from the main simulation in `crate::world`. Each seed runs many instances of
+//! this simulation. The first datacenter writes to one volume. Each survivor has a prefix of that volume as a mirror,
+//! and a part of the first datacenter's log. Then the first datacenter is destroyed. One survivor does not respond at
+//! first, and clients continue to write to all survivors.
 //!
 //! Invariant: the expected value of a key is derived from all writes that any survivor has, and from the longest
 //! mirror.
@@ -28,7 +28,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Number of worlds per seed, and of steps before the loss.
+/// Number of simulation instances per seed, and number of steps before the datacenter is destroyed.
 const WORLDS: u32 = 24;
 const STEPS: u32 = 60;
 /// Maximum number of rounds until the survivors must agree.
@@ -44,7 +44,7 @@ struct Site {
     id: DatacenterId,
     machine: PlantedMachine<Sown>,
     kv: MemoryKv,
-    /// The length of its mirror of the lost datacenter's volume.
+    /// The length of this site's mirror of the lost datacenter's volume.
     mirror: u64,
 }
 
@@ -71,7 +71,7 @@ struct World {
     numbers: u64,
 }
 
-/// Runs the worlds of a seed.
+/// Runs all simulation instances of a seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
     let mut rng = Rng::new(seed ^ (u64::from(WORLDS) << 40));
     for _ in 0..WORLDS {
@@ -185,7 +185,7 @@ impl World {
         Ok(ChunkRef { fid, whole_before: 0, length: SIZE as u32, end_offset, stamp: Timestamp::from_raw(self.now) })
     }
 
-    /// Applies an operation in the datacenter `at`. Returns its stamp, or `None` if nothing was changed.
+    /// Applies an operation in the datacenter `at`. Returns the operation's stamp, or `None` if nothing was changed.
     fn propose(&mut self, at: usize, operation: Operation) -> Checked<Option<Stamp>> {
         self.numbers += 1;
         let (now, mut request) = (Timestamp::from_raw(self.now << 8), [0; 16]);
@@ -204,7 +204,7 @@ impl World {
         }
     }
 
-    /// Site `to` pulls the log of `origin` from site `from`, which is either the origin itself or a relay.
+    /// Site `to` pulls the log of `origin` from site `from`. Site `from` is either the origin itself or a relay.
     fn pull(&mut self, to: usize, from: usize, origin: DatacenterId, entries_max: usize) -> Checked {
         if to == from || self.sites[to].id == origin {
             return Ok(());
@@ -289,8 +289,8 @@ impl World {
         Ok(())
     }
 
-    /// The expected write of each key: the newest one whose log entry and bytes have both survived. The value is `None`
-    /// if that write is a delete, or if no write has survived.
+    /// The expected write of each key: the newest write whose log entry and bytes have both survived. The value is
+    /// `None` if that write is a delete, or if no write has survived.
     fn expected(&self) -> Checked<BTreeMap<u64, Option<u64>>> {
         let (lost, survivors) = (self.sites[LOST].id, &self.sites[1..]);
         let mirror = survivors.iter().map(|site| site.mirror).max().unwrap_or(0);

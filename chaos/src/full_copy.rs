@@ -1,13 +1,13 @@
-//! Simulates one partition of a cluster in which datacenters join, lose their disks, or are unreachable for longer than
-//! the logs are retained. It tests the production code for full copies (`meridian_replicator::PartitionCopy`,
+//! Simulates one partition of a cluster. Datacenters join, lose their disks, or are unreachable for longer than the
+//! logs are retained. The simulation tests the production code for full copies (`meridian_replicator::PartitionCopy`,
 //! `Command::Adopt`), stable times and log trimming.
 //!
-//! This is a small simulation, separate from the main one in `world.rs`. Each seed runs many instances of it, called
-//! worlds. There are three datacenters, and the faults affect the third one. A full copy makes one remote call per
-//! step, so any other event can happen between two of its calls. Logs are trimmed as early as possible.
+//! This is a small simulation, separate from the main one in `world.rs`. Each seed runs many instances of this
+//! simulation, called worlds. There are three datacenters, and the faults affect the third one. A full copy makes one
+//! remote call per step, so any other event can happen between two of its calls. Logs are trimmed as early as possible.
 //!
-//! Invariant: a datacenter loses its disks only when another datacenter has all its acknowledged writes, so every write
-//! must survive.
+//! Invariant: every write must survive. A datacenter loses its disks only after all writes that it acknowledged have
+//! reached another datacenter.
 
 use std::collections::BTreeMap;
 
@@ -27,10 +27,10 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Number of worlds per seed, and of steps with faults per world.
+/// The number of worlds per seed, and the number of steps per world during which faults are injected.
 const WORLDS: u32 = 8;
 const STEPS: u32 = 260;
-/// Maximum number of rounds without faults until everything must be fully replicated.
+/// After the faults have ended, everything must be fully replicated within this number of rounds.
 const ROUNDS_MAX: u32 = 400;
 const KEYS: u64 = 5;
 /// Probability, per thousand, that a write only sets tags.
@@ -47,7 +47,7 @@ struct Site {
     kv: MemoryKv,
     view: StableView<Sown>,
     copy: Option<Copying>,
-    /// The member that has trimmed log entries which this datacenter has not applied yet. As in production, a full copy
+    /// The member that trimmed log entries before this datacenter had applied them. As in production, a full copy
     /// reads from that member first. Otherwise two members that are missing the same entries would copy from each other
     /// forever.
     outdated_by: Option<DatacenterId>,
@@ -68,7 +68,7 @@ struct World {
     winners: BTreeMap<u64, (Stamp, bool)>,
     /// Links to the third datacenter are cut.
     is_away: bool,
-    /// The third datacenter has not joined, and the others do not know it.
+    /// The third datacenter has not joined, and the others do not know that it exists.
     is_absent: bool,
     now: u64,
     numbers: u64,
@@ -281,7 +281,7 @@ impl World {
         Ok(())
     }
 
-    /// Commits the stable times, and trims the log entries that every member has applied according to these times.
+    /// Commits the stable times. These times show which log entries every member has applied. Trims those entries.
     fn release(&mut self, at: usize, tally: &mut Tally) -> Checked {
         let members = self.members();
         let site = &mut self.sites[at];
@@ -319,7 +319,8 @@ impl World {
         Ok(())
     }
 
-    /// The third datacenter loses its disks, provided that another datacenter has all its acknowledged writes.
+    /// The third datacenter loses its disks, but only if all writes that it acknowledged have reached another
+    /// datacenter.
     fn lose_disks(&mut self, tally: &mut Tally) -> Checked {
         let lost = self.sites[THIRD].id;
         let head = self.sites[THIRD].head_of(lost)?.position.sequence;
@@ -358,8 +359,9 @@ impl World {
         Ok(())
     }
 
-    /// Performs one step of a datacenter's full copy. If no copy is running, resumes a copy that a restart has
-    /// interrupted, or begins a new one if a member has trimmed log entries that this datacenter needs.
+    /// Performs one step of a datacenter's full copy. If no copy is running, there are two cases. If a restart has
+    /// interrupted a copy, that copy is resumed. Otherwise, if a member has trimmed log entries that this datacenter
+    /// needs, a new copy begins.
     fn copy(&mut self, at: usize, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let Some(mut copying) = self.sites[at].copy.take() else {
             let row = self.sites[at].copy_row()?.filter(|row| row.phase != CopyPhase::Done);

@@ -1,9 +1,9 @@
-//! Simulates the gateways, which serve client requests. They append needles to volumes, read objects, and merge the
-//! partitions' pages of a LIST. Proposals are in `proposer`.
+//! Simulates the gateways, which serve client requests. They append needles to volumes, read objects, and serve LIST
+//! requests. The module `proposer` simulates their proposals.
 //!
 //! Invariants: the primary of a volume stamps each needle above the volume's closed timestamp
-//! (closed-before-watermark). A volume is added to the registry before its first append. A page of LIST is merged from
-//! all partitions (listing-complete-or-error).
+//! (closed-before-watermark). A volume is added to the registry before its first append. Each page of a LIST is merged
+//! from the results of all partitions (listing-complete-or-error).
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ const REPLICA_BUSY_MS: u64 = 3;
 const NEEDLE_WAIT_MS_MAX: u64 = 1_000;
 
 impl World {
-    /// Appends the next needle of an operation; it is synced later.
+    /// Appends the next needle of an operation. The needle is synced later.
     pub fn append_needle(&mut self, operation_index: usize) -> Checked {
         let datacenter = self.operations[operation_index].datacenter;
         let stamped = match self.writable_volume(datacenter) {
@@ -68,7 +68,7 @@ impl World {
         let Some(end) = volume.append(size, stamp) else {
             return Err(Violation::new(
                 "C11 (closed-before-watermark)",
-                format!("needle stamp {stamp} in {id:?} is not above what was closed"),
+                format!("needle stamp {stamp} in {id:?} is not above the closed timestamp"),
             ));
         };
         self.operations[operation_index].needle = Some((end - size.next_multiple_of(8), stamp));

@@ -25,7 +25,7 @@ pub struct Request {
     pub operation_index: usize,
     pub request: RequestId,
     pub operation: Operation,
-    /// The greatest stamp of its chunks (closed-before-watermark).
+    /// The greatest stamp of the chunks that the operation refers to (closed-before-watermark).
     pub seen: Timestamp,
     pub deadline_ms: u64,
 }
@@ -39,8 +39,8 @@ pub struct Proposed {
     pub awaited: bool,
 }
 
-/// Describes a command in the log. When the command is applied, this is used to respond to the waiting client and to
-/// update the oracle.
+/// Describes a command in the log. When the command is applied, the description is used to respond to the waiting
+/// client and to update the oracle.
 #[derive(Debug)]
 pub enum Carries {
     Local(Vec<Proposed>),
@@ -86,7 +86,7 @@ pub struct Group {
     snapshot: MemoryKv,
     pub leader: Option<usize>,
     pub term: u64,
-    /// The earliest commit time of the next command. It keeps commits in the order of their proposals.
+    /// The earliest time at which the next command may commit. This keeps commits in the order of their proposals.
     pub commit_at_ms: u64,
     pub queue: VecDeque<Request>,
     pub parked: Vec<ParkedPull>,

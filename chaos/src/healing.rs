@@ -2,8 +2,9 @@
 //! final checks run.
 //!
 //! Invariant (rollback-detected): after a datacenter's disks were restored, each peer either agrees with the restored
-//! log, or holds (stops) its replication stream and reports the reason. A held stream is not required to converge. It
-//! could continue only after a full copy of the partition, which the simulation (`World`) does not make.
+//! log, or stops its replication stream and reports the reason. Such a stream is called *held*. A held stream is not
+//! required to converge. It could continue only after a full copy of the partition, which the simulation (`World`) does
+//! not make.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +25,9 @@ use crate::{Checked, DATACENTERS, NODES, Violation};
 /// the largest clock offset, and a margin.
 pub const LIVENESS_MS_MAX: u64 = 30_000;
 
-/// A run can end when the stable time `settled` has passed all writes that were made at least this long before the
-/// healed phase. Waiting for later writes would test the same code and only make each run longer.
+/// A run can end when the settled time is at most this far before the start of the healed phase. The settled time is
+/// the time up to which tombstones may be removed. Waiting for a later settled time would test the same code and only
+/// make each run longer.
 const SETTLED_BEFORE_HEAL_MS: u64 = 2_000;
 
 impl World {
@@ -182,10 +184,9 @@ impl World {
 
     fn check_conflicts(&mut self) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
-        // The conflicts of a datacenter that joined late are not checked, because it reads old logs and may record
-        // other conflicts than expected. A log entry that sets tags contains the whole row of the tagged write. The
-        // information that shows which writes were concurrent with that write may have been released (removed from the
-        // row) before the datacenter joined.
+        // Skip a datacenter that joined late, because it reads old logs and may record unexpected conflicts. A log
+        // entry that sets tags contains the whole row of the tagged write. A row has information that shows which
+        // writes were concurrent. But this information may have been removed from the row before the datacenter joined.
         let reads_old_logs = |datacenter: &usize| *datacenter == JOINING && self.joins_late();
         let datacenters: Vec<usize> = (0..DATACENTERS).filter(|datacenter| !reads_old_logs(datacenter)).collect();
         for datacenter in datacenters {
@@ -201,8 +202,8 @@ impl World {
                 self.tally.add("conflicts are the concurrent losers", 1);
                 self.tally.add("… conflicts recorded", pairs.len() as u64);
                 let expected = &self.oracle.datacenters[datacenter].groups[group].conflicts;
-                // A datacenter with restored disks may write without knowing of a delete whose tombstone all members
-                // have already removed. No conflict is recorded then.
+                // A datacenter with restored disks may write a key without knowing that the key was deleted. If all
+                // members have already removed the tombstone, no conflict is recorded.
                 let is_missing_rightly = |(loser, _): &(&Stamp, &Stamp)| {
                     is_restored && !pairs.contains_key(*loser) && self.oracle.is_delete(**loser)
                 };

@@ -6,9 +6,9 @@
 //! bucket is empty. A move checks instead that the new home has applied all earlier writes. The simulated clients try
 //! to write to the bucket in every datacenter, not only in its home.
 //!
-//! Invariants: a move is proposed only when every datacenter has committed its write freeze, and the new home has
-//! applied each datacenter's logs up to that datacenter's write freeze. In a partition, one command lifts the write
-//! freeze and sets the home that the catalog has recorded.
+//! Invariants: a move is proposed only when two conditions hold. Every datacenter has committed its write freeze, and
+//! the new home has applied all writes that were accepted before these write freezes. In a partition, one command lifts
+//! the write freeze and sets the home that the catalog has recorded.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::workload::Kind;
 use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
-/// The bucket's index in the world, and its name.
+/// The bucket's index in `World::buckets`, and the bucket's name.
 pub const HOMELY: usize = MORTAL + INCARNATIONS as usize;
 pub const HOMELY_NAME: &str = "delta";
 /// Number of keys that clients write in this bucket.
@@ -34,14 +34,14 @@ const KEYS: usize = 3;
 /// The writes that any datacenter has accepted in the bucket.
 #[derive(Debug, Default)]
 pub struct Homes {
-    /// Whether a home has been committed for the bucket. Until then, every datacenter accepts its writes.
+    /// Whether a home has been committed for the bucket. Until then, every datacenter accepts writes to the bucket.
     settled: bool,
     /// The greatest accepted stamp of each key.
     taken: BTreeMap<KeyIndex, Stamp>,
 }
 
 impl World {
-    /// Starts an operation on the bucket with a home.
+    /// Starts an operation on the bucket whose home moves.
     pub fn start_in_homely_bucket(&mut self, datacenter: usize) -> Checked {
         let catalog = &self.datacenters[datacenter].groups[self.partitions].kv;
         let name = HOMELY_NAME.parse().expect("a valid name");
@@ -79,8 +79,8 @@ impl World {
         self.tally.add("… homes moved", 1);
     }
 
-    /// C2, home-takes-all-writes: a datacenter that accepts a write to a bucket with a home has applied all earlier
-    /// writes of that key, from every datacenter. Must be called before the oracle records the write.
+    /// C2, home-takes-all-writes: if a bucket has a home, a datacenter may accept a write only after it has applied all
+    /// earlier writes of the same key, from every datacenter. Must be called before the oracle records the write.
     pub fn check_home(&mut self, datacenter: usize, key: KeyIndex, stamp: Stamp) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         if key.0 != HOMELY || is_restored {
@@ -89,7 +89,7 @@ impl World {
         let seen = self.oracle.datacenters[datacenter].rows.get(&key).map(|mutation| mutation.stamp);
         let before = self.homes.taken.get(&key).copied();
         if self.homes.settled {
-            self.tally.add("C2 a home has seen all that was taken before (home-takes-all-writes)", 1);
+            self.tally.add("C2 a home has all writes that were accepted before (home-takes-all-writes)", 1);
             if before > seen {
                 let what =
                     format!("datacenter {datacenter} accepted {stamp} of {key:?} after {seen:?}, missing {before:?}");

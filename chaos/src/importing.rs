@@ -2,11 +2,11 @@
 //! another S3 store, the source (import-yields).
 //!
 //! This is a small simulation with its own `World`, separate from the main simulation in `world`. Each seed runs many
-//! of these worlds. The first datacenter imports each key repeatedly, as the passes of an import do, and the source
-//! changes meanwhile. Logs are exchanged late and in pieces, so that the import does not know what clients do
-//! elsewhere. A client's delete leaves a delete marker, which prevents the import from storing the key again. At the
-//! end, the import removes these markers. At that time, some client writes may still be missing in the importing
-//! datacenter.
+//! of these worlds. The first datacenter imports each key repeatedly, because a real import makes several passes over
+//! the bucket. The source changes meanwhile. Logs are exchanged late and in pieces, so that the import does not know
+//! what clients do elsewhere. A client's delete leaves a delete marker, which prevents the import from storing the key
+//! again. At the end, the import removes these markers. At that time, some client writes may still be missing in the
+//! importing datacenter.
 //!
 //! Invariant: a key shows the last write or delete of a client, regardless of what is imported and in which order. Only
 //! keys that no client has touched show the source's version.
@@ -110,8 +110,8 @@ impl World {
         }
     }
 
-    /// A client writes or deletes a key. It uses `VersionMode::Suspended`, as gateways do for a bucket without
-    /// versioning while the bucket is being imported.
+    /// A client writes or deletes a key. The operation uses `VersionMode::Suspended`, because gateways use this mode
+    /// while an unversioned bucket is being imported.
     fn write(&mut self, at: usize, rng: &mut Rng) -> Checked {
         let (name, size) = (rng.below(KEYS), 1000 + self.numbers);
         let (bucket, key, mode, condition) = (BUCKET, key(name)?, VersionMode::Suspended, Condition::None);
@@ -156,8 +156,8 @@ impl World {
         }
     }
 
-    /// The import removes a key's entry, because the source no longer has the object or a delete marker is no longer
-    /// needed.
+    /// The import removes the row of a key. The row is either an object that the source no longer has, or a delete
+    /// marker that is no longer needed.
     fn withdraw(&mut self, name: u64, is_due: fn(&VersionKind) -> bool, tally: &mut Tally) -> Checked {
         let (bucket, key, version) = (BUCKET, key(name)?, VersionId::Null);
         let row = queries::version_row(&self.sites[IMPORTING].kv, bucket, &key, version).map_err(broken)?;

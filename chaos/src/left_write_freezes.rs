@@ -1,6 +1,7 @@
-//! Cleans up write freezes that were left behind, because their coordinator crashed or the message that lifts them was
-//! lost (freeze-bucket-everywhere). A write freeze blocks writes to a bucket during one attempt to delete the bucket or
-//! to move its home. This is the simulation's counterpart of `left_write_freezes` in `node/object`.
+//! Cleans up write freezes that were left behind (freeze-bucket-everywhere). A write freeze blocks writes to a bucket
+//! during one attempt to delete the bucket or to move its home. The freeze is left behind if the coordinator of the
+//! attempt crashes, or if the message to lift the freeze is lost. This is the simulation's counterpart of
+//! `left_write_freezes` in `node/object`.
 //!
 //! Invariants: an attempt is over once its write freeze is lifted in the catalog of the coordinating datacenter. Only
 //! that datacenter reports the outcome. After all faults have ended, only deleted buckets have write freezes.
@@ -23,7 +24,8 @@ const TICK_MS: (u64, u64) = (80, 250);
 const HASTY_PER_MILLE: u64 = 20;
 
 impl World {
-    /// Abandons attempts without a coordinator, and requests the outcome of the attempts that hold write freezes here.
+    /// Abandons the attempts that have no coordinator. Then requests the outcome of each attempt that has a write
+    /// freeze in this datacenter.
     pub fn write_freeze_tick(&mut self, datacenter: usize) -> Checked {
         let after_ms = self.rng.between(TICK_MS.0, TICK_MS.1);
         self.schedule(after_ms, Event::WriteFreezeTick { datacenter });
@@ -33,7 +35,7 @@ impl World {
         for (bucket, attempt) in self.write_freezes_of(datacenter, self.partitions)? {
             let is_led = self.is_led(attempt);
             if !is_led || self.rng.chance(HASTY_PER_MILLE) {
-                self.tally.add("… attempts given up for their coordinators", 1);
+                self.tally.add("… attempts aborted without their coordinator", 1);
                 self.end_attempt(datacenter, bucket, attempt);
             }
         }
@@ -48,7 +50,7 @@ impl World {
                 }
             }
             if !deleted.is_empty() {
-                self.tally.add("… write freezes that stand for good", deleted.len() as u64);
+                self.tally.add("… permanent write freezes of deleted buckets", deleted.len() as u64);
                 let command = Command::Deleted { buckets: deleted.into_iter().collect() };
                 self.append(Place { datacenter, group }, &command, Carries::Nothing);
             }
@@ -107,15 +109,15 @@ impl World {
         outcome: WriteFreezeOutcome,
     ) {
         let WriteFreezeOutcome::Over { home } = outcome else { return };
-        self.tally.add("… write freezes lifted by those who hold them", 1);
+        self.tally.add("… write freezes ended by the frozen datacenter", 1);
         match home {
             Some(home) => self.settle(datacenter, bucket, attempt, home),
             None => self.write_freeze(datacenter, bucket, attempt, false, None),
         }
     }
 
-    /// Finds a bucket that is still frozen here although it is not deleted. Returns its name and the attempt that froze
-    /// it.
+    /// Finds a bucket that is still frozen here although it is not deleted. Returns the bucket's name and the attempt
+    /// that froze the bucket.
     pub fn write_freeze_left(&self, datacenter: usize) -> Checked<Option<(&'static str, WriteFreezeAttempt)>> {
         for group in 0..self.partitions {
             for (bucket, attempt) in self.write_freezes_of(datacenter, group)? {

@@ -11,9 +11,9 @@
 //!   faults ─▶ nodes, links, disks, clocks             oracle, checkers ◀─ every commit and every response
 //! ```
 //!
-//! The simulation does not run the I/O code (the shells) of `node/`. It has its own shells, which are small enough to
-//! review against docs/rules.md. Unlike the proxy, it uses no real clock, files or entropy. It processes one event at a
-//! time in one thread.
+//! The I/O code around a state machine is called a shell. The simulation does not run the shells of `node/`. It has its
+//! own shells, which are small enough to review against docs/rules.md. Unlike `link_proxy`, the simulation uses no real
+//! clock, files or entropy. It processes one event at a time in one thread.
 //!
 //! Invariants: a seed determines everything, so a failure can be repeated; the oracle learns only from proposals and
 //! responses, never from the rows that it checks.

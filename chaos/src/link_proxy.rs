@@ -4,15 +4,16 @@
 //! A proxy sits between one node and one address of another node. The first node is configured with the proxy's address
 //! in place of the real one. Each accepted connection gets its own connection to the target. Each direction has its own
 //! settings. The proxy handles only TCP, so TLS passes through unchanged. It needs no privileges. It neither loses nor
-//! reorders single packets: TCP would hide that, and the simulation covers it.
+//! reorders single packets, because TCP would hide such faults from the nodes. The simulation covers them instead.
 //!
 //! ```text
 //!   client ──▶ [ take ─▶ pieces, due ─▶ flow? ─▶ pace ─▶ deliver ] ──▶ target      forward
 //!          ◀── [ deliver ◀─ pace ◀─ flow? ◀─ pieces, due ◀─ take ] ◀──             backward
 //! ```
 //!
-//! The proxy reads (takes) bytes in pieces. Each piece waits until it is due, which simulates the delay. The `Flow` of
-//! its direction then decides whether it passes, is held or is lost. The rate limit paces the pieces that pass.
+//! The proxy reads bytes in pieces (`take` in the diagram). Each piece waits until it is due, which simulates the
+//! delay. The `Flow` setting of the direction then decides whether the piece passes, is held or is lost. The rate limit
+//! paces the pieces that pass.
 //!
 //! Invariants: a direction of a connection buffers at most `BUFFER_SIZE_MAX` bytes, and a proxy has at most
 //! `CONNECTIONS_MAX` connections. Bytes are never reordered or changed, and once bytes of a connection are lost, no
@@ -47,8 +48,8 @@ use pump::{Broken, Pump};
 /// Maximum bytes in transit in one direction of one connection. This is enough to fill a 50 Mbit/s link with a delay of
 /// 150 ms.
 pub const BUFFER_SIZE_MAX: usize = 1 << 20;
-/// Maximum connections of one proxy, including those that were accepted after `LinkControl::blackhole` and never get a
-/// response. Further connections wait without being accepted.
+/// Maximum connections of one proxy. Connections that were accepted after `LinkControl::blackhole` count too, although
+/// they never get a response. Further connections wait without being accepted.
 pub const CONNECTIONS_MAX: usize = 1024;
 /// Maximum bytes that the proxy reads from a client before the connection to the target is established. Further bytes
 /// wait in the socket.
@@ -115,8 +116,8 @@ async fn accept(listener: TcpListener, link: Arc<Link>) {
         while connections.try_join_next().is_some() {}
         let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
         let Ok((client, _)) = listener.accept().await else {
-            // The connection closed before it was accepted, or the process is out of descriptors: wait for others to
-            // end.
+            // The connection closed before it was accepted, or the process is out of descriptors. Wait for other
+            // connections to end.
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -184,7 +185,7 @@ async fn swallow(client: &mut TcpStream, link: &Link) {
 }
 
 /// Waits until both directions are open and the handshake's round trip is over. Returns what the client has sent by
-/// then, or `None` if it has disconnected.
+/// then, or `None` if the client has disconnected.
 async fn establish(client: &mut TcpStream, link: &Link, mut settings: watch::Receiver<Settings>) -> Option<Vec<u8>> {
     let mut early = vec![0; EARLY_SIZE_MAX];
     let mut length = 0;

@@ -1,9 +1,11 @@
-//! Simulates a datacenter that is destroyed while its links to two other datacenters (the destinations) stall from time
-//! to time. It tests the production rule for loss budgets (`meridian_replicator::LossBudget`, `loss-within-budget`). A
-//! loss budget limits the time span of acknowledged writes that may be lost with a datacenter.
+//! Simulates the destruction of a datacenter. Until then, the datacenter replicates its writes to two other datacenters
+//! (the destinations), over links that stall from time to time. The simulation tests the production rule for loss
+//! budgets (`meridian_replicator::LossBudget`, `loss-within-budget`). A loss budget limits the time span of
+//! acknowledged writes that may be lost with a datacenter.
 //!
 //! This is a small simulation, separate from `World`. Each seed runs several instances of it. A destination has all
-//! writes up to the last moment at which its link worked. It reports its progress only while the link works.
+//! writes up to the last moment at which its link worked. The destination reports its progress only while the link
+//! works.
 
 use meridian_replicator::{Acknowledgement, KnownCopy, LossBudget, WhenUnreachable};
 use meridian_types::Timestamp;
@@ -19,7 +21,7 @@ const STEPS_MAX: u64 = 2_000;
 const STEP_MS: u64 = 100;
 /// A link that is silent for this long counts as cut.
 const SILENCE_MS: u64 = 15_000;
-/// How long a write waits to be stored at a destination before it fails.
+/// A write that waits for a copy fails if no destination has stored it within this time.
 const WAIT_MS: u64 = 10_000;
 /// The initial time of the clock, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_795_170_475_000;

@@ -1,10 +1,11 @@
-//! Simulates a datacenter that restarts after all its disks were lost. One simulation tests when a datacenter may be
-//! founded again, that is, start over with new raft groups (`meridian_topology::judge_lost_disks`). The other tests how
-//! much data the other datacenters report as at risk meanwhile (`meridian_replicator::exposed`).
+//! Simulates a datacenter that restarts after all its disks were lost. The first simulation checks the decision to
+//! found the datacenter again, which means to start over with new raft groups (`meridian_topology::judge_lost_disks`).
+//! The second simulation checks how much data is reported as at risk while the datacenter recovers
+//! (`meridian_replicator::exposed`).
 //!
 //! Both are small simulations, separate from `World`. In the second one, every datacenter reports exactly what it has.
-//! It checks that no loss exceeds the exposure, which is the amount of data that was reported as at risk just before
-//! the loss (C12).
+//! The amount of data that is reported as at risk is called the exposure. No loss may exceed the exposure that was
+//! reported just before the loss (C12).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +53,7 @@ fn boot(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
     let boot = Boot { node, disk: DiskState::Unused, voters: &voters, nodes: &nodes };
     if judge_lost_disks(plant, boot, &responded) == LostDisks::All {
         tally.add("disk: all of a datacenter", 1);
-        tally.add("C2 a datacenter with a disk left is not founded again", 1);
+        tally.add("C2 a datacenter with a disk left is not initialised again", 1);
         if let Some((left, _)) = disks.iter().find(|(_, disk)| **disk == DiskState::Intact) {
             let what = format!("the datacenter is founded again, but node {left} still has its disk: {disks:?}");
             return Err(Violation::new("C2 (one-founding-again)", what));
@@ -210,9 +211,9 @@ impl Cluster {
         }
     }
 
-    /// Assumes that a random datacenter has not reported for a while. Other datacenters may have received the row of a
-    /// write that it made after its last report. If none of them has both the row and the byte, the write is at risk.
-    /// Checks that the exposure counts such writes too.
+    /// Assumes that a random datacenter has not reported for a while. It may have made a write after its last report,
+    /// and other datacenters may have received the row of that write. If no other datacenter has both the row and the
+    /// byte, the write is at risk. Checks that the exposure counts such writes too.
     fn check_old_report(&mut self, rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
         let datacenter = rng.index(self.count);
         if !self.lost.is_empty() {
@@ -242,8 +243,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// For each datacenter, counts the writes that would be lost if it were destroyed now. Checks that the reported
-    /// exposure is at least that large.
+    /// For each datacenter, counts the writes that would be lost if that datacenter were destroyed now. Checks that the
+    /// reported exposure is at least that large.
     fn check(&self, plant: Sown, tally: &mut Tally) -> Checked {
         let reports: BTreeMap<DatacenterId, HoldingReport> =
             (0..self.count).map(|datacenter| (id(datacenter), self.report(datacenter))).collect();
@@ -257,7 +258,7 @@ impl Cluster {
             let others = others.map(|(other, report)| (*other, report)).collect();
             let shown = exposed_planted(plant, id(datacenter), &reports[&id(datacenter)], &others);
             if !self.lost.is_empty() {
-                tally.add("C12 a lost disk is shown as such", 1);
+                tally.add("C12 a lost disk is reported as lost", 1);
             }
             if lost > shown.writes_without_copy + shown.returning_writes {
                 let what = format!("{lost} writes are only in datacenter {datacenter}, but status shows {shown:?}");

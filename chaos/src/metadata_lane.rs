@@ -1,9 +1,9 @@
 //! The metadata lane replicates logs between datacenters. It pulls logs, serves them, and performs the I/O that the
 //! production `Stream` state machines request. This is the simulation's counterpart of the lane in `node/replication`.
 //! The simulation has three datacenters. If the origin of a log does not respond, the lane pulls that log from the
-//! remaining datacenter (`any-member-relays`). With each such pull, the lane also sends `Message::Hello` to the origin,
-//! and relaying ends when the origin responds. Without that message, two datacenters could pull the log from each other
-//! forever, and neither would notice that the origin is back.
+//! third datacenter, which acts as a relay (`any-member-relays`). With each such pull, the lane also sends
+//! `Message::Hello` to the origin, and relaying ends when the origin responds. Without that message, two datacenters
+//! could pull the log from each other forever, and neither would notice that the origin is back.
 //!
 //! The lane also passes late and duplicated responses to the streams. Production code need not do this, but the streams
 //! must tolerate it. Invariant: each pull of a stream ends with a response or a timeout.
@@ -24,11 +24,12 @@ use crate::proposer::unreadable;
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS};
 
-/// How long a source waits for new entries before it responds to a pull without any.
+/// How long a source waits for new entries before it sends an empty response to a pull.
 const LONG_POLL_MS: u64 = 2_000;
 /// Timeout of a pull.
 const PULL_DEADLINE_MS: u64 = 3_000;
-/// A response contains a reading of the sender's clock. The reading is ignored if it is older than this on arrival.
+/// A response contains a reading of the sender's clock. The reading is ignored if the response was in transit for
+/// longer than this.
 const CLOCK_READING_MS_MAX: u64 = 150;
 /// Probability, per thousand, that a source sends fewer entries than it could.
 const SHORT_BATCH_PER_MILLE: u64 = 300;
@@ -73,7 +74,8 @@ impl World {
         }
         let relay = DATACENTERS - place.datacenter - source;
         // Do not relay while any datacenter is joining or was restored. A joining datacenter has not copied the
-        // members' data yet. The other datacenters' copies of a restored datacenter's log no longer match its history.
+        // members' data yet. A restored datacenter has an older state of its own log, so the copies of that log in the
+        // other datacenters no longer match.
         let is_member = |datacenter: usize| {
             let subject = &self.datacenters[datacenter];
             !subject.members.is_empty() && subject.joined_at.is_none() && !subject.restored
@@ -88,7 +90,7 @@ impl World {
         (route == Route::Through(id_of(relay))).then_some(relay)
     }
 
-    /// The origin responds again: the next pull goes to it.
+    /// Records that the origin has responded to `Message::Hello`, so that the next pull goes to the origin.
     pub fn take_hello_reply(&mut self, place: Place, source: usize) {
         self.lane(place, source).choice.origin_responded();
     }
@@ -173,8 +175,8 @@ impl World {
         queries::log_head(&datacenter.groups[place.group].kv, datacenter.id).map_err(unreadable)
     }
 
-    /// The position up to which this datacenter may serve the log of `origin`. If it only relays that log, this is the
-    /// position that it has applied.
+    /// The position up to which this datacenter may serve the log of `origin`. A relay may serve the log only as far as
+    /// it has applied the log.
     fn head_of(&self, place: Place, origin: DatacenterId) -> Checked<LogHead> {
         let own = self.head(place)?;
         if own.position.origin == origin {
@@ -193,7 +195,7 @@ impl World {
         self.send(place.datacenter, to, message);
     }
 
-    /// After a commit, responds to the waiting pulls that now have new entries.
+    /// After a commit, responds to each waiting pull for which there are now new entries.
     pub fn reply_to_parked_pulls(&mut self, place: Place) -> Checked {
         for parked in std::mem::take(&mut self.group(place).parked) {
             match self.look(place, &parked.cursor)? {
@@ -237,7 +239,7 @@ impl World {
         let lane = self.lane(place, source);
         if lane.call != Some(call) {
             let PullOutcome::News(batch) = response else { return Ok(()) };
-            self.tally.add("… late replies given to a stream", 1);
+            self.tally.add("… late responses received by a stream", 1);
             return self.step_stream(place, source, StreamEvent::Pulled(batch));
         }
         lane.call = None;

@@ -34,7 +34,8 @@ pub enum Message {
         wall: Timestamp,
         sent_ms: u64,
     },
-    /// Sent to an unreachable datacenter while another member relays its log, to check whether it responds again.
+    /// Checks whether an unreachable datacenter responds again. It is sent while another member relays the log of the
+    /// unreachable datacenter.
     Hello {
         group: usize,
     },
@@ -54,7 +55,7 @@ pub enum Message {
         call: u64,
         report: WriteFreezeReport,
     },
-    /// Requests the outcome of an attempt from the datacenter that coordinates it.
+    /// Requests the outcome of a write freeze attempt from the coordinating datacenter.
     GetWriteFreezeOutcome {
         bucket: usize,
         attempt: WriteFreezeAttempt,
@@ -162,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overlapping_partitions_end_with_the_last_one() {
+    fn a_link_stays_cut_until_all_overlapping_cuts_have_ended() {
         let mut network = Network::default();
         network.cut(0, 2);
         network.cut(0, 2);

@@ -1,6 +1,6 @@
-//! A simulated node. It has a wall clock, which faults change, and the production `ClockGuard`, which issues stamps.
-//! The guard keeps an upper bound for its stamps on disk. A node also leads groups and is the primary of volumes; those
-//! roles have their own modules.
+//! A simulated node. It has a wall clock and the production `ClockGuard`. Faults can change the wall clock. The guard
+//! issues stamps. An upper bound for these stamps is stored on disk. A node also leads groups and is the primary of
+//! volumes; those roles have their own modules.
 //!
 //! Invariant: a restart loses the state of the guard but keeps the bound. The guard relies on a new bound only after
 //! that bound is synced (stamps-below-durable-bound).
@@ -29,9 +29,9 @@ pub struct Node {
     pub guard: ClockGuard<Sown>,
     pub bound_on_disk: Timestamp,
     pub bound_syncing: Option<Timestamp>,
-    /// For each peer, its wall clock minus this node's monotonic clock, and the time of the reading. The offset is not
-    /// relative to this node's wall clock. If it were, an old offset would still show that the clocks agree after this
-    /// node's wall clock has jumped.
+    /// For each peer, an offset and the time at which it was measured. The offset is the peer's wall clock minus this
+    /// node's monotonic clock. An offset from this node's wall clock would hide a jump of that clock: an offset
+    /// measured before the jump would still show that the clocks agree.
     peer_clocks: BTreeMap<usize, (i64, u64)>,
 }
 

@@ -1,9 +1,9 @@
-//! The oracle computes the expected state independently of the actual state. It tracks the mutations of each datacenter
-//! in the order of their commits, the row that each key must show there, and the conflicts that must be recorded.
+//! The oracle computes the expected state independently of the actual state. For each datacenter, it tracks three
+//! things: the mutations in commit order, the expected row of each key, and the expected conflicts.
 //!
 //! The oracle learns from proposals and responses, and never reads a row of the state machines. Invariants: a mutation
 //! is added once, when its command is applied at its origin. Applied mutations are tracked by stamp and not by log
-//! position, so that a log whose positions were reused is detected.
+//! position, so that the oracle detects when a log reuses a position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -62,8 +62,8 @@ pub struct GroupModel {
 #[derive(Debug, Default)]
 pub struct Oracle {
     pub datacenters: Vec<DatacenterModel>,
-    /// Log entries by origin, group and position. Entries are never removed, because peers may have entries that their
-    /// origin has lost.
+    /// Log entries by origin, group and position. Entries are never removed, because a peer may still have an entry
+    /// after the origin has lost it.
     logs: BTreeMap<(usize, usize, OriginCursor), Rc<Mutation>>,
     /// The stamps under which each operation was committed.
     pub commits: BTreeMap<usize, BTreeSet<Stamp>>,

@@ -1,5 +1,5 @@
-//! Deliberate bugs that test the checkers. A bug is either behind a switch in the production state machines, or in the
-//! simulation's shells (the code that performs I/O for those state machines).
+//! Deliberate bugs that test the checkers. Some bugs are in the production state machines, behind a switch. The other
+//! bugs are in the simulation's shells. A shell is the code that performs I/O for a state machine.
 //!
 //! Invariants: `Sown` is the only implementation of `Plant` besides the bug-free `Sound` (docs/adr/0015). A shell bug
 //! is a shortcut that real code might plausibly take, and it changes nothing in the production crates.
@@ -25,15 +25,16 @@ pub enum ShellMistake {
     UncommittedClosedTold,
     /// A proposal with an unknown outcome is retried under a new request id (retry-under-request-id).
     FreshRequestOnRetry,
-    /// A session's request waits for only one partition to reach its causal token (session-waits-for-token).
+    /// A session's request waits for only one of the partitions to catch up with the session's causal token
+    /// (session-waits-for-token).
     SessionWaitsForOnePartition,
     /// A home moves to a datacenter that has not applied all earlier writes (home-takes-all-writes).
     HomeMovesUnprepared,
     /// Mirrors report written bytes before they are synced.
     MirrorCountsUnsynced,
-    /// A mirror on a new node receives only the deletes made after the move (`deletes-travel-first`).
+    /// A mirror that has moved to a new node receives only the deletes made after the move (`deletes-travel-first`).
     NewMirrorForgetsDeletes,
-    /// A datacenter lifts a write freeze without requesting the attempt's outcome from the coordinating datacenter
+    /// A datacenter lifts a write freeze without asking the coordinating datacenter for the outcome of the operation
     /// (freeze-bucket-everywhere).
     WriteFreezeLiftedUnasked,
 }

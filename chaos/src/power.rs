@@ -9,12 +9,12 @@ use crate::workload::State;
 use crate::world::{Event, World};
 use crate::{Checked, NODES};
 
-/// How long a datacenter is down while its disks are restored. No clock that issues stamps is this far ahead of true
-/// time, so the stamps after the restore are above the stamps that were lost.
+/// How long a datacenter is down while its disks are restored. Every clock that issues stamps is ahead of true time by
+/// less than this duration. So the stamps issued after the restore are greater than the stamps that were lost.
 const RESTORE_MS: u64 = 5_000;
 /// Maximum error of a clock at a boot. A node may issue stamps with this error before it has compared its clock with
-/// its peers. Such stamps can be in the future. The limit ensures that they are in the past, by the simulation's true
-/// time, before the run ends.
+/// its peers. Such stamps can be in the future. The limit ensures that the simulation's true time passes these stamps
+/// before the run ends.
 const BOOT_OFFSET_MS_MAX: i64 = 4_000;
 
 impl World {
@@ -72,8 +72,9 @@ impl World {
         Ok(())
     }
 
-    /// A datacenter restarts with all its disks as they were when they were copied (rollback-detected). It has lost
-    /// everything that it acknowledged since. Its boot counters reveal this, so it starts a new incarnation of its log.
+    /// Restores all disks of a datacenter from an earlier copy, and restarts the datacenter (rollback-detected).
+    /// Everything that it acknowledged after the copy was taken is lost. The boot counters reveal the restore, so the
+    /// datacenter starts a new incarnation of its log.
     pub fn restore_disks(&mut self, datacenter: usize) -> Checked {
         let Some(copy) = self.disk_copies.remove(&datacenter) else { return Ok(()) };
         if self.datacenters[datacenter].members.is_empty() {

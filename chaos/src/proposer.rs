@@ -1,10 +1,10 @@
 //! The proposer of a group stamps and proposes mutations, and returns their outcomes. This is the simulation's
 //! counterpart of `node/meta`. Elections and closing are in `elections`.
 //!
-//! Invariants: stamps are issued in the order of the log, unless a fault swaps two. The clock advances past the stamps
-//! of a mutation's chunks before the mutation is stamped. The clock also advances past the stamps in a batch from
-//! another datacenter before that batch is proposed (stamps-only-rise, closed-before-watermark). If the state machine
-//! refuses a stamp as too low, the mutation is proposed again with a greater one.
+//! Invariants: stamps are issued in the order of the log, unless an injected fault swaps two proposals. Before a
+//! mutation is stamped, the clock advances past the stamps of its chunks. Before a batch from another datacenter is
+//! proposed, the clock advances past the stamps in that batch (stamps-only-rise, closed-before-watermark). If the state
+//! machine refuses a stamp as too low, the mutation is proposed again with a greater stamp.
 
 use meridian_index::{Command, Outcome, Proposal, RemoteOutcome, Response, queries};
 use meridian_replicator::{Batch, ClockError, Event as StreamEvent, LogEntry};
@@ -44,8 +44,8 @@ impl World {
         stamped
     }
 
-    /// Stamps and proposes waiting requests. They continue to wait if the group has no leader, or if the leader's clock
-    /// must wait.
+    /// Stamps and proposes waiting requests. The requests stay in the queue if the group has no leader, or if the
+    /// leader's clock can't issue a stamp yet.
     pub fn pump(&mut self, place: Place) -> Checked {
         let Some(leader) = self.group(place).leader else { return Ok(()) };
         let mut proposed = Vec::new();
@@ -105,7 +105,7 @@ impl World {
         Ok(stamped.map(|timestamp| Stamp::new(timestamp, id)))
     }
 
-    /// Appends a command to a group's log; it commits when a majority has synced it.
+    /// Appends a command to a group's log; the command commits when a majority has synced it.
     pub fn append(&mut self, place: Place, command: &Command, carries: Carries) {
         let commit_at_ms = self.now_ms + self.sync_ms(place.datacenter);
         let group = self.group(place);
@@ -135,7 +135,7 @@ impl World {
         if let Some(stamp) = last
             && let Err(ClockError::Skewed { ahead_ms, .. }) = node.guard.observe_remote(wall, stamp.timestamp)
         {
-            self.tally.add("… streams held for a clock", 1);
+            self.tally.add("… streams paused because of clock skew", 1);
             return self.step_stream(place, source, StreamEvent::Skewed { number, ahead_ms });
         }
         let carries = Carries::Remote { source, number, places, last, wall, awaited: true };
@@ -143,7 +143,7 @@ impl World {
         Ok(())
     }
 
-    /// A majority has synced a group's log up to an index.
+    /// Handles the event that a majority has synced a group's log up to the index `through`.
     pub fn committed(&mut self, place: Place, term: u64, through: u64) -> Checked {
         if self.group(place).term != term {
             return Ok(());

@@ -1,12 +1,13 @@
-//! Reclaims the space of overwritten and deleted versions. The datacenter that owns their needles (stored chunks)
-//! deletes those needles, and the rows of the versions are dropped. Mirrors copy the deletes, and logs are trimmed.
-//! This is the simulation's counterpart of `reclaim` and `delete_sets` in `node/replication`.
+//! Reclaims the space of overwritten and deleted versions. The bytes of a version are stored in needles (one per
+//! chunk). Each datacenter deletes the needles in its own volumes, and drops the rows of the versions. Mirrors copy the
+//! deletes, and logs are trimmed. This is the simulation's counterpart of `reclaim` and `delete_sets` in
+//! `node/replication`.
 //!
 //! Invariants: a needle is never deleted while an object in any datacenter refers to it. Once everything has healed,
 //! every mirror has all deletes of its source. A datacenter that is restored from a backup of its disks has old rows
-//! again, so these checks are skipped after a restore. It also needs old log entries. Trimming therefore stops as soon
-//! as any such backup exists. A datacenter that joins late reads the logs from the start, so logs are never trimmed in
-//! a run with such a datacenter.
+//! again, so these checks are skipped after a restore. A restored datacenter also needs old log entries. Trimming
+//! therefore stops as soon as any backup exists. A datacenter that joins late reads the logs from the start, so logs
+//! are never trimmed in a run with such a datacenter.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +32,7 @@ const SEPARATED_PER_MILLE: u64 = 100;
 /// Probability, per thousand calls of `tidy_group`, that a group proposes `CountUsage`. This command adds rows that
 /// have not been counted yet to the usage counters of their buckets.
 const COUNTED_PER_MILLE: u64 = 200;
-/// Rows that one command counts.
+/// Maximum number of rows that one `CountUsage` command counts.
 const ROWS_COUNTED_MAX: u32 = 5;
 
 /// The needle deletes that a mirror has received from its source.
@@ -140,7 +141,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the usage of each bucket matches its rows, as far as the rows have been counted.
+    /// Checks that the usage counters of each bucket match its rows. Rows that `CountUsage` has not reached yet are
+    /// ignored.
     pub fn check_usage(&mut self) -> Checked {
         for (datacenter, subject) in self.datacenters.iter().enumerate() {
             for group in &subject.groups {

@@ -1,13 +1,14 @@
 //! Simulates renames that move no bytes (the module `moves` of `meridian_index`) in three partitions of one datacenter.
 //! The old key lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any
-//! two steps. Meanwhile clients write and delete the same keys, old versions are reclaimed, and a search deletes the
-//! needles that no row refers to. Another datacenter reads the partitions' logs, each log at a different speed. Half of
-//! the runs end with the loss of the first datacenter, and the other datacenter then completes the unfinished renames.
+//! two steps. Meanwhile clients write and delete the same keys, old versions are reclaimed, and a background search
+//! deletes the needles that no row refers to. Another datacenter reads the log of each partition at a different speed.
+//! Half of the runs end with the loss of the first datacenter, and the other datacenter then completes the unfinished
+//! renames.
 //!
 //! This is a small simulation, separate from `World`. It checks that the bytes of every visible object exist. When all
 //! loans have ended, no two keys may share bytes. Throughout a rename, the object must be visible under its old or its
 //! new name, unless another operation changes one of these keys. In the end the other datacenter must have the same
-//! objects, and it must not delete any of their bytes when it reclaims old versions.
+//! objects, and it must not delete any bytes of these objects when it reclaims old versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +38,8 @@ const BUCKET: BucketId = BucketId([7; 16]);
 const START_MS: u64 = 1_790_000_000_000;
 const RULE: &str = "C2 a renamed object keeps its bytes";
 /// A partition's horizon is the time before which unreferenced needles may be deleted. The horizon is set at most this
-/// many stamps behind the current time. The distance is so small that the horizon passes some renames while they are in
-/// progress.
+/// many stamps behind the current time. The distance is small, so that the horizon sometimes advances past the stamp of
+/// a rename that is still in progress.
 const HORIZON_DISTANCE_MAX: u64 = 40;
 /// Entries of a log that the other datacenter reads at once.
 const ENTRIES_MAX: u64 = 8;
@@ -119,13 +120,13 @@ struct Renames {
     /// The partitions of the other datacenter.
     others: [Group; PARTITIONS],
     running: Vec<Rename>,
-    /// The loans whose chunks were taken. The old names no longer own the chunks, although they are still visible.
+    /// The loans whose chunks were taken. The old names are still visible, but no longer own the chunks.
     taken: BTreeSet<Stamp>,
     /// Delayed `TakeChunks` requests. They may arrive after their rename has ended.
     delayed: Vec<Rename>,
     written: Vec<ChunkRef>,
     deleted: BTreeSet<(VolumeId, NeedleKey)>,
-    /// Snapshots of the partitions that the current search for unused needles has read so far.
+    /// The partition snapshots taken so far by the current search for unused needles.
     views: [Option<MemoryKv>; PARTITIONS],
 }
 
@@ -208,8 +209,8 @@ impl Renames {
         touched.for_each(|rename| rename.is_disturbed = true);
     }
 
-    /// Writes a new object to the key `at`. With `twice`, the same write is applied a second time, as if it were
-    /// retried after its first outcome had been forgotten.
+    /// Writes a new object to the key `at`. With `twice`, the same write is applied a second time, as if the write were
+    /// retried after the partition had forgotten the first outcome.
     fn put(&mut self, at: usize, twice: bool) -> Checked {
         self.disturb(at);
         let number = self.written.len() as u64 + 1;
@@ -333,8 +334,7 @@ impl Renames {
         Ok(())
     }
 
-    /// Deletes the bytes of each superseded version, once the other datacenter has applied the change that superseded
-    /// it.
+    /// Deletes the bytes of each superseded version, once the other datacenter has applied the superseding change.
     fn reclaim(&mut self) -> Checked {
         let mut through = self.now()?;
         for other in &self.others {
@@ -355,9 +355,9 @@ impl Renames {
         forget_renames(&mut self.others, through)
     }
 
-    /// The first datacenter renames an object a few times and is then lost. The other datacenter has only a part of
-    /// each log, so it may show an object under several names or under none. As in `dc forget`, it removes or restores
-    /// old names until each object has one name.
+    /// Simulates the loss of the first datacenter after it has renamed an object a few times. The other datacenter has
+    /// only a part of each log, so it may show an object under several names or under none. As in `dc forget`, the
+    /// other datacenter removes or restores old names until each object has one name.
     fn lose_datacenter(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (mut from, mut safe) = (rng.index(KEYS.len()), None);
         if rng.chance(500) {

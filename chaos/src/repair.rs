@@ -1,12 +1,12 @@
 //! Simulates repair in a datacenter that loses nodes and disks. It runs the production planner
 //! (`meridian_topology::plan_repair`) and the production state machine of the control group over a model of files.
 //!
-//! This is a small simulation, separate from `World`. Each seed runs several instances of it. The planner always knows
-//! which nodes are alive. Some of its plans are committed late, as if they came from a leader that has since been
-//! replaced. Some volumes belong to this datacenter, others are mirrored here.
+//! This is a small simulation, separate from `World`. Each seed runs several instances of this simulation. The planner
+//! always knows which nodes are alive. Some of its plans are committed late, as if they came from a leader that has
+//! since been replaced. Some volumes belong to this datacenter, others are mirrored here.
 //!
-//! Invariant: the simulation destroys a disk only if, according to the control group's rows, every volume on it has
-//! another complete file. So only a wrong repair step can lose the last file.
+//! Invariant: the simulation destroys a disk only if every volume on that disk has a complete file elsewhere. It uses
+//! the control group's rows to decide this. So if the last file of a volume is lost, a repair step was wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Number of datacenters per seed, and of steps with faults per datacenter.
+/// The number of datacenters per seed, and the number of steps per datacenter during which faults are injected.
 const DATACENTERS: u32 = 2;
 const STEPS: u32 = 250;
 /// After the faults have ended, everything must be repaired within this number of rounds.
@@ -31,7 +31,8 @@ const MIRRORS: u32 = 6;
 const CODES: [&str; 4] = ["001", "010", "002", "011"];
 const SIZE: u64 = 4096;
 const BUDGET: RepairBudget = RepairBudget { copies_max: 6, copies_per_node_max: 2 };
-/// The number of steps after which the planner sees an absent node as `Standing::Silent`, and as `Standing::Gone`.
+/// The planner sees an absent node as `Standing::Silent` after `SILENT_AFTER` steps, and as `Standing::Gone` after
+/// `GONE_AFTER` steps.
 const SILENT_AFTER: u32 = 4;
 const GONE_AFTER: u32 = 12;
 
@@ -123,7 +124,7 @@ impl Datacenter {
             tree.add_node(own(), &node.rack, *id, usable).map_err(|error| broken(error.to_string()))?;
         }
         let placed = Policy::new(code, 0).select_local(&tree, own(), Some(self.any(rng)));
-        let Ok(LocalSet { primary, secondaries }) = placed else { return Ok(()) }; // the racks can't fit this code
+        let Ok(LocalSet { primary, secondaries }) = placed else { return Ok(()) }; // too few racks or nodes
         let created = Timestamp::from_raw(1);
         let replicas: Vec<NodeId> = secondaries.iter().copied().chain([primary]).collect();
         let created = Command::CreateVolume { code, primary, secondaries, mirrors: Vec::new(), created };
@@ -215,7 +216,7 @@ impl Datacenter {
     }
 
     /// Whether, according to the rows, each volume would still have a complete file if the disk of `node` were lost.
-    /// Mirrored volumes are checked only with `with_mirrors`.
+    /// Mirrored volumes are checked only if `with_mirrors` is true.
     fn promises_all_without(&self, node: Option<NodeId>, with_mirrors: bool) -> Checked<bool> {
         let rows = self.rows()?;
         let is_there = |id: NodeId| Some(id) != node && !self.nodes[&id].is_lost;
@@ -260,8 +261,8 @@ impl Datacenter {
         let steps = plan_repair_planted(self.control.plant, &rows.state(nodes.collect()), BUDGET);
         for step in &steps {
             let Some(command) = rows.command(*step, Timestamp::from_raw(1)) else { continue };
-            // Delaying `BeginCopy` must be safe. It lists the replicas that the plan assumed, so a stale plan is
-            // refused.
+            // Delaying `BeginCopy` must be safe. The command lists the replicas that the plan assumed, so the control
+            // group refuses a stale plan.
             if matches!(command, Command::BeginCopy(_)) && rng.chance(300) {
                 self.late.push(command);
             } else {
@@ -296,7 +297,7 @@ impl Datacenter {
             }
             if copied.contains(&volume) && self.nodes[&id].files.get(&volume) == Some(&true) {
                 self.commit(&Command::FinishCopy { volume, to: id })?;
-                tally.add("… copies that took their place", 1);
+                tally.add("… repair copies completed", 1);
                 has_worked = true;
             }
         }
@@ -346,7 +347,7 @@ impl Datacenter {
         let rows = self.rows()?;
         let replicas = || rows.volumes().iter().flat_map(|record| record.replicas().map(|node| (record.id, node)));
         let mirrors = || rows.mirrors().map(|(volume, node, _)| (volume, node));
-        // Nothing can be fetched from a lost datacenter, so its mirrors are not required to be complete.
+        // Nothing can be fetched from a lost datacenter, so the mirrors of its volumes need not be complete.
         let fetched = mirrors().filter(|_| !self.source_is_lost);
         for (volume, id) in replicas().chain(fetched) {
             let node = &self.nodes[&id];

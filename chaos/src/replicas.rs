@@ -70,7 +70,8 @@ pub struct ReplicaFile {
     pub durable: u64,
     pub committed: u64,
     pub fenced: bool,
-    /// The end offset of the write in progress, and the id of the request that caused it. The id is 0 on the primary.
+    /// The end offset of the write in progress, and the id of the request that caused the write. The id is 0 on the
+    /// primary.
     pub writing: Option<(u64, u64)>,
 }
 
@@ -113,7 +114,7 @@ impl Replicas {
 }
 
 impl Replicas {
-    /// Whether there is a primary that accepts appends, now or after it has started.
+    /// Whether the volume has a primary that accepts appends, or that will accept them once it has started.
     pub fn has_primary(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| !primary.is_ended())
     }
@@ -386,8 +387,8 @@ impl World {
         }
     }
 
-    /// Resumes a node's replicas after a restart, unless their files are missing or their volumes are sealed or being
-    /// sealed.
+    /// Resumes a node's replicas after a restart. A replica is skipped if its file is missing, or if its volume is
+    /// sealed or is being sealed.
     pub fn restart_replicas(&mut self, datacenter: usize, node: usize) -> Checked {
         let plant = self.plant();
         let volumes: Vec<VolumeId> = self.datacenters[datacenter].registry.volumes.keys().copied().collect();
@@ -412,8 +413,9 @@ impl World {
     }
 
     /// Wipes a node's disk, so that its replicas are lost. Volumes that are being sealed are left intact. In such a
-    /// volume, this node's replica may be the only one that responded to the fence request, and may have reported bytes
-    /// that the other replica does not have. Wiping it would be a second simultaneous failure.
+    /// volume, this node's replica may be the only one that responded to the fence request. The response may have
+    /// reported bytes that the other replica does not have. Wiping this node's replica would then be a second
+    /// simultaneous failure.
     pub fn wipe_replicas(&mut self, datacenter: usize, node: usize) {
         let mut wiped = Vec::new();
         for volume in self.datacenters[datacenter].registry.volumes.values_mut() {

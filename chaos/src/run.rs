@@ -22,9 +22,9 @@ pub const FAULTS_MIN: u64 = 5;
 pub struct Options {
     /// Number of partitions, not counting the catalog; drawn from 1 to 3 if not given.
     pub partitions: Option<usize>,
-    /// How often in a thousand runs a datacenter's disks are restored.
+    /// Probability, per thousand runs, that a datacenter's disks are restored from an older copy.
     pub restore_per_mille: u64,
-    /// How often in a thousand runs the third datacenter joins late.
+    /// Probability, per thousand runs, that the third datacenter joins late.
     pub join_per_mille: u64,
     /// A deliberate bug that the checkers must find. It is in the production code or in the simulation's I/O code.
     pub bug: Option<PlantedBug>,
@@ -80,7 +80,7 @@ pub fn run_seed(seed: u64, options: Options) -> Result<Report, Failure> {
 }
 
 impl World {
-    /// Fails a run with too few operations or faults, because it proves little.
+    /// Fails a run with too few operations or faults, because such a run proves little.
     fn check_substance(&self) -> Checked {
         let operations = self.tally.count("… operations");
         if operations < OPERATIONS_MIN || self.struck < FAULTS_MIN {

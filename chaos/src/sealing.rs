@@ -1,10 +1,10 @@
-//! Seals a volume with two replicas, that is, ends its appends and fixes its final length. The decision comes from the
-//! production `Sealing`. This is the simulation's counterpart of `node/control` and `node/volume-replicas`
-//! (seal-keeps-acknowledged).
+//! Seals a volume with two replicas, that is, ends its appends and fixes its final length. The length is decided by
+//! `Sealing`, the same code that the server uses. This module is the simulation's counterpart of `node/control` and
+//! `node/volume-replicas` (seal-keeps-acknowledged).
 //!
-//! The control group sends a fence request to both nodes, which makes them refuse further appends and report their
-//! lengths. Some requests are lost. The control group decides with the responses that arrive. If no node reports a
-//! complete replica, the volume stays in the state *sealing*, and the control group retries.
+//! The control group sends a fence request to both nodes. A node that receives the request refuses further appends and
+//! reports the length of its replica. Some requests are lost. The control group decides with the responses that arrive.
+//! If no node reports a complete replica, the volume stays in the state *sealing*, and the control group retries.
 //!
 //! Invariants: a fenced replica first finishes its write in progress, then records the new epoch, and only then reports
 //! its length. The sealed length includes all bytes that were committed.
@@ -36,7 +36,8 @@ impl World {
         self.schedule_replicas(after_ms, datacenter, volume, Step::Seal);
     }
 
-    /// Seals a volume under load, as when an operator drains its node, or its primary was silent for a while.
+    /// Seals a volume under load. In a real cluster, this happens when an operator drains a node of the volume, or when
+    /// the primary does not respond for a while.
     pub fn give_up_under_load(&mut self, datacenter: usize) {
         let is_busy = |volume: &&crate::volume::Volume| volume.is_open() && volume.replicas.is_some();
         let found = self.datacenters[datacenter].registry.volumes.values().find(is_busy).map(|volume| volume.id);
@@ -76,7 +77,7 @@ impl World {
                     subject.seal_at(decision.length);
                     return Ok(());
                 }
-                Err(_) => self.tally.add("… seals undecided", 1),
+                Err(_) => self.tally.add("… seals without a decision on the length", 1),
             },
         }
         let after_ms = self.rng.between(DECIDE_MS.0, DECIDE_MS.1);
@@ -84,8 +85,8 @@ impl World {
         Ok(())
     }
 
-    /// A node receives the request to record the epoch and to report the length of its replica. It does not respond
-    /// while it is down.
+    /// Delivers a fence request to a node, which records the epoch and reports the length of its replica. A node that
+    /// is down does not respond.
     pub fn fence_replica(&mut self, datacenter: usize, volume: VolumeId, node: usize) -> Checked {
         if !self.datacenters[datacenter].nodes[node].alive {
             return Ok(());

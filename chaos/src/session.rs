@@ -2,12 +2,13 @@
 //! `CausalToken` and its text form. A token holds one stamp per origin datacenter. A request waits until the local
 //! metadata watermark (W_meta) for each origin has reached that stamp.
 //!
-//! C5: in every datacenter that serves a session's request, a read of a key returns the version that the session has
-//! seen, or a version with a greater stamp. This also holds if the session learnt of the version from another session.
-//! A session's writes win over the versions that it has seen.
+//! Property C5: after a session has seen a version of a key, its reads of that key return the same version or a
+//! version with a greater stamp, in every datacenter. This also holds if the session learnt of the version from another
+//! session. A session's writes win over the versions that it has seen.
 //!
 //! Invariants: the checker takes the stamps that a session has seen from the responses, and never from the token under
-//! test. Restoring a disk from an older copy ends all sessions, because it loses writes that they may have seen.
+//! test. Restoring a disk from an older copy ends all sessions, because the restore loses writes that the sessions may
+//! have seen.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +39,7 @@ pub enum Step {
     Go,
     /// Wait until the datacenter has applied the writes in the token, and then send the request.
     Request { datacenter: usize, until_ms: u64 },
-    /// Wait for the result of its write.
+    /// Wait for the result of the session's write.
     Written { operation_index: usize },
 }
 
@@ -48,7 +49,7 @@ pub struct Session {
     token: Option<String>,
     /// The greatest stamp that the session has seen for each key.
     floors: BTreeMap<KeyIndex, Stamp>,
-    /// Whether a request is in progress. While it is, the token of another session can't be merged into this one.
+    /// Whether a request is in progress. During a request, the session accepts no token from another session.
     is_busy: bool,
 }
 
@@ -118,15 +119,15 @@ impl World {
         };
         if !self.shows(datacenter, &wanted)? {
             if self.now_ms >= until_ms {
-                self.tally.add("… sessions refused in time", 1);
+                self.tally.add("… sessions refused at their timeout", 1);
                 self.pause(session);
             } else {
-                self.tally.add("… looks of waiting sessions", 1);
+                self.tally.add("… retries of waiting sessions", 1);
                 self.schedule(LOOK_MS, Event::Session { session, step: Step::Request { datacenter, until_ms } });
             }
             return Ok(());
         }
-        // The token of a response includes the token of its request, so that a client needs to keep only the last one.
+        // The token of a response includes the token of its request, so a client keeps only its latest token.
         let mut seen = CausalToken::new();
         seen.merge_planted(self.plant(), &wanted);
         match self.rng.below(100) {
@@ -157,8 +158,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether a datacenter has applied all writes up to the stamps in a token. Its own stamp is skipped, because it
-    /// always has its own writes.
+    /// Whether a datacenter has applied all writes up to the stamps in a token. The token's stamp for this datacenter
+    /// is skipped, because a datacenter always has its own writes.
     fn shows(&self, datacenter: usize, wanted: &CausalToken) -> Checked<bool> {
         for (origin, through) in wanted.iter().filter(|(origin, _)| *origin != id_of(datacenter)) {
             let mut applied = Vec::new();
@@ -182,7 +183,7 @@ impl World {
         let row = self.row(datacenter, key)?.map(|row| row.stamp);
         row.into_iter().for_each(|stamp| seen.note(stamp));
         // A tombstone is removed only after all members have applied its delete. So a missing row counts as that
-        // delete, and its stamp need not be in the token.
+        // delete, and the stamp of the delete need not be in the token.
         let shown = row.or_else(|| self.oracle.deleted(datacenter, key));
         let floor = self.sessions[session].floors.get(&key).copied();
         if shown < floor {
@@ -222,7 +223,7 @@ impl World {
         if self.sessions[other].is_busy {
             return Ok(());
         }
-        self.tally.add("… sessions that continued another", 1);
+        self.tally.add("… sessions that took over another session's token", 1);
         let parse = |text: &Option<String>| match text {
             Some(text) => CausalToken::from_text(text).map_err(|error| Violation::new("C5", error.to_string())),
             None => Ok(CausalToken::new()),

@@ -1,13 +1,15 @@
 //! Stable times in the simulation. A stable time is a time up to which every member has every write. Members exchange
 //! reports of their committed replication progress. Each member uses the production `StableView` to compute the times
-//! that all members have reached, and commits them in its groups. This is the simulation's counterpart of `stable` in
-//! `node/replication`. It also lets the third datacenter join late (silent-member-counts-zero).
+//! that all members have reached, and commits these times in its raft groups. This module is the simulation's
+//! counterpart of `stable` in `node/replication`. The module also lets the third datacenter join late
+//! (silent-member-counts-zero).
 //!
 //! Invariants: after a restart, a `StableView` starts at the locally committed times, and the reports that it had
 //! received are lost. A joining datacenter starts only after every member includes it in the stable times. It serves
-//! clients only once it has everything that the members had. If it served them earlier, its writes could be concurrent
-//! with deletes whose tombstones the members have already removed. A version becomes reclaimable only when the version
-//! that replaced it is durable in every datacenter that must store it (reclaim-after-all-members).
+//! clients only once it has everything that the members had when it joined. If it served clients earlier, its writes
+//! could be concurrent with deletes whose tombstones the members have already removed. A replaced version becomes
+//! reclaimable only when its successor is durable in every datacenter that must store the successor
+//! (reclaim-after-all-members).
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
@@ -87,8 +89,9 @@ impl World {
         Ok(())
     }
 
-    /// Runs after a group has committed stable times. For each row that became reclaimable, checks that the bytes of
-    /// the version that replaced it are durable in every member that mirrors them (reclaim-after-all-members).
+    /// Runs after a group has committed stable times. Each row that became reclaimable was replaced by a newer version.
+    /// Checks that the bytes of this newer version are durable in every member that mirrors them
+    /// (reclaim-after-all-members).
     pub fn check_reclaimable(&mut self, place: Place) -> Checked {
         let kv = &self.datacenters[place.datacenter].groups[place.group].kv;
         let released = queries::stable(kv).map_err(unreadable)?;
@@ -118,7 +121,7 @@ impl World {
         }
         let group = &mut self.datacenters[place.datacenter].groups[place.group];
         group.reclaim_checked = rows.last().map_or(checked, |row| row.superseding.timestamp.max(checked));
-        self.tally.add("C12 reclaimable only past its successor's bytes", looked_at);
+        self.tally.add("C12 reclaimed only after the successor's bytes arrived", looked_at);
         self.reclaim(place)
     }
 
@@ -159,7 +162,8 @@ impl World {
 
     /// Whether a datacenter serves clients. A new datacenter serves them only after it has joined and caught up.
     pub fn serves(&mut self, datacenter: usize) -> bool {
-        // Do not wait for a source with restored disks, because its stream may be held permanently.
+        // Do not wait for a datacenter whose disks were restored, because replication from it may have stopped
+        // permanently (a held stream).
         let others: Vec<usize> =
             (0..DATACENTERS).filter(|other| *other != datacenter && !self.datacenters[*other].restored).collect();
         let subject = &mut self.datacenters[datacenter];

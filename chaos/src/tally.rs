@@ -1,5 +1,6 @@
 //! Counts how often each fault occurred and each checker ran. A count of zero means that the runs did not test that
-//! case. Invariant: every name is listed here, so that a zero is visible.
+//! case. Invariant: the name of every counter is listed here, so that the output also shows the counters that stayed at
+//! zero.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,30 +38,31 @@ pub const FAULTS: &[&str] = &[
     "… stamps refused by a clock guard",
     "… proposals restamped",
     "… requests whose response was kept",
-    "… streams held for a clock",
+    "… streams paused because of clock skew",
     "… pulls refused after a restore",
     "… pulls from a relay",
-    "… late replies given to a stream",
+    "… late responses received by a stream",
     "… ranges parked",
     "… batches sent to a replica",
     "… replicas wiped",
     "… seals without a replica",
-    "… seals undecided",
-    "… bucket deletions given up",
+    "… seals without a decision on the length",
+    "… bucket deletions abandoned",
     "… mutations refused by a write freeze",
     "… deletions and moves whose coordinator died",
-    "… attempts given up for their coordinators",
-    "… write freezes lifted by those who hold them",
-    "… write freezes that stand for good",
+    "… attempts aborted without their coordinator",
+    "… write freezes ended by the frozen datacenter",
+    "… permanent write freezes of deleted buckets",
     "… mirrors moved to another node",
     "… homes moved",
-    "… homes that stayed",
+    "… home moves abandoned",
     "… writes refused away from home",
     "webhook: stops or starts to respond",
     "webhook: the leader is replaced",
 ];
 
-/// Counters of the checkers, and of the events that they check.
+/// Counters of the checkers, and of the events that they check. A prefix such as C2 is the number of a check in
+/// docs/rules.md.
 pub const CHECKS: &[&str] = &[
     "C2 acknowledged <= winner, at the end",
     "C2 row is the greatest applied, each commit",
@@ -70,10 +72,10 @@ pub const CHECKS: &[&str] = &[
     "C2 a sealed volume commits nothing late (seal-keeps-acknowledged)",
     "C2 what is committed is synced on every replica",
     "C2 confirmed disks hold all that was acknowledged",
-    "C2 a datacenter with a disk left is not founded again",
-    "C2 a home has seen all that was taken before (home-takes-all-writes)",
+    "C2 a datacenter with a disk left is not initialised again",
+    "C2 a home has all writes that were accepted before (home-takes-all-writes)",
     "C3 equal fingerprints",
-    "C3 no difference but what is on its way",
+    "C3 differences are only writes in transit",
     "C4 nothing below a seen tombstone",
     "C5 a session sees what it has seen",
     "C5 a session's write beats what it has seen",
@@ -84,10 +86,10 @@ pub const CHECKS: &[&str] = &[
     "C11 remote stamp within the skew",
     "C12 lost metadata above W_meta",
     "C12 lost bytes above W_data",
-    "C12 watermarks only forward",
-    "C12 a lost disk is shown as such",
+    "C12 watermarks never move back",
+    "C12 a lost disk is reported as lost",
     "C12 writes after the last report are shown",
-    "C12 reclaimable only past its successor's bytes",
+    "C12 reclaimed only after the successor's bytes arrived",
     "C12 what is lost lies within the budget (loss-within-budget)",
     "… writes acknowledged with their copy",
     "… writes refused without a copy",
@@ -103,9 +105,9 @@ pub const CHECKS: &[&str] = &[
     "rollback-detected after a restore: refused or the same history",
     "… operations",
     "… operations acknowledged",
-    "… looks of waiting sessions",
-    "… sessions refused in time",
-    "… sessions that continued another",
+    "… retries of waiting sessions",
+    "… sessions refused at their timeout",
+    "… sessions that took over another session's token",
     "… multipart uploads completed",
     "C2 a webhook has every event in order (events-wait-for-accept)",
     "… events accepted by a webhook",
@@ -118,7 +120,7 @@ pub const REPAIR: &[&str] = &[
     "repair: the datacenter of the mirrors lost",
     "repair: a plan committed late",
     "… late plans refused",
-    "… copies that took their place",
+    "… repair copies completed",
     "C2 a replaced file is not the last one",
     "C8 every volume is whole after repair",
 ];

@@ -1,10 +1,10 @@
-//! Finds and deletes the needles (stored chunks) that failed writes left behind. Each partition commits a time, the
-//! horizon, and refuses new rows that refer to older needles. So an unreferenced needle can be deleted safely once it
-//! is older than the horizons of all partitions. This is the simulation's counterpart of `unused_needles` in
-//! `node/replication`.
+//! Finds and deletes the needles (stored chunks) that failed writes left behind. Each partition commits a timestamp,
+//! called its horizon. The partition then refuses new rows that refer to needles older than the horizon. So an
+//! unreferenced needle can be deleted safely once it is older than the horizons of all partitions. This is the
+//! simulation's counterpart of `unused_needles` in `node/replication`.
 //!
-//! Invariant (horizon-before-sweep): no committed row refers to a needle that was deleted before the commit. A
-//! datacenter whose disks were restored from an older copy does not search for unused needles.
+//! Invariant (horizon-before-sweep): a row is never committed after one of its needles was deleted. A datacenter whose
+//! disks were restored from an older copy does not search for unused needles.
 
 use std::collections::BTreeSet;
 
@@ -55,8 +55,8 @@ impl World {
         Ok(())
     }
 
-    /// Runs when a proposal is applied for the first time. If it has stored a row, checks that none of the row's
-    /// needles was deleted before.
+    /// Runs when a proposal is applied for the first time. If the proposal has stored a row, this function checks that
+    /// none of the row's needles is already deleted.
     pub fn check_needles(&mut self, datacenter: usize, operation_index: usize, outcome: &Outcome) -> Checked {
         self.tally.add("… writes refused behind a horizon", u64::from(*outcome == Outcome::TookTooLong));
         let is_new = matches!(outcome, Outcome::Stored { .. } | Outcome::PartStored | Outcome::Completed { .. });

@@ -14,13 +14,13 @@ use meridian_types::{FileGeneration, Timestamp, VolumeId};
 use crate::reclaim::MirrorDeletes;
 use crate::replicas::Replicas;
 
-/// A volume accepts no further appends beyond this size, so that each run fills several.
+/// A volume accepts no further appends beyond this size, so that each run fills several volumes.
 const VOLUME_BYTES_MAX: u64 = 40_000;
 
 #[derive(Debug, Clone)]
 pub struct Volume {
     pub id: VolumeId,
-    /// The node that orders its appends.
+    /// The node that determines the order of the appends to this volume.
     pub primary: usize,
     /// The datacenters that keep a copy.
     pub mirrored_to: Vec<usize>,
@@ -58,7 +58,7 @@ impl Volume {
     }
 
     pub fn is_open(&self) -> bool {
-        // Writers continue until the seal reaches the primary, which then refuses them.
+        // Writers continue to append until the primary learns of the seal. The primary then refuses their appends.
         let has_primary = self.replicas.as_ref().is_none_or(Replicas::has_primary);
         !self.full && !self.sealed && has_primary
     }
@@ -144,8 +144,8 @@ impl Volume {
 /// The copy of another datacenter's volume.
 #[derive(Debug, Clone, Default)]
 pub struct Mirror {
-    /// All bytes below this offset are durable, except for the ranges in `parked`, whose transfer failed and is retried
-    /// later.
+    /// All bytes below this offset are durable, except for the ranges in `parked`. The transfer of those ranges has
+    /// failed and is retried later.
     pub have: u64,
     /// The greatest committed offset that the source has reported.
     pub target: u64,
@@ -154,7 +154,7 @@ pub struct Mirror {
     pub parked: Vec<Range<u64>>,
     /// How many times in a row a fetched range has arrived corrupted.
     pub failed_checks: u32,
-    /// The id of the pending call that fetches a range, and the time at which it times out.
+    /// The id and the deadline of the pending call that fetches a range.
     pub fetching: Option<(u64, u64)>,
     pub deletes: MirrorDeletes,
 }

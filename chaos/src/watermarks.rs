@@ -1,6 +1,7 @@
 //! The probe is a check that runs at regular intervals. It determines which writes would be lost if a datacenter were
-//! destroyed now. These writes must be newer than the watermarks that the other datacenters report (C12): W_meta for
-//! metadata, and W_data for bytes. The probe also ends the run when everything is fully replicated.
+//! destroyed now. These writes must be newer than the watermarks that the other datacenters report (check C12). The
+//! watermarks are W_meta for metadata and W_data for bytes. The probe also ends the run when everything is fully
+//! replicated.
 //!
 //! Invariant: a probe changes nothing in the datacenters except the watermarks that they report.
 
@@ -49,7 +50,7 @@ impl World {
         known.watermark.set_meta(meta);
         let (before, now) = (known.reported, (meta, known.watermark.value()));
         known.reported = now;
-        self.tally.add("C12 watermarks only forward", 1);
+        self.tally.add("C12 watermarks never move back", 1);
         if now.0 < before.0 || now.1 < before.1 || now.1 > now.0.max(before.1) {
             let what = format!("watermarks {source}→{datacenter} went from {before:?} to {now:?}");
             return Err(Violation::new("C12", what));
@@ -64,7 +65,7 @@ impl World {
         for operation in self.operations.iter().filter(|operation| operation.datacenter == source) {
             let State::Acknowledged(stamp) = operation.state else { continue };
             if operation.forgotten {
-                continue; // already lost and reported when its disk was restored
+                continue; // already reported as lost when the disks of `source` were restored
             }
             let here = &self.oracle.datacenters[datacenter].groups[operation.group];
             if !here.applied.contains(&stamp) {

@@ -4,8 +4,8 @@
 //! This is a small simulation, separate from `World`. Each seed runs many instances of it. Clients write, the log is
 //! trimmed as far as the webhook allows, and the receiver sometimes fails. The leader can be replaced at any step.
 //!
-//! Invariant: the check does not rely on the log to know which events the webhook must receive. It expects an event for
-//! each change that was acknowledged to a client.
+//! Invariant: the check expects an event for each change that was acknowledged to a client. It does not derive the
+//! expected events from the log.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::{Checked, Violation};
 /// Each seed runs `WORLDS` instances of the simulation. Each instance runs `STEPS` steps with faults.
 const WORLDS: u32 = 12;
 const STEPS: u32 = 400;
-/// Number of steps without faults after which all events must have arrived.
+/// The number of final steps, which run without faults. After these steps, all events must have arrived.
 const STEPS_TO_END_MAX: u32 = 5_000;
 const KEYS: u64 = 4;
 const BUCKET: BucketId = BucketId([7; 16]);
@@ -37,7 +37,7 @@ struct World {
     machine: PlantedMachine<Sown>,
     kv: MemoryKv,
     delivery: EventDelivery<Sown>,
-    /// The effect that the delivery is waiting for.
+    /// The next effect to perform. `delivery` waits for its result.
     effect: DeliveryEffect,
     /// The events that were read last.
     events: Vec<ObjectEvent>,
@@ -50,7 +50,7 @@ struct World {
     received: BTreeMap<String, Vec<Stamp>>,
 }
 
-/// Runs the worlds of a seed.
+/// Runs all instances of the simulation for one seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
     let mut rng = Rng::new(seed ^ (u64::from(WORLDS) << 48));
     for _ in 0..WORLDS {

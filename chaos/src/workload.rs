@@ -21,7 +21,8 @@ use crate::run::SAFETY_MS;
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS};
 
-/// The object keys that all clients write, in byte order. Some share prefixes; a `0` sorts directly after a `/`.
+/// The object keys that all clients write, in byte order. Some keys share prefixes. The character `0` is used because
+/// it sorts directly after `/`.
 pub const KEYS: [&str; 14] =
     ["a", "a/1", "a/2", "a/b/1", "a/b/2", "a/b0", "a0", "b", "c/1", "c/2", "c/x/1", "c0", "e e", "\u{e9}/\u{1f600}"];
 /// The target number of operations in a run. A run reaches it only if the clients can make progress.
@@ -83,8 +84,8 @@ pub struct Operation {
 
 impl Operation {
     /// A proposal that deletes a bucket or moves its home names the attempt that has frozen the bucket's writes. If the
-    /// coordinator of the operation is gone, the proposal names this placeholder instead. The placeholder holds no
-    /// write freeze, so the proposal is refused.
+    /// coordinator of the operation is gone, the proposal names the placeholder that this function returns. The
+    /// placeholder holds no write freeze, so the proposal is refused.
     fn no_attempt(&self) -> WriteFreezeAttempt {
         WriteFreezeAttempt { datacenter: id_of(self.datacenter), attempt: RequestId([0; 16]) }
     }
@@ -98,7 +99,7 @@ enum Action {
 }
 
 impl World {
-    /// Some clients of one datacenter start operations.
+    /// Starts a few client operations in one random datacenter.
     pub fn next_operation(&mut self) -> Checked {
         let datacenter = self.rng.index(DATACENTERS);
         let operations = if self.serves(datacenter) { self.rng.between(1, 3) } else { 0 };

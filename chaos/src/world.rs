@@ -103,7 +103,7 @@ pub enum Event {
     StableTick {
         datacenter: usize,
     },
-    /// A datacenter checks for write freezes that were left behind.
+    /// A datacenter checks for write freezes that a coordinator has left behind.
     WriteFreezeTick {
         datacenter: usize,
     },
@@ -152,7 +152,8 @@ impl Ord for Scheduled {
     }
 }
 
-/// A bucket that the workload writes to, or one incarnation of it.
+/// A bucket that the workload writes to. If a bucket is deleted and created again, each incarnation has its own
+/// `SharedBucket`.
 pub struct SharedBucket {
     pub name: &'static str,
     pub id: BucketId,
@@ -172,7 +173,7 @@ pub struct World {
     pub keys: Vec<ObjectKey>,
     pub partitions: usize,
     pub tally: Tally,
-    /// The number that `name` returned last. `name` issues unique numbers, which are used as ids, for example of calls.
+    /// The last number that `World::name` returned. That method issues unique ids, such as the ids of calls.
     pub names: u64,
     /// The run is over: everything is fully replicated.
     pub converged: bool,
@@ -182,7 +183,7 @@ pub struct World {
     /// clock guard accepted are counted.
     pub believed_offset_ms_max: i64,
     pub disk_copies: BTreeMap<usize, DiskCopy>,
-    /// The bucket deletions and home moves in progress, by call number.
+    /// The calls in progress that delete a bucket or move its home, by call number.
     pub deletions: BTreeMap<u64, Deletion>,
     pub write_freeze_jobs: BTreeMap<u64, WriteFreezeJob>,
     pub homes: Homes,

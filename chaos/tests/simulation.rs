@@ -8,7 +8,7 @@ use meridian_chaos::{Failure, Options, PlantedBug, Report, Tally, run_seed};
 const SEEDS_DEFAULT: u64 = 500;
 /// One in this many seeds is run twice, to check that runs are deterministic.
 const REPEATED_EVERY: u64 = 50;
-/// With fewer seeds than this, some faults may never be drawn.
+/// With fewer seeds than this, some of the random faults may never occur.
 const SEEDS_FOR_EVERYTHING: u64 = 50;
 /// Each planted bug must be found within this many seeds.
 const SEEDS_FOR_A_BUG: u64 = 100;
@@ -59,7 +59,8 @@ fn every_planted_bug_is_detected() {
     }
 }
 
-/// Regression test. When more proposals waited for a leader than fit into one command, the simulation lost the rest.
+/// Regression test. Proposals are queued while there is no leader. If they did not all fit into one command, the
+/// simulation used to lose the remaining proposals.
 #[test]
 fn proposals_queued_without_a_leader_all_get_responses() {
     must(run_seed(389, Options::default()));

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Changes the nodes of a cluster in Kubernetes (see README.md). The script needs `meridian` and `kubectl`, whose default
-# namespace must be that of the release. DIRECTORY is the output of `meridian init`, including the CA's key.
+# Changes the nodes of a cluster in Kubernetes (see README.md). The script needs `meridian` and `kubectl`. The default
+# namespace of `kubectl` must be the namespace of the Helm release. DIRECTORY is the directory that `meridian init`
+# wrote. It must include the CA's key.
 #
 #   nodes.sh secrets DIRECTORY [DATACENTER...]  create or update the Secrets of all nodes
 #   nodes.sh add DIRECTORY DATACENTER           add a node in a new pod
-#   nodes.sh replace DIRECTORY POD              replace the node of a pod whose disk is lost by one with an empty disk
-#   nodes.sh remove DIRECTORY DATACENTER        move the data of the last pod to the others, and remove it
+#   nodes.sh replace DIRECTORY POD              after a pod has lost its disk, give it a new node with an empty disk
+#   nodes.sh remove DIRECTORY DATACENTER        move the last pod's data to the other pods, then remove that pod
 #
 # The first node of a pod has the name of the pod. Names of removed nodes are never reused, so the later nodes of the
 # pod dc-a-2 are dc-a-2-r2, dc-a-2-r3 and so on. An interrupted command can be repeated.
@@ -58,7 +59,8 @@ host_of() { # host_of POD ADDRESS
     echo "$host"
 }
 
-# Stores the directory of the pod's node as a Secret. The key of a file is its path, with slashes replaced by dots.
+# Stores the directory of the pod's node as a Secret. In the Secret, each file is named by its path, with slashes
+# replaced by dots.
 apply_secret() {
     local pod=$1 node home file files=()
     node=$(current_node "$pod")
@@ -87,7 +89,7 @@ is_removed() {
 command=$1 directory=$(realpath "$2") subject=${3:-}
 [ -e "$directory/ready.json" ] || fail "$directory has no ready.json: name the directory that 'meridian init' wrote"
 [ "$command" = secrets ] || [ -n "$subject" ] ||
-    fail "$command needs a third argument: a datacenter, or for replace a pod"
+    fail "$command needs a third argument: a pod for 'replace', otherwise a datacenter"
 
 case "$command" in
     secrets)
@@ -113,13 +115,13 @@ case "$command" in
         fi
         apply_secret "$pod"
         kubectl scale statefulset "$subject" --current-replicas="$replicas" --replicas="$((replicas + 1))"
-        echo "Set nodes: $((replicas + 1)) for $subject in the values of the release, too."
+        echo "Also set 'nodes: $((replicas + 1))' for $subject in the values of the Helm release."
         ;;
     replace)
         pod=$subject
         if [ "$(kubectl get pod "$pod" --ignore-not-found \
             -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = True ]; then
-            advice="To move it to another disk, add a node and remove this one"
+            advice="To move its data to another disk, add a new node and remove the old node"
             fail "the pod $pod is ready: its node is not lost. $advice"
         fi
         old=$(current_node "$pod")
@@ -149,7 +151,7 @@ case "$command" in
         kubectl scale statefulset "$subject" --current-replicas="$replicas" --replicas="$((replicas - 1))"
         kubectl delete secret "$pod" --ignore-not-found
         kubectl delete persistentvolumeclaim "data-$pod" --ignore-not-found --wait=false
-        echo "Set nodes: $((replicas - 1)) for $subject in the values of the release, too."
+        echo "Also set 'nodes: $((replicas - 1))' for $subject in the values of the Helm release."
         ;;
     *) fail "unknown command $command" ;;
 esac

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make helm-test`: checks the Helm chart, and the script that changes nodes: test.sh BINARY
+# `make helm-test`: checks the Helm chart and nodes.sh, the script that changes nodes. Usage: test.sh BINARY
 #
 # 1. helm lint and helm template succeed with the default values and with those of helm/test-values.yaml.
 # 2. A real Kubernetes API server accepts every object, at the installation and when the number of nodes changes. No
@@ -59,11 +59,12 @@ for values in meridian/values.yaml test-values.yaml; do
     helm template test meridian --namespace meridian -f "$values" >"$work/manifests.yaml"
 done
 helm template test meridian --set 'datacenters[0].name=DC_A' >/dev/null 2>&1 &&
-    fail "a wrong name of a datacenter should be refused"
+    fail "an invalid datacenter name should be refused"
 grep -q 'path: dc-b-1/tls/node.key' "$work/manifests.yaml" || fail "the Secrets of the nodes are not mounted"
 
 echo "== a Kubernetes API server"
-# Finds a range of ports that no other test uses. The range is locked as in tests/src/ports.rs until this script ends.
+# Finds a range of ports that no other test uses. The range stays locked until this script ends. The locks are the same
+# as in tests/src/ports.rs.
 locks="${TMPDIR:-/tmp}/meridian-test-ports"
 mkdir -p "$locks"
 is_free() { # FIRST_PORT
@@ -110,7 +111,7 @@ template() { kubectl get statefulset dc-a -o 'jsonpath={.spec.template}'; }
 before=$(template)
 helm upgrade test meridian --namespace meridian -f test-values.yaml --set 'datacenters[0].nodes=4' >/dev/null ||
     fail "helm upgrade"
-[ "$(template)" = "$before" ] || fail "another node should not restart the present ones"
+[ "$(template)" = "$before" ] || fail "adding a node should not restart the existing nodes"
 helm upgrade test meridian --namespace meridian -f test-values.yaml >/dev/null
 
 echo "== nodes are added, replaced and removed"
@@ -156,7 +157,7 @@ is_state() { [ "$(state_of "$1")" = "$2" ]; }
 for pod in dc-a-1 dc-a-2 dc-a-3; do run_pod "$pod"; done
 wait_until "three nodes are members" is_state dc-a-3 "member live"
 wait_until "the datacenter is ready" meridian ready --endpoint "http://127.0.0.1:$((port_base + 1))"
-# A new cluster refuses to add nodes for some seconds, until it knows that all of its nodes support that.
+# For its first seconds, a cluster refuses to add nodes. It does not know yet that all nodes support this operation.
 wait_until "a node can be added" ./nodes.sh add "$work/cluster" dc-a
 [ "$(kubectl get statefulset dc-a -o 'jsonpath={.spec.replicas}')" = 4 ] ||
     fail "the StatefulSet should have a fourth pod"
@@ -177,5 +178,5 @@ stop_pod TERM dc-a-4
 [ "$(kubectl get statefulset dc-a -o 'jsonpath={.spec.replicas}')" = 3 ] ||
     fail "the StatefulSet should have three pods again"
 kubectl get secret dc-a-4 >/dev/null 2>&1 && fail "the Secret of the removed node should be gone"
-wait_until "the datacenter is ready without it" meridian ready --endpoint "http://127.0.0.1:$((port_base + 1))"
+wait_until "the datacenter is ready without dc-a-4" meridian ready --endpoint "http://127.0.0.1:$((port_base + 1))"
 echo "helm: passed in $SECONDS s"

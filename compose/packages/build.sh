@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make dist`: makes the files of a release from a binary: build.sh BINARY DIRECTORY
+# `make dist`: makes the files of a release from a binary. Usage: build.sh BINARY DIRECTORY
 #
 #   meridian_VERSION_ARCH.deb             Debian and Ubuntu, with a systemd unit
 #   meridian-VERSION-linux-ARCH.tar.gz    the program alone, for other distributions
@@ -7,7 +7,7 @@
 #   meridian-VERSION-linux-ARCH.cdx.json  the software bill of materials (CycloneDX)
 #   SHA256SUMS                            the checksums of these files
 #
-# Between releases VERSION contains the date and the commit. The same binary gives the same files.
+# If the commit is not a release, VERSION contains its date and its hash. The same binary gives the same files.
 set -euo pipefail
 binary=$(realpath "${1:?usage: build.sh BINARY DIRECTORY}")
 mkdir -p "${2:?usage: build.sh BINARY DIRECTORY}"
@@ -21,7 +21,7 @@ umask 022
 case "$(readelf -h "$binary" | sed -n 's/.*Machine: *//p')" in
     *X86-64*) arch=amd64 ;;
     AArch64) arch=arm64 ;;
-    *) echo "error: $binary is for a processor without packages" >&2; exit 1 ;;
+    *) echo "error: $binary is not for amd64 or arm64, the only supported architectures" >&2; exit 1 ;;
 esac
 release=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 commit=$(git rev-parse --short=12 HEAD 2>/dev/null || true)
@@ -33,7 +33,7 @@ if [ -n "$commit" ] && ! git tag --points-at HEAD | grep -qx "v$release"; then
 fi
 name="meridian-$version-linux-$arch"
 
-# Separates the debug symbols from the program. The program keeps their file name and checksum for debuggers.
+# Moves the debug symbols to a separate file. The program records the name and checksum of that file for debuggers.
 objcopy --only-keep-debug --compress-debug-sections=zlib "$binary" "$out/$name.debug"
 objcopy --strip-all --add-gnu-debuglink="$out/$name.debug" "$binary" "$work/meridian"
 chmod 0755 "$work/meridian"
@@ -61,7 +61,7 @@ License: Apache-2.0
  The full text is in /usr/share/common-licenses/Apache-2.0.
  The licences of the included libraries are in sbom.cdx.json.gz.
 END
-if completion=$("$work/meridian" completion bash 2>/dev/null); then # This fails for another architecture.
+if completion=$("$work/meridian" completion bash 2>/dev/null); then # This fails for a cross-compiled binary.
     install -d "$root/usr/share/bash-completion/completions"
     echo "$completion" >"$root/usr/share/bash-completion/completions/meridian"
 fi

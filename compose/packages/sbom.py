@@ -1,7 +1,7 @@
 """Prints the software bill of materials of the program in the format CycloneDX 1.5: sbom.py VERSION [COMMIT]
 
-It contains the crates of Cargo.lock that `meridian` needs, without those that only tests use. Licences come from the
-sources of the crates in Cargo's cache, so run a build first. The C and C++ libraries (RocksDB, zstd, lz4,
+The output lists the crates of Cargo.lock that `meridian` needs. Crates that only tests use are omitted. Licences come
+from the sources of the crates in Cargo's cache, so run a build first. The C and C++ libraries (RocksDB, zstd, lz4,
 jemalloc, AWS-LC) are part of the crates whose names end with `-sys`.
 """
 

@@ -4,8 +4,8 @@
 # that `purge` leaves only the data, and that a new installation can use that data. systemd does not run in the
 # container, so the test runs the unit's command as the unit's user.
 #
-# It uses a running container engine or starts one (compose/engine.sh). If neither is possible, only the files are
-# checked, and the rest is reported as skipped with the reason.
+# The test uses a running container engine or starts one (compose/engine.sh). If neither is possible, the test checks
+# only the package files. It reports that the other checks were skipped, and why.
 set -euo pipefail
 binary=$(realpath "${1:?usage: test.sh BINARY}")
 cd "$(dirname "$0")/../.."
@@ -50,7 +50,7 @@ fi
 # start-node must find the configuration of a single node, and must refuse to choose between several.
 mkdir -p "$work/etc/dc-a/dc-a-1" "$work/etc/dc-b/dc-b-1"
 start_node() { MERIDIAN_ETC="$work/etc" MERIDIAN_BIN=echo compose/packages/start-node 2>&1 || true; }
-start_node | grep -q "has no node.toml" || fail "start-node should miss a configuration"
+start_node | grep -q "has no node.toml" || fail "start-node should report the missing configuration"
 touch "$work/etc/dc-a/dc-a-1/node.toml"
 [ "$(start_node)" = "node --config $work/etc/dc-a/dc-a-1/node.toml" ] || fail "start-node should find the only node"
 touch "$work/etc/dc-b/dc-b-1/node.toml"
@@ -83,7 +83,7 @@ install_package() {
 began=$SECONDS
 install_package
 [ "$(inside stat -c '%U %a' /etc/meridian /var/lib/meridian | sort -u)" = "meridian 700" ] ||
-    fail "directories are not the service's alone"
+    fail "the directories must belong to the user meridian and have mode 700"
 inside test -e /etc/systemd/system/multi-user.target.wants/meridian.service || fail "the service is not enabled"
 
 # Runs the command of the systemd unit with the unit's environment and user, and waits until the node is ready.
@@ -115,9 +115,9 @@ echo "== two commands, and an object over TLS ($((SECONDS - started)) s)"
 # These commands follow compose/packages/README.md. Clients reach the container's published port as `localhost`.
 inside meridian init --dir /etc/meridian --datacenters 1 --tls --address localhost >/dev/null
 [ -z "$(inside find /etc/meridian ! -user meridian)" ] ||
-    fail "init should leave its files to the owner of /etc/meridian"
+    fail "the files that init writes should belong to the owner of /etc/meridian"
 start_service
-inside meridian status >/dev/null || fail "status should find the cluster of the package"
+inside meridian status >/dev/null || fail "'meridian status' should find the cluster in /etc/meridian"
 inside meridian user create ann --access-key ANNEXAMPLEKEY --secret-key ann-example-secret >/dev/null
 docker cp "$container:/etc/meridian/ca/ca.pem" "$work/ca.pem" >/dev/null
 port=$(docker port "$container" 9000/tcp | sed -n '1s/.*://p')
@@ -138,7 +138,7 @@ with_one_retry() {
     until [ -e "$work/restarted" ] || [ ! -d "$work" ]; do sleep 0.1; done
     s3_once "$@"
 }
-client() { # NAME: writes and reads objects, and lists them in a file
+client() { # client NAME: writes and reads objects, and records their keys in a file
     local number after=0
     for ((number = 0; after < 3; number++)); do
         [ ! -e "$work/restarted" ] || after=$((after + 1))

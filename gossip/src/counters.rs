@@ -44,7 +44,7 @@ impl DropReason {
         DropReason::Incomplete,
     ];
 
-    /// The name in metrics; it must not change.
+    /// The name of the reason in metrics. These names must not change.
     pub fn name(self) -> &'static str {
         match self {
             DropReason::Oversize => "oversize",
@@ -61,7 +61,7 @@ impl DropReason {
     }
 }
 
-/// Counts since the start of the membership.
+/// The counts since this node started to gossip.
 #[derive(Debug, Default)]
 pub struct GossipCounters {
     received: AtomicU64,

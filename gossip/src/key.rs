@@ -8,7 +8,7 @@ use meridian_types::{ClusterId, DatacenterId};
 use parking_lot::RwLock;
 use zeroize::Zeroizing;
 
-/// HKDF's salt: separates this key from any other that is derived from the cluster's secret.
+/// The HKDF salt. It makes the gossip key differ from all other keys that are derived from the cluster's secret.
 const SALT: &[u8] = b"meridian gossip key v1";
 
 /// An AES-256-GCM key. It is never printed, and it is wiped from memory when it is dropped.

@@ -3,13 +3,14 @@
 //! datacenter's gossip key.
 //!
 //! Gossip is advisory; only the control group makes decisions. This crate stores nothing on disk, and no durable state
-//! may depend on it.
+//! may depend on gossip.
 //!
 //! Invariants:
 //! - No part of a datagram is interpreted before it has been decrypted and authenticated with our key, and a datagram
 //!   is accepted at most once (datagram-taken-once).
-//! - A bad datagram is dropped and counted by its reason. It never ends the gossip task.
-//! - The values that a node may publish are bounded, and so is the memory for senders and partly received messages.
+//! - A bad datagram is dropped and counted by the reason for dropping it. A bad datagram never ends the gossip task.
+//! - The number and size of the values that a node may publish are limited. The memory for tracking senders and partly
+//!   received messages is limited too.
 
 mod counters;
 mod key;

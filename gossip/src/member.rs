@@ -22,9 +22,9 @@ pub struct Member {
     pub name: NodeName,
     /// The node's boot counter.
     pub boot_counter: u64,
-    /// The address that it gossips on.
+    /// The node's gossip address.
     pub gossip: SocketAddr,
-    /// Whether the node has been heard from recently. Always true for this node.
+    /// Whether the node has been heard from recently. Always true for the local node.
     pub live: bool,
     /// The values that it publishes.
     pub values: BTreeMap<String, String>,

@@ -4,8 +4,7 @@
 //! node's published values to chitchat. Both tasks end with `shutdown` or when the membership is dropped.
 //!
 //! chitchat identifies a node by a string, its `node_id`. We use the format `DATACENTER.NODE.NAME`. The node's boot
-//! counter serves as chitchat's `generation_id`, so that a restarted node is distinguished from its earlier boot at
-//! once.
+//! counter serves as chitchat's `generation_id`, so that chitchat immediately recognises a node that has restarted.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,18 +30,19 @@ use crate::member::{Member, Membership, OwnValues, ValueError};
 use crate::seal::{Opener, Sealer, Sender};
 use crate::transport::SealedTransport;
 
-/// How often a node gossips. At one second, a node in a cluster of three uses less than a thousandth of a core.
+/// How often a node gossips. With an interval of one second and three nodes, each node uses less than a thousandth of a
+/// core.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
-/// A datagram whose sender's clock differs from ours by more than this is dropped: either the clock is broken, or the
-/// datagram was captured and replayed.
+/// A datagram is dropped if its timestamp differs from our clock by more than this. In that case either a clock is
+/// wrong, or the datagram was captured and replayed.
 const CLOCK_DIFFERENCE_MS_MAX_DEFAULT: u64 = 60_000;
-/// A node counts as dead when no heartbeat arrives for this many times its mean heartbeat interval. The value is high
-/// enough that a process that was paused for some seconds on a busy machine does not flap.
+/// A node counts as dead when no heartbeat arrives for this many times its mean heartbeat interval. A busy machine can
+/// pause a process for some seconds. The value is high enough that such a pause does not mark the node as dead.
 const DEAD_AFTER_MEAN_INTERVALS: f64 = 12.0;
 /// The number of heartbeats over which the mean is taken.
 const HEARTBEATS_KEPT: usize = 128;
-/// A gap between heartbeats of more than this many gossip intervals counts as a failure. It is left out of the mean
-/// heartbeat interval.
+/// A gap between heartbeats of more than this many gossip intervals counts as a failure. Such a gap is left out of the
+/// mean heartbeat interval.
 const SAMPLE_INTERVALS_MAX: u32 = 10;
 /// A dead node is forgotten after 15 minutes. Until then its entry is part of every message.
 const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
@@ -65,7 +65,7 @@ pub struct GossipConfig {
     pub boot_counter: u64,
     /// The address to receive on. Port 0 selects a free one.
     pub listen: SocketAddr,
-    /// The address that others send to, if it is not `listen`. Port 0 stands for the bound port.
+    /// The address that other nodes send to, if it differs from `listen`. Port 0 stands for the bound port.
     pub advertise: Option<SocketAddr>,
     /// The addresses of the members to contact first, as `HOST:PORT`. The list may include this node's own address.
     pub seeds: Vec<String>,
@@ -121,7 +121,7 @@ pub struct ChitchatMembership {
     keeper: Mutex<Option<Keeper>>,
 }
 
-/// The values of this node, and the notification that they have changed.
+/// The values that this node publishes, and the notification that they have changed.
 #[derive(Default)]
 struct Own {
     values: Mutex<OwnValues>,

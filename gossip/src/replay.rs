@@ -1,11 +1,11 @@
-//! Refuses datagrams that were accepted before (datagram-taken-once). It keeps a sliding window of sequence numbers for
-//! each boot of each sender, as in IPsec (RFC 6479 describes the idea).
+//! Refuses datagrams that were accepted before (datagram-taken-once). This module keeps a sliding window of sequence
+//! numbers for each boot of each sender, as in IPsec (RFC 6479 describes the idea).
 //!
 //! Only datagrams that were decrypted and authenticated reach this module, so that an outsider can't move a window or
 //! fill the memory.
 
-/// The size of the window. A late datagram is accepted only if the difference between the greatest sequence number seen
-/// and its own is less than this size.
+/// The size of the window. A late datagram is accepted only if its sequence number is greater than
+/// `greatest - WINDOW_LENGTH`, where `greatest` is the greatest sequence number seen so far.
 pub(crate) const WINDOW_LENGTH: u64 = u128::BITS as u64;
 
 /// The sequences seen from one sender in one of its boots.
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_incarnation_resets_the_window_and_ends_the_old_one() {
+    fn a_new_boot_resets_the_window_and_earlier_boots_are_rejected() {
         let mut window = ReplayWindow::new();
         assert!(window.take(7, 500) && window.take(8, 1));
         assert!(!window.take(7, 501), "a datagram from before the restart must be rejected");

@@ -39,7 +39,8 @@ const PART_SIZE_MAX: usize = DATAGRAM_SIZE_MAX - OVERHEAD;
 const PARTS_MAX: u8 = 3;
 /// Largest message.
 pub(crate) const MESSAGE_SIZE_MAX: usize = PART_SIZE_MAX * PARTS_MAX as usize;
-/// Maximum number of senders whose windows are kept. Beyond that, the sender that has been silent longest is evicted.
+/// Maximum number of senders whose replay windows are kept. Beyond that, the sender that has been silent longest is
+/// evicted.
 const SENDERS_MAX: usize = 4096;
 
 /// A node in one of its boots, as named in its datagrams.

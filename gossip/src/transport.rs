@@ -1,8 +1,9 @@
 //! Implements chitchat's transport over one UDP socket. Every datagram is sealed (encrypted and authenticated).
 //!
 //! Invariants: neither `send` nor `recv` ever returns an error. An error from `recv` would end the gossip task
-//! permanently, and an error from `send` would add a log line each second while a peer is down. Both count errors
-//! instead. The future of `recv` may be dropped without losing a datagram that was taken from the socket.
+//! permanently, and an error from `send` would add a log line each second while a peer is down. Both functions count
+//! errors instead of returning them. The future of `recv` may be dropped without losing a datagram that was taken from
+//! the socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Runs members over real UDP sockets on the loopback interface. Tests which nodes see each other, and which datagrams
-//! are dropped.
+//! Runs gossip members that communicate over real UDP sockets on the loopback interface. Tests which nodes see each
+//! other, and which datagrams are dropped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ async fn three_members_see_each_other_and_their_states() {
 }
 
 #[tokio::test]
-async fn stopped_member_is_detected_and_rejoins_with_a_new_incarnation() {
+async fn a_stopped_member_is_detected_and_rejoins_with_a_higher_boot_counter() {
     let first = start(config(1, 1, &[])).await;
     let second = start(config(2, 1, &[first.address()])).await;
     let third = start(config(3, 1, &[first.address()])).await;
@@ -124,8 +124,9 @@ async fn a_member_of_another_cluster_or_with_a_wrong_clock_is_ignored() {
     assert_eq!(first.members().len(), 1);
 }
 
-/// Starts a member with our socket as its seed, and captures its first datagram. Then stops the member, so that any
-/// later datagram from it is a replay. Returns the socket too.
+/// Starts a member whose seed address is a socket of the test, and captures the first datagram that the member sends.
+/// Then stops the member, so that the test can replay the datagram without other traffic from that member. Returns the
+/// socket and the datagram.
 async fn capture(node: u32, boot_counter: u64) -> (UdpSocket, Vec<u8>) {
     let ear = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let from = start(config(node, boot_counter, &[ear.local_addr().unwrap()])).await;
@@ -149,7 +150,7 @@ async fn replayed_datagrams_are_ignored() {
         ear.send_to(&datagram, target.address()).await.unwrap();
     }
     until_dropped(&target, DropReason::Replayed, 3).await;
-    // After the sender's restart, nothing of its earlier boot is accepted.
+    // Once a datagram from the restarted sender has arrived, datagrams from before the restart are dropped.
     ear.send_to(&next_life, target.address()).await.unwrap();
     ear.send_to(&datagram, target.address()).await.unwrap();
     until_dropped(&target, DropReason::Replayed, 4).await;

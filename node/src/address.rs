@@ -1,9 +1,10 @@
-//! `host:port` from `node.toml`: the address that other nodes connect to, which also determines the address to bind.
+//! An address of the form `host:port` in `node.toml`. Other nodes connect to this address. It also determines the local
+//! address on which the node listens.
 //!
 //! The host is an IP address or a DNS name. A name is resolved again for each connection, so that a machine or
 //! container can change its address.
 //!
-//! Invariants: the host is an IP address or letters, digits, `-`, `_` and `.`; the port is not 0.
+//! Invariants: a host name contains only letters, digits, `-`, `_` and `.`; the port is not 0.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_and_names_survive_their_text_form() {
+    fn valid_addresses_round_trip_and_invalid_addresses_are_rejected() {
         for text in ["127.0.0.1:9000", "[::1]:9000", "dc-a-1:9002", "node_1.dc-a.example:65535"] {
             assert_eq!(text.parse::<Address>().unwrap().to_string(), text);
         }

@@ -1,6 +1,6 @@
-//! How a starting node joins its datacenter. Its disk may have been replaced or restored from an older copy. So the
-//! node takes part in no raft group before other nodes have confirmed that its disk is the one that they remember (rule
-//! `intact-disks-confirm`).
+//! How a starting node joins its datacenter. The node's disk may have been replaced or restored from an older copy. So
+//! other nodes must first confirm that the node still has the disk that they remember. Until then, the node takes part
+//! in no raft group (rule `intact-disks-confirm`).
 //!
 //! `meridian_topology::awaited_confirmations` decides whose confirmations are needed. Those nodes report the boot
 //! counter that they have recorded for this node, and `Identity` compares it with the counter on this node's disk. This
@@ -8,7 +8,7 @@
 //!
 //! To found a datacenter means to create its raft groups. If all disks of this datacenter were lost but other
 //! datacenters remember it, the datacenter is founded again: its raft groups are created anew (`one-founding-again`).
-//! `meridian_topology::judge_lost_disks` decides that, once every node has responded.
+//! `meridian_topology::judge_lost_disks` makes this decision after every node has responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -38,24 +38,24 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
 
 /// This text and the next two are advice for the operator when the awaited nodes do not respond.
 const START_ANOTHER: &str = "this node's disk is empty; only another datacenter can determine whether the disk was \
-    lost, and none of those that could know responds: start another datacenter";
+    lost, but no datacenter that could know this has responded: start another datacenter";
 const RESTART_GROUPS: &str = "if they are lost for good, see `meridian repair restart-groups --help`";
 const START_EMPTY: &str = "all disks of this datacenter that have responded are empty; if the disks of the \
     remaining nodes are lost too, start those nodes with empty disks, and the datacenter gets its data back from the \
     other datacenters";
 
-/// How long a node with an empty disk waits for a response from a datacenter that might remember it. The wait ends
-/// early if all datacenters have responded. If the wait times out, the node assumes that its datacenter is new, but
-/// only if it has the founding mark (`founders-bootstrap`). The mark is a file that `meridian init` writes and that is
-/// deleted after the first confirmed boot.
+/// How long a node with an empty disk waits for responses from other datacenters, which might remember the node. The
+/// wait ends early if all datacenters have responded. If the wait times out and the node has the founding mark, the
+/// node assumes that its datacenter is new (`founders-bootstrap`). The founding mark is a file that `meridian init`
+/// writes. It is deleted after the first confirmed boot.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
 
 /// The error with which a removed node stops. If removed nodes could start, several of them could form a second
 /// instance of their datacenter, while the real one has continued without them.
-const REMOVED: &str = "the other nodes do not accept this one: it was removed from its datacenter, and can't come \
+const REMOVED: &str = "the other nodes refuse this node: it was removed from its datacenter, and can't come \
     back; its disk is left as it is";
 
-/// A node stops with `REMOVED` if all other nodes that respond have refused it for this long.
+/// A node stops with `REMOVED` if it has received only refusals from the other nodes for this long.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 
 /// The state of this node's disk, as reported to other nodes that boot.
@@ -82,8 +82,8 @@ impl OwnDisk {
         Self { datacenter, store, is_confirmed, booting: Arc::new(Mutex::new(booting)) }
     }
 
-    /// Makes the learned cluster map and incarnation available to other booting nodes. All nodes that found a
-    /// datacenter again must use the same map.
+    /// Makes the learned cluster map and incarnation available to other booting nodes. When a datacenter is founded
+    /// again, all its nodes must use the same map.
     fn learned(&self, map: Option<DatacenterMap>, founding: Option<Incarnation>) {
         *self.booting.lock() = Booting { map, founding };
     }
@@ -93,8 +93,8 @@ impl OwnDisk {
         self.is_confirmed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the function that responds to another booting node with what this node remembers of it. The function
-    /// reads the control group's rows from disk, so it works before that group runs.
+    /// Returns the function that handles queries from booting nodes. It reports what this node remembers about the
+    /// caller. The function reads the control group's rows from disk, so it works before that group runs.
     pub fn memory(&self) -> BootMemory {
         let (own, store, is_confirmed) = (self.datacenter, self.store.clone(), Arc::clone(&self.is_confirmed));
         let booting = Arc::clone(&self.booting);
@@ -143,8 +143,8 @@ pub struct ConfirmedBoot {
 
 /// Whether a datacenter is founded again.
 enum Founding {
-    /// No new founding is needed. Either the datacenter is not founded again, or this node has already decided to found
-    /// it again.
+    /// No new founding is needed. Either the datacenter does not have to be founded again, or this node has already
+    /// decided on a new founding during an earlier round or boot.
     No,
     /// All nodes that have responded have empty disks. The decision waits for the nodes in this set.
     Awaits(BTreeSet<NodeId>),
@@ -155,8 +155,8 @@ enum Founding {
 /// known, which means that the datacenter is not new.
 fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding {
     if boot.disk != DiskState::Unused || reports.is_remembered_here {
-        // Either this disk is not empty, or other nodes of the datacenter remember this node and so still have their
-        // state.
+        // Either this disk is not empty, or another node of the datacenter remembers this node. A node that remembers
+        // this node has not lost its own disk.
         return Founding::No;
     }
     let begun = reports.foundings.values().copied().max();
@@ -170,8 +170,8 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
         }
         // No other datacenter reports a boot of this node: either the node has never contacted another datacenter, or
         // none is reachable now. If the datacenter has a cluster map, the node follows the decision of the other nodes
-        // of the datacenter. If it assumed instead that the datacenter is new, it would initialise its disk, and the
-        // other nodes would mistake its disk for a surviving one.
+        // of the datacenter. The node must not assume that the datacenter is new, because it would then initialise its
+        // disk. The other nodes would wrongly conclude that this disk has survived.
         (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Founding::No,
         (None, Some(begun)) => RememberedBoot { boot_counter: 0, incarnation: Incarnation(begun.0.saturating_sub(1)) },
         (None, None) => {
@@ -194,7 +194,7 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
 }
 
 /// Calls the other nodes until enough of them have confirmed this boot. If another node has a newer cluster map, `map`
-/// and `config` adopt it, and the nodes that it names are queried.
+/// and `config` are updated, and the nodes in the newer map are queried.
 ///
 /// # Errors
 /// If the disk was restored from an older copy or replaced, if the node was removed from its datacenter, or if too few
@@ -226,7 +226,8 @@ pub async fn confirm(
         let (voters, nodes) = (map.groups().control.into_iter().collect(), map.started());
         let boot = Boot { node: config.member.id, disk: identity.disk(), voters: &voters, nodes: &nodes };
         let founding = founding(boot, &reports, map.is_committed());
-        // An empty disk may be new, or may replace a lost one. Only another datacenter can determine which.
+        // An empty disk may belong to a new datacenter, or it may replace a lost disk. Only another datacenter can
+        // distinguish the two cases.
         let is_empty =
             boot.disk == DiskState::Unused && !reports.siblings.values().any(|disk| *disk == DiskState::Intact);
         let is_unheard = reports.remembering_datacenters == 0 && reports.datacenters < config.others.len();
@@ -236,7 +237,8 @@ pub async fn confirm(
             Founding::No => awaited_confirmations(Sound, boot, &reports.siblings),
             Founding::Awaits(silent) => silent.clone(),
             Founding::Again(_) => {
-                // All nodes must found the same groups, so wait for those that have another version of the cluster map.
+                // All nodes must create the same raft groups. So wait while any node has a different version of the
+                // cluster map.
                 let version = map.version(config.datacenter.id);
                 let others = reports.map_versions.iter().filter(|(_, known)| **known != version);
                 others.map(|(node, _)| *node).collect()
@@ -278,7 +280,7 @@ pub async fn confirm(
             bail!("too few nodes confirm that this node's disk is the one that they know; start {names}; {advice}");
         }
         if awaited != awaited_before {
-            tracing::warn!(waits_for = %names, advice, "this node votes once more disks have confirmed its boot");
+            tracing::warn!(waits_for = %names, advice, "this node can't vote until more nodes confirm its boot");
             awaited_before = awaited;
         }
         earlier = reports;
@@ -302,8 +304,9 @@ fn forget_founding(mark: &Path) {
 mod tests {
     use super::*;
 
-    /// Returns the decision of node 1, which has an empty disk, in a datacenter of three nodes. `siblings` lists each
-    /// other node with the state of its disk and, if it is founding the datacenter again, the incarnation that it uses.
+    /// Returns the decision of node 1, which has an empty disk, in a datacenter of three nodes. `siblings` lists the
+    /// other nodes with the states of their disks. If a node is founding the datacenter again, its entry also has the
+    /// new incarnation.
     fn judge(
         remembered: Option<(u64, u32)>,
         last: u32,
@@ -335,7 +338,7 @@ mod tests {
     const INTACT: DiskState = DiskState::Intact;
 
     #[test]
-    fn all_nodes_found_their_datacenter_under_the_same_new_incarnation() {
+    fn all_nodes_choose_the_same_incarnation_for_a_new_founding() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];
         assert_eq!(again(&judge(Some((7, 0)), 0, true, &empty)), Some(1));
         assert_eq!(again(&judge(Some((7, 0)), 2, true, &empty)), Some(3), "a later known incarnation");
@@ -343,13 +346,13 @@ mod tests {
         assert_eq!(again(&judge(Some((7, 0)), 3, true, &begun)), Some(3), "it must join the begun founding");
         assert_eq!(again(&judge(None, 3, true, &begun)), Some(3), "also if nobody remembers this node");
         let earlier = [(2, INTACT, Some(2)), (3, EMPTY, None)];
-        assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Founding::No), "the disk of node 2 is left");
+        assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Founding::No), "node 2 still has its disk");
     }
 
     /// If this node assumed that its datacenter is new, the other nodes would mistake this node's disk for a surviving
     /// one, and refuse to start.
     #[test]
-    fn a_node_that_no_peer_remembers_does_not_take_its_lost_datacenter_for_new() {
+    fn a_node_unknown_to_its_peers_does_not_assume_that_its_lost_datacenter_is_new() {
         let empty = [(2, EMPTY, None), (3, EMPTY, None)];
         assert!(matches!(judge(None, 0, true, &empty), Founding::Awaits(others) if others.len() == 2));
         assert!(matches!(judge(None, 0, false, &empty), Founding::No), "a new datacenter");

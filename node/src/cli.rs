@@ -36,7 +36,7 @@ const EVERYWHERE: &str = "Options of every command";
 #[derive(Debug, Clone, Args)]
 pub struct ConnectionArgs {
     /// The ready.json that `meridian init` or `meridian dev` wrote. It contains the addresses and the administrator's
-    /// keys. Without it, commands use the cluster of `meridian dev`, or the one in /etc/meridian.
+    /// keys. Without this option, commands use the cluster of `meridian dev`, or the cluster in /etc/meridian.
     #[arg(long, global = true, env = "MERIDIAN_READY_FILE", value_name = "F", help_heading = EVERYWHERE)]
     pub ready_file: Option<PathBuf>,
     /// The REST address of one node, such as http://127.0.0.1:9001. The keys are read from MERIDIAN_ACCESS_KEY and
@@ -68,10 +68,11 @@ pub enum Command {
     Repair(RepairCommand),
     /// Run a whole cluster in one process, for evaluation and development.
     Dev(DevArgs),
-    /// Show the nodes, partitions and volumes of a datacenter. Exit code 0, or 1 if it is not ready, volumes have too
-    /// few copies, data is damaged, or it is being rebuilt after losing its disks.
+    /// Show the nodes, partitions and volumes of a datacenter. The exit code is 1 if the datacenter is not ready, is
+    /// being rebuilt after losing its disks, has volumes with too few copies, or has damaged data. Otherwise it is 0.
     Status,
-    /// Check whether a node is ready, for health checks. Exit code 0 if it is, else 1 with the reason. Needs no keys.
+    /// Check whether a node is ready, for health checks. If the node is not ready, the command prints the reason and
+    /// exits with code 1. It needs no keys.
     Ready,
     /// Show how far each datacenter is behind, and wait for replication.
     #[command(subcommand)]
@@ -94,7 +95,8 @@ pub enum Command {
     /// List and replace the keys and certificates that the nodes of a cluster share.
     #[command(subcommand)]
     Secrets(SecretsCommand),
-    /// Import buckets from another S3 store, such as MinIO, while clients already use them here.
+    /// Import buckets from another S3 store, such as MinIO. Clients can use the buckets in this cluster during the
+    /// import.
     #[command(subcommand)]
     Import(ImportCommand),
     /// Mount a bucket as a directory (FUSE), until it is unmounted. The keys are read from MERIDIAN_ACCESS_KEY and
@@ -126,28 +128,30 @@ pub struct InitArgs {
     /// Number of racks in each datacenter. The nodes are distributed over them.
     #[arg(long, default_value_t = 1)]
     pub racks: u16,
-    /// The first port. Each datacenter starts 100 ports after the previous one, each node 10 ports.
+    /// The first port. The ports of consecutive datacenters are 100 apart, and the ports of consecutive nodes are 10
+    /// apart.
     #[arg(long, default_value_t = 9000)]
     pub port_base: u16,
-    /// All nodes use the same five ports, from --port-base on. Each needs a host of its own: `{node}` in --address.
+    /// All nodes use the same five ports, starting at --port-base. Each node then needs its own host, so --address must
+    /// contain `{node}`.
     #[arg(long)]
     pub same_ports: bool,
     /// Number of partitions of the object index. It cannot be changed later.
     #[arg(long, default_value_t = 16)]
     pub partitions: u16,
-    /// The default replica code. Without it, every datacenter keeps a copy of every object, and a second copy of its
-    /// own objects if it has two or more nodes.
+    /// The default replica code. Without this option, every datacenter keeps a copy of every object. A datacenter with
+    /// two or more nodes also keeps a second copy of the objects that were written there.
     #[arg(long, value_name = "XYZ")]
     pub replication: Option<ReplicaCode>,
-    /// The host name or IP address of the nodes. `{node}` and `{datacenter}` are replaced by their names. A node
-    /// listens on the given IP address, or on all interfaces if a name is given.
+    /// The host name or IP address of the nodes. `{node}` and `{datacenter}` are replaced by their names. If HOST is an
+    /// IP address, a node listens on that address. If HOST is a host name, the node listens on all interfaces.
     #[arg(long, default_value = "127.0.0.1", value_name = "HOST")]
     pub address: String,
-    /// The host name or IP address for nodes of other datacenters, if it differs.
+    /// The host name or IP address that other datacenters connect to, if it differs from --address.
     #[arg(long, value_name = "HOST")]
     pub wan_address: Option<String>,
-    /// The host name or IP address for clients in ready.json and certificates, if it differs. `{node}` and
-    /// `{datacenter}` are replaced.
+    /// The host name or IP address that clients connect to, if it differs from --address. It is written to ready.json
+    /// and the certificates. `{node}` and `{datacenter}` are replaced by their names.
     #[arg(long, value_name = "HOST")]
     pub public_address: Option<String>,
     /// Use TLS at the S3 and REST ports, with certificates of the cluster's own CA.
@@ -180,36 +184,36 @@ pub enum NodeCommand {
         #[arg(long)]
         undo: bool,
     },
-    /// Add a node to a datacenter: write its directory and register it. It joins when it is started.
+    /// Add a node to a datacenter: write the node's directory and register the node. The node joins when it is started.
     Add(NewNodeArgs),
-    /// Remove a node. Its data moves to other nodes first; the command ends when nothing is left on it.
+    /// Remove a node. Its data moves to other nodes first; the command ends when nothing is left on the node.
     Remove(RemoveNodeArgs),
-    /// Replace a node with a new one. If the old one is down, it is treated as lost, and its data is copied from
-    /// other nodes and datacenters. If it is up, its data moves first, and then it is removed.
+    /// Replace a node with a new one. If the old node is down, it is treated as lost, and its data is copied from other
+    /// nodes and datacenters. If the old node is up, its data moves first, and then the node is removed.
     Replace(ReplaceNodeArgs),
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct NewNodeArgs {
-    /// The name of the new node. No node of the datacenter may have had it before.
+    /// The name of the new node. The name must never have been used in this datacenter.
     pub name: String,
-    /// The directory that `init` has written, with the CA key. Default: the one with the ready file, or the current
-    /// one.
+    /// The cluster directory that `init` wrote. It contains the CA key. Default: the directory of the ready file, or
+    /// else the current directory.
     #[arg(long, value_name = "D")]
     pub dir: Option<PathBuf>,
-    /// The datacenter. Default: the one whose name the node's name begins with.
+    /// The datacenter. By default, it is taken from the prefix of the node's name.
     #[arg(long, value_name = "DC")]
     pub datacenter: Option<String>,
-    /// The rack. Default: that of the replaced node, or the one with the fewest nodes.
+    /// The rack. Default: the rack of the replaced node, or else the rack with the fewest nodes.
     #[arg(long)]
     pub rack: Option<String>,
-    /// The host name or IP address of the node. Default: that of the other nodes, if they share one.
+    /// The host name or IP address of the node. Default: the host of the other nodes, if they all use the same host.
     #[arg(long, value_name = "HOST")]
     pub address: Option<String>,
-    /// The host name or IP address for nodes of other datacenters, if it differs.
+    /// The host name or IP address that other datacenters connect to, if it differs from --address.
     #[arg(long, value_name = "HOST")]
     pub wan_address: Option<String>,
-    /// The host name or IP address for clients in ready.json, if it differs.
+    /// The host name or IP address that clients connect to, if it differs from --address. It is written to ready.json.
     #[arg(long, value_name = "HOST")]
     pub public_address: Option<String>,
     /// The first of the node's five ports. Default: after the ports of the other nodes on the same host.
@@ -228,7 +232,7 @@ pub struct RemoveNodeArgs {
     /// datacenters. What was stored only there is lost. The node is never accepted again.
     #[arg(long, conflicts_with = "cancel")]
     pub lost: bool,
-    /// Keep a node whose data is being moved.
+    /// Cancel a removal that is in progress, and keep the node.
     #[arg(long)]
     pub cancel: bool,
     /// Change nothing, and show what would move.
@@ -252,9 +256,9 @@ pub enum RepairCommand {
     Pause,
     /// Continue after a pause.
     Resume,
-    /// Restart a datacenter from its only surviving node, when all of its other nodes are lost for good. Run this on
-    /// that node, while it is stopped. It recovers the writes that other datacenters have, and lists the writes that
-    /// may be lost.
+    /// Restart a datacenter from its only surviving node, when all of its other nodes are lost for good. Stop the
+    /// surviving node, and run this command on its machine. The command recovers the writes that other datacenters
+    /// have, and lists the writes that may be lost.
     RestartGroups(RestartGroupsArgs),
 }
 
@@ -296,13 +300,13 @@ pub enum VolumeCommand {
 pub struct VerifyArgs {
     /// The number of a volume.
     pub volume: Option<u32>,
-    /// All volumes, with the copies of other datacenters' volumes.
+    /// All volumes, including the mirrors of other datacenters' volumes.
     #[arg(long)]
     pub all: bool,
 }
 
-/// The default number of partitions for `meridian dev`. Partitions run in parallel. More partitions than processors add
-/// no parallelism and only make each partition's log entries smaller.
+/// The default number of partitions for `meridian dev`. Partitions run in parallel. Having more partitions than
+/// processors adds no parallelism, and only makes each partition's log entries smaller.
 fn dev_partitions() -> u16 {
     const PARTITIONS_MAX: usize = 16;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -324,7 +328,8 @@ pub struct DevArgs {
     /// Number of racks in each datacenter. The nodes are distributed over them.
     #[arg(long, default_value_t = 1)]
     pub racks: u16,
-    /// The first port. Each datacenter starts 100 ports after the previous one, each node 10 ports.
+    /// The first port. The ports of consecutive datacenters are 100 apart, and the ports of consecutive nodes are 10
+    /// apart.
     #[arg(long, default_value_t = 9000)]
     pub port_base: u16,
     /// Number of partitions of the object index. It cannot be changed later. Default: one for every two processors.
@@ -343,8 +348,8 @@ pub struct DevArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum ReplicationCommand {
-    /// Show how far each datacenter is behind, and what would be lost with it. Exit code 0 ok, 1 warning, 2 critical
-    /// or no response.
+    /// Show how far each datacenter is behind, and which writes would be lost if a datacenter were destroyed. Exit
+    /// codes: 0 ok, 1 warning, 2 critical or no response.
     Status {
         /// Repeat until Ctrl-C, every second or at the given interval, such as 5s.
         #[arg(
@@ -371,7 +376,7 @@ pub enum ReplicationCommand {
     },
     /// List concurrent writes that were replaced by a newer one from another datacenter.
     Conflicts(ConflictsArgs),
-    /// Make a write that lost a conflict the current object. It replaces the object that is there now.
+    /// Restore a write that lost a conflict. The restored write replaces the current object.
     Restore {
         /// The object.
         #[arg(value_name = "BUCKET/KEY")]
@@ -388,7 +393,7 @@ pub enum ReplicationCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum ParkedCommand {
-    /// List the stalled copies with the reason. They are retried automatically.
+    /// List the stalled copies and why each is stalled. The copies are retried automatically.
     List,
     /// Retry now.
     Retry {
@@ -421,8 +426,8 @@ const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
-    /// The writes to wait for: `now` for all that were acknowledged before this command, or the `x-meridian-token` of a
-    /// response for those that the response reflects.
+    /// The writes to wait for. `now` means all writes that were acknowledged before this command. The
+    /// `x-meridian-token` of a response means the writes that this response reflects.
     #[arg(long, default_value = "now")]
     pub until: String,
     /// The datacenters that must have received the writes.
@@ -506,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_flags_stand_before_or_after_the_words() {
+    fn connection_flags_are_accepted_before_or_after_the_subcommand() {
         for line in [
             ["meridian", "--json", "--ready-file", "r", "replication", "status"],
             ["meridian", "replication", "status", "--json", "--ready-file", "r"],

@@ -16,14 +16,14 @@ pub struct BenchArgs {
     /// Measure this S3 address. The keys are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     #[arg(long, value_name = "URL", conflicts_with = "self_hosted")]
     pub s3_endpoint: Option<String>,
-    /// Also measure this S3 address, alternating with the first, to compare both. It uses the same keys as
-    /// --s3-endpoint.
+    /// Also measure this S3 address, for comparison. The two servers are measured alternately. The same keys are used
+    /// as for --s3-endpoint.
     #[arg(long, value_name = "URL")]
     pub compare: Option<String>,
     /// Also report the CPU and memory of these processes, for example of nodes in other datacenters.
     #[arg(long, value_delimiter = ',', value_name = "PID,PID")]
     pub server_pid: Vec<u32>,
-    /// The same for the server at --compare.
+    /// Like --server-pid, but for the server at --compare.
     #[arg(long, value_delimiter = ',', value_name = "PID,PID", requires = "compare")]
     pub compare_pid: Vec<u32>,
     /// The workloads, in this order.
@@ -47,7 +47,7 @@ pub struct BenchArgs {
     /// Number of concurrent clients of large-put and large-get.
     #[arg(long, default_value_t = 8)]
     pub large_clients: u32,
-    /// Duration of each workload that reads.
+    /// Duration of each read workload and of the mixed workload.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Write the report as Markdown to this file.

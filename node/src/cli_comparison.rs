@@ -12,7 +12,7 @@ pub struct CompareArgs {
     /// Compare all rows and needles now, and wait for the result.
     #[arg(long)]
     pub now: bool,
-    /// Read all bytes of the volumes again as well. This can take hours.
+    /// Also reread all bytes of the volumes. This can take hours.
     #[arg(long, requires = "now")]
     pub bytes: bool,
 }
@@ -28,7 +28,7 @@ pub struct BacklogArgs {
     /// Continue after this token, which the previous call printed.
     #[arg(long, value_name = "TOKEN")]
     pub after: Option<String>,
-    /// Maximum number of writes.
+    /// Maximum number of writes to show.
     #[arg(long, default_value_t = WRITES_SHOWN_MAX, value_parser = parse_limit)]
     pub limit: usize,
 }

@@ -12,10 +12,10 @@ use crate::cli::parse_duration;
 pub enum DatacenterCommand {
     /// List the datacenters with their states, and the progress of those that are joining.
     List,
-    /// Add a datacenter to a running cluster: write the directories of its nodes and register it. It joins when its
-    /// nodes are started.
+    /// Add a datacenter to a running cluster: write the directories of its nodes and register the datacenter. The
+    /// datacenter joins when its nodes are started.
     Add(AddDatacenterArgs),
-    /// Remove a datacenter. The command ends when everything that it has is stored in other datacenters.
+    /// Remove a datacenter. The command ends when all data of this datacenter is stored in other datacenters.
     Remove(RemoveDatacenterArgs),
     /// Give up a datacenter that will never return. Writes that reached any other datacenter are kept, and the command
     /// lists the writes that were lost. Every other datacenter must confirm that it can't reach the lost one.
@@ -32,22 +32,21 @@ pub struct AddDatacenterArgs {
     /// Number of racks. The nodes are distributed over them.
     #[arg(long, default_value_t = 1)]
     pub racks: u16,
-    /// The directory that `init` has written, with the CA key. Default: the one with the ready file, or the current
-    /// one.
+    /// The cluster directory that `init` wrote. It contains the CA key. Default: the directory of the ready file, or
+    /// else the current directory.
     #[arg(long, value_name = "D")]
     pub dir: Option<PathBuf>,
     /// The host name or IP address of the nodes. `{node}` and `{datacenter}` are replaced by their names. Default:
-    /// 127.0.0.1 if the whole cluster runs there.
+    /// 127.0.0.1 if all existing nodes use that address.
     #[arg(long, value_name = "HOST")]
     pub address: Option<String>,
-    /// The host name or IP address for nodes of other datacenters, if it differs.
+    /// The host name or IP address that other datacenters connect to, if it differs from --address.
     #[arg(long, value_name = "HOST")]
     pub wan_address: Option<String>,
-    /// The host name or IP address for clients in ready.json, if it differs.
+    /// The host name or IP address that clients connect to, if it differs from --address. It is written to ready.json.
     #[arg(long, value_name = "HOST")]
     pub public_address: Option<String>,
-    /// The first port. Each node starts 10 ports after the previous one. Default: after the ports of all other
-    /// datacenters.
+    /// The first port. The ports of consecutive nodes are 10 apart. Default: after the ports of all other datacenters.
     #[arg(long)]
     pub port_base: Option<u16>,
     /// How long to wait until every other datacenter knows the new one.
@@ -72,14 +71,15 @@ pub struct RemoveDatacenterArgs {
 
 #[derive(Debug, Clone, Args)]
 pub struct ForgetDatacenterArgs {
-    /// The name of the datacenter. Name all that are lost: the others wait for each one that is not named.
+    /// The names of all lost datacenters. If you omit a lost datacenter, the remaining datacenters keep waiting for its
+    /// agreement.
     #[arg(required = true, value_name = "NAME")]
     pub names: Vec<String>,
     /// Confirm that the datacenter will never return. Its identity is never accepted again.
     #[arg(long, required_unless_present = "dry_run")]
     pub lost: bool,
-    /// The file for the list of lost writes, as JSON Lines; with several datacenters, the directory for their files.
-    /// Default: NAME-lost.jsonl.
+    /// The file for the list of lost writes, as JSON Lines. If several datacenters are named, F is a directory that
+    /// receives one file for each datacenter. Default: NAME-lost.jsonl.
     #[arg(long, value_name = "F")]
     pub report: Option<PathBuf>,
     /// Change nothing, and show what would be lost.

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drill_has_a_length() {
+    fn a_drill_must_be_longer_than_zero_and_shorter_than_a_day() {
         assert_eq!(parse_length("90s"), Ok(Duration::from_secs(90)));
         assert!(parse_length("0s").is_err() && parse_length("24h").is_err());
     }

@@ -9,7 +9,8 @@ pub enum EventsCommand {
     Status,
     /// List the event rules of a bucket.
     List { bucket: String },
-    /// Send events of a bucket to a webhook. A rule with the same id is replaced, and continues where it was.
+    /// Send events of a bucket to a webhook. If a rule with the same id exists, the new rule replaces it, and delivery
+    /// continues where the old rule stopped.
     Add {
         bucket: String,
         /// The name of a [[webhook]] in node.toml.
@@ -24,7 +25,7 @@ pub enum EventsCommand {
         /// Only for keys that end with this.
         #[arg(long)]
         suffix: Option<String>,
-        /// The name of the rule in the bucket. Default: that of the webhook.
+        /// The name of the rule in the bucket. Default: the name of the webhook.
         #[arg(long)]
         id: Option<String>,
     },

@@ -8,17 +8,17 @@ use crate::cli::parse_size;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImportCommand {
-    /// Count what another store has, and list what can't be imported. It changes nothing.
+    /// Count the contents of another store, and list what can't be imported. This command changes nothing.
     Plan(SourceArgs),
-    /// Create the buckets of another store here with their settings, and begin to copy their objects. Clients can use
-    /// the buckets here from then on.
+    /// Begin to import the buckets of another store. The buckets are created here with the same settings, and their
+    /// objects are copied. Clients can use the new buckets while the import runs.
     Start(StartArgs),
     /// Show the progress of imports, and what failed.
     Status {
         /// The name of an import. Default: all.
         name: Option<String>,
     },
-    /// Stop copying. Reads still find what is only in the other store.
+    /// Stop copying. Clients can still read objects that are only in the other store.
     Pause {
         /// The name of the import.
         name: String,
@@ -27,7 +27,7 @@ pub enum ImportCommand {
     Resume {
         /// The name of the import.
         name: String,
-        /// Delete the versions here that were deleted in the other store, even if there are unusually many.
+        /// If versions were deleted in the other store, delete them here too, even if there are unusually many.
         #[arg(long)]
         accept_deletes: bool,
         /// Maximum bytes per second for each bucket, such as 100MiB. 0 means no limit.
@@ -47,7 +47,7 @@ pub enum ImportCommand {
         /// Return at once, and let the import end in the background.
         #[arg(long)]
         no_wait: bool,
-        /// The other store is lost: end now, and give up what has not arrived.
+        /// Use this if the other store is lost. The import ends now, and objects that were not imported are lost.
         #[arg(long)]
         without_source: bool,
     },
@@ -60,7 +60,7 @@ pub enum ImportCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Give the buckets that were imported from MinIO the quotas that they had there. Run this after the cut-over.
+    /// Copy the bucket quotas from MinIO to the imported buckets. Run this after the cut-over.
     Quotas {
         /// The file that `mc admin cluster bucket export` has written.
         #[arg(value_name = "FILE")]
@@ -77,13 +77,13 @@ pub struct SourceArgs {
     /// An access key that can read all buckets and their settings.
     #[arg(long, env = "SOURCE_ACCESS_KEY", value_name = "KEY", hide_env_values = true)]
     pub access_key: String,
-    /// Its secret key. Prefer the environment variable, which other users of this machine can't see.
+    /// The secret key for --access-key. Prefer the environment variable, which other users of this machine can't see.
     #[arg(long, env = "SOURCE_SECRET_KEY", value_name = "KEY", hide_env_values = true)]
     pub secret_key: String,
     /// The region of the other store.
     #[arg(long, default_value = "us-east-1")]
     pub region: String,
-    /// The CA certificate of the other store, if this machine does not trust it.
+    /// The CA certificate of the other store, if this machine does not already trust that CA.
     #[arg(long, value_name = "F")]
     pub source_ca_file: Option<PathBuf>,
     /// A bucket to import. Repeat it for several. Default: all.
@@ -100,7 +100,7 @@ pub struct StartArgs {
     /// Maximum bytes per second for each bucket, such as 100MiB. Default: no limit.
     #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "0", hide_default_value = true)]
     pub bandwidth: u64,
-    /// Copy clients' writes back to the other store, so that you can return to it.
+    /// Copy clients' writes back to the other store, so that you can switch back to that store.
     #[arg(long)]
     pub write_back: bool,
     /// Begin without counting the objects first. The status then can't estimate the remaining time.

@@ -18,13 +18,13 @@ pub enum KmsCommand {
         #[command(flatten)]
         place: KeyPlace,
     },
-    /// Create a new version of a key. It encrypts new objects. Older objects stay readable.
+    /// Create a new version of a key. New objects are encrypted with this version. Older objects stay readable.
     Rotate {
         id: String,
         #[command(flatten)]
         place: KeyPlace,
     },
-    /// Disable a key. Its objects cannot be read until it is enabled again.
+    /// Disable a key. Objects that were encrypted with it cannot be read until the key is enabled again.
     Disable {
         id: String,
         #[command(flatten)]
@@ -38,14 +38,14 @@ pub enum KmsCommand {
     },
 }
 
-/// Which key lists to change. Nodes read them again within a second.
+/// Which key lists (kms.toml files) to change. A node reloads its changed list within a second.
 #[derive(Debug, Clone, Args)]
 pub struct KeyPlace {
-    /// The cluster directory that `meridian init` or `meridian dev` created. The lists of all its nodes are changed.
-    /// Default: the directory of the ready file.
+    /// The cluster directory that `meridian init` or `meridian dev` created. The key list of every node in this
+    /// directory is changed. Default: the directory of the ready file.
     #[arg(long, value_name = "D", conflicts_with = "file")]
     pub dir: Option<PathBuf>,
-    /// A single kms.toml. Every node needs the same one.
+    /// A single kms.toml. The file must be the same on every node.
     #[arg(long, value_name = "F")]
     pub file: Option<PathBuf>,
 }

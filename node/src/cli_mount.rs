@@ -8,7 +8,7 @@ use clap::Args;
 
 use crate::cli::parse_duration;
 
-/// `mount -t meridian` runs a program with this name; it is a link to `meridian`.
+/// `mount -t meridian` runs a program with this name. That program is a link to `meridian`.
 const HELPER: &str = "mount.meridian";
 /// Options of `mount` that have no effect here.
 const IGNORED_OPTIONS: [&str; 14] = [
@@ -24,11 +24,11 @@ pub struct MountArgs {
     /// An existing directory.
     #[arg(value_name = "DIR")]
     pub directory: PathBuf,
-    /// The S3 address of a node. Given several times, the later ones are used when the first does not respond. Without
-    /// it, the nodes of the ready file are used.
+    /// The S3 address of a node. If the option is repeated, the later addresses are used when the first address does
+    /// not respond. Default: the nodes in the ready file.
     #[arg(long, value_name = "URL")]
     pub s3: Vec<String>,
-    /// The datacenter of the ready file whose nodes are used first.
+    /// Use the nodes of this datacenter first. The datacenter must be listed in the ready file.
     #[arg(long, value_name = "DC")]
     pub datacenter: Option<String>,
     /// Memory for written bytes that are not stored yet, shared by all open files. Writers wait when it is full.

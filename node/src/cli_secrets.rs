@@ -10,28 +10,29 @@ use crate::pki::VALID_DAYS;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum SecretsCommand {
-    /// List the versions of the secrets and which nodes have them, and when certificates expire.
+    /// List the versions of the secrets, the nodes that have each version, and the expiry dates of certificates.
     List,
-    /// Replace a secret on all nodes while they run. An interrupted rotation is continued by the same command.
+    /// Replace a secret on all nodes while they run. To continue an interrupted rotation, run the same command again.
     #[command(subcommand)]
     Rotate(RotateCommand),
 }
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum RotateCommand {
-    /// Replace the key that encrypts secret keys of users, the keys of objects, and tokens. What was encrypted before
-    /// stays readable, and blob ids stay valid.
+    /// Replace the cluster key, which encrypts tokens, the secret keys of users, and the keys of objects. What was
+    /// encrypted before stays readable, and blob ids stay valid.
     ClusterKey {
         #[command(flatten)]
         args: RotateArgs,
-        /// Do not create a new key. Remove the oldest one instead, once nothing is encrypted under it.
+        /// Do not create a new key. Instead, remove the oldest key if nothing is encrypted under it any more.
         #[arg(long)]
         retire: bool,
-        /// With `--retire`: do not wait until the temporary credentials of the old key expire. They become invalid.
+        /// With `--retire`: do not wait for temporary credentials to expire. Credentials that were issued under the old
+        /// key become invalid.
         #[arg(long, requires = "retire")]
         end_sessions: bool,
     },
-    /// Replace the key that encrypts the messages by which nodes find each other.
+    /// Replace the key that encrypts gossip messages. Nodes use these messages to find each other.
     Gossip {
         #[command(flatten)]
         args: RotateArgs,
@@ -39,15 +40,16 @@ pub enum RotateCommand {
         #[arg(long)]
         retire: bool,
     },
-    /// Replace the certificates that nodes identify themselves with. Run it where the CA key is.
+    /// Replace the certificates that identify the nodes. Run this command on the machine that has the CA key.
     Certificates {
         #[command(flatten)]
         args: RotateArgs,
-        /// The directory that `init` has written, with the CA key. Default: the one with the ready file, or the current
-        /// one.
+        /// The directory that `init` created, which contains the CA key. Default: the directory of the ready file.
+        /// Without a ready file, the default is the current directory if `--endpoint` is given, and otherwise the
+        /// directory of `meridian dev`.
         #[arg(long, value_name = "D")]
         dir: Option<PathBuf>,
-        /// Replace the CA too. Nodes trust both until `--retire`.
+        /// Replace the CA too. Nodes trust the old and the new CA until you run this command with `--retire`.
         #[arg(long, conflicts_with = "without")]
         new_ca: bool,
         /// Trust only the current CA from now on.
@@ -57,7 +59,7 @@ pub enum RotateCommand {
         #[arg(long, default_value_t = VALID_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Replace the administrator's access key and secret key. The ready file gets the new ones.
+    /// Replace the administrator's access key and secret key. The new keys are written to the ready file.
     Admin {
         #[command(flatten)]
         args: RotateArgs,
@@ -69,7 +71,7 @@ pub enum RotateCommand {
 
 #[derive(Debug, Clone, Args)]
 pub struct RotateArgs {
-    /// Nodes that are stopped, and are not waited for. They get the new version when they start.
+    /// Do not wait for these stopped nodes. They get the new version when they start.
     #[arg(long, value_delimiter = ',', value_name = "NODE,NODE")]
     pub without: Vec<String>,
     /// How long to wait for nodes that do not respond.

@@ -9,27 +9,28 @@ use crate::cli::{EventsCommand, parse_duration, parse_size};
 
 #[derive(Debug, Subcommand)]
 pub enum UserCommand {
-    /// Create a user and print its keys. Without --account it is an account of its own and can create buckets.
+    /// Create a user and print its keys. Without --account, the user is a separate account and can create buckets.
     Create(UserCreateArgs),
     /// List all users.
     List,
     /// Show a user with its keys, policies and groups.
     Show { name: String },
-    /// Limit what all buckets of a user store together.
+    /// Set a quota for a user. The quota applies to the total of all the user's buckets.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
     Set {
         name: String,
-        /// Maximum bytes that its buckets may store, such as 100GiB, or `none`. Old versions and unfinished uploads
-        /// count too.
+        /// Maximum bytes that the user's buckets may store, such as 100GiB, or `none`. Old versions and unfinished
+        /// uploads count too.
         #[arg(long, value_name = "SIZE|none", group = "change", value_parser = parse_size_limit)]
         quota: Option<Limit>,
-        /// Maximum number of objects that its buckets may store, or `none`. Old versions count too.
+        /// Maximum number of objects that the user's buckets may store, or `none`. Old versions count too.
         #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
         quota_objects: Option<Limit>,
     },
     /// Delete a user. Its keys stop working in all datacenters. Its buckets stay.
     Delete { name: String },
-    /// Say whether a user may do something, and which statements of which policies apply. Exit code 1 if not.
+    /// Show whether a user may perform an action, and which policy statements apply. The exit code is 1 if the action
+    /// is denied.
     May {
         /// The user, or `anonymous` for requests without a signature.
         name: String,
@@ -91,8 +92,8 @@ pub struct UserCreateArgs {
     /// A label for your own use.
     #[arg(long)]
     pub tenant: Option<String>,
-    /// The account that the new user belongs to, by the name or id of its owner. The new user can do only what policies
-    /// allow.
+    /// The account that the new user belongs to. Specify the name or id of the account's owner. The new user can do
+    /// only what policies allow.
     #[arg(long, value_name = "ID")]
     pub account: Option<String>,
     /// Make the user an administrator, with access to all buckets and commands.
@@ -196,8 +197,8 @@ pub enum BucketCommand {
         /// Use the default replica code of the cluster.
         #[arg(long, conflicts_with = "replication", group = "change")]
         default_replication: bool,
-        /// The home: the datacenter that accepts all writes, or `none` for all datacenters. All datacenters must be
-        /// reachable.
+        /// The home: the datacenter that accepts all writes, or `none` to let every datacenter accept writes. To change
+        /// the home, all datacenters must be reachable.
         #[arg(long, value_name = "DATACENTER|none", group = "change")]
         home: Option<String>,
         /// Maximum bytes that the bucket may store, such as 100GiB, or `none`. Old versions and unfinished uploads
@@ -207,8 +208,9 @@ pub enum BucketCommand {
         /// Maximum number of objects that the bucket may store, or `none`. Old versions count too.
         #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
         quota_objects: Option<Limit>,
-        /// The time span of the newest writes that may be lost with a datacenter, such as 30s, or `none`. While all
-        /// other datacenters are further behind than this, each write waits until another datacenter has a copy.
+        /// Limit the data loss if a datacenter is destroyed. For example, 30s means that at most the last 30 seconds of
+        /// writes may be lost. `none` removes the limit. While all other datacenters are further behind than the limit,
+        /// each write waits until another datacenter has a copy.
         #[arg(long, value_name = "AGE|none", group = "change", value_parser = parse_age_limit)]
         max_loss: Option<Limit>,
         /// What happens to writes while --max-loss is exceeded and no other datacenter can be reached. Default: refuse.

@@ -22,7 +22,7 @@ use crate::tls_client::{HttpClient, http_client, read_ca};
 
 /// The maximum size of a response body, in bytes.
 const RESPONSE_SIZE_MAX: usize = 16 << 20;
-/// The timeout of an ordinary call. Calls in which the server waits for something pass their own timeout.
+/// The timeout of an ordinary call. If the server has to wait for something, the caller passes its own timeout.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
 /// How long a node may take to respond to the liveness check. The check is made only if there are several endpoints.
 const ALIVE_DEADLINE: Duration = Duration::from_secs(2);
@@ -160,7 +160,7 @@ impl AdminClient {
         self.call(Method::GET, path, Bytes::new(), CALL_DEADLINE).await
     }
 
-    /// Like `get`, with the caller's deadline, for a response that waits for other nodes.
+    /// Like `get`, but with the given deadline. Use it if the server waits for other nodes before it responds.
     pub async fn get_within<T: DeserializeOwned>(&self, path: &str, deadline: Duration) -> Result<T> {
         self.call(Method::GET, path, Bytes::new(), deadline).await
     }
@@ -170,8 +170,8 @@ impl AdminClient {
         self.credentials = Credentials { access_key, secret_key: SecretKey::new(secret_key) };
     }
 
-    /// Like `post`, for a response that contains secrets. The response is sealed under the secret key that signs the
-    /// request. `context` is the context with which the response was sealed.
+    /// Like `post`, for a response that contains secrets. The server seals (encrypts) the response under the secret key
+    /// that signs the request. `context` must be the context string that the server used for sealing.
     pub async fn post_sealed<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -206,7 +206,7 @@ impl AdminClient {
         self.call(method, path, body, CALL_DEADLINE).await
     }
 
-    /// A signed request to the S3 gateway, which the REST port also serves (ADR 0189). `path` begins with the bucket.
+    /// Sends a signed request to the S3 gateway through the REST port (ADR 0189). `path` begins with the bucket.
     /// Returns the status and the body.
     pub async fn s3(
         &self,
@@ -275,7 +275,8 @@ impl AdminClient {
     }
 }
 
-/// The response of an endpoint to `/readyz`: the status, and the reason if the node is not ready. It needs no keys.
+/// Requests `/readyz` from an endpoint. Returns the status, and the reason if the node is not ready. The request needs
+/// no keys.
 ///
 /// # Errors
 /// If the endpoint does not respond within `CALL_DEADLINE`.
@@ -310,11 +311,12 @@ fn names(ready: &ReadyFile, endpoint: &str) -> bool {
     nodes.any(|node| node.rest == endpoint.trim_end_matches('/'))
 }
 
-/// Where the Debian package keeps the configuration of its cluster. Only root and the service's user can read it.
+/// Where the Debian package keeps the configuration of its cluster. Only root and the service's user can read this
+/// file.
 const PACKAGE_READY_FILE: &str = "/etc/meridian/ready.json";
 
-/// Reads the ready file at `named`. Without a path, it reads the file of the default development cluster if that
-/// exists, and otherwise the file of the Debian package.
+/// Reads the ready file at `named`. If `named` is `None`, reads the ready file of the default development cluster. If
+/// that file does not exist, reads the ready file of the Debian package.
 pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
     if let Some(path) = named {
         return read_ready(path);
@@ -337,7 +339,7 @@ mod tests {
     use crate::cli::Cli;
 
     #[test]
-    fn a_change_of_one_datacenter_never_goes_to_another() {
+    fn connect_to_first_uses_only_the_nodes_of_the_first_datacenter() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ready.json");
         let datacenter = |name: &str, ports: [u16; 2]| {

@@ -1,4 +1,4 @@
-//! The ports for clients, as configured in `node.toml`: their certificate, access log and limits, and their metrics.
+//! The certificate, access log, limits and metrics of the client ports. The ports are configured in `node.toml`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl ClientPorts {
         let open = |section: &AccessLogSection| {
             AccessLog::open(section.file.clone()).map_err(|failure| {
                 let problem = format!("{} can't be appended to: {failure}", section.file.display());
-                field("access_log.file", problem, "name a file in a directory that is there, or leave it out")
+                field("access_log.file", problem, "name a file in an existing directory, or remove the setting")
             })
         };
         let access = config.access_log.as_ref().map(open).transpose()?.map(Arc::new);
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_that_is_not_there_is_a_matter_of_the_configuration() {
+    fn a_missing_certificate_is_a_configuration_error() {
         let (certificate, key) = ("/nowhere/cert.pem".into(), "/nowhere/key.pem".into());
         let section = ClientTlsSection { certificate, key, further: Vec::new() };
         let failure = ClientPorts::with_tls(Some(&section)).unwrap_err().to_string();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_both_ports_are_shown() {
+    fn the_metrics_include_the_counters_of_both_ports() {
         let (ports, metrics) = (ClientPorts::with_tls(None).unwrap(), NodeMetrics::new());
         ports.rest.handshakes_late.fetch_add(3, Ordering::Relaxed);
         ports.show(&metrics);

@@ -1,5 +1,5 @@
-//! The datacenters of the cluster and their nodes, as this node knows them. They come from the rows of the catalog and
-//! the committed cluster maps, or from `node.toml` until those exist.
+//! The datacenters of the cluster and their nodes, as this node knows them. This information comes from the rows of the
+//! catalog and from the committed cluster maps. Until those rows and maps exist, it comes from `node.toml`.
 //!
 //! `node.toml` remains authoritative for two kinds of addresses: this node's own addresses, and the addresses of the
 //! other nodes that the file lists. The reason is that the file may give the address of a proxy for another node, and
@@ -31,8 +31,8 @@ pub struct ClusterMap {
     /// All datacenters as `node.toml` names them, the local one first.
     configured: Vec<Datacenter>,
     partitions: u16,
-    /// Whether this node was added to a running datacenter. If so, it is not one of the founders (the nodes that
-    /// created the datacenter's raft groups), although its configuration lists it with them.
+    /// Whether this node was added to a running datacenter. The founders are the nodes that created the datacenter's
+    /// raft groups. An added node is not a founder, although its `node.toml` lists it together with the founders.
     joins: bool,
     maps: BTreeMap<DatacenterId, DatacenterMap>,
     /// The catalog's row for each datacenter. A datacenter without a row counts as a member.
@@ -106,8 +106,9 @@ impl ClusterMap {
         self.maps.contains_key(&self.own)
     }
 
-    /// All datacenters with their current nodes, the local one first. Forgotten datacenters are omitted. The local one
-    /// is included even if it was forgotten; a forgotten datacenter learns of its state from the other datacenters.
+    /// All datacenters with their current nodes, the local one first. Forgotten datacenters are omitted. The local
+    /// datacenter is included even if it was forgotten. In that case, it learns from the other datacenters that it was
+    /// forgotten.
     pub fn datacenters(&self) -> Vec<Datacenter> {
         let (own, others) = self.configured.split_first().expect("the own datacenter is configured");
         let is_configured = |row: &&DatacenterRow| self.configured.iter().any(|known| known.id == row.id);
@@ -131,7 +132,7 @@ impl ClusterMap {
             }
         }
         if is_own && !nodes.iter().any(|node| node.id == self.node.id) {
-            // This node was removed from the map. Keep it in the list; it finds out about the removal when it
+            // This node was removed from the map. Keep the node in the list. The node learns of its removal when it
             // registers.
             nodes.push(self.node.clone());
         }
@@ -169,17 +170,17 @@ impl ClusterMap {
         }
     }
 
-    /// The local datacenter as configured. If this node was added later, it is left out.
+    /// The local datacenter as configured. If this node was added later, the result omits this node.
     fn founders(&self) -> Datacenter {
         let mut datacenter = self.configured[0].clone();
         datacenter.nodes.retain(|node| !self.joins || node.id != self.node.id);
         datacenter
     }
 
-    /// The first map of this datacenter, which the control group commits if it has no map yet. It is normally built
-    /// from the configuration. If the datacenter has lost all disks and creates its raft groups again, it uses its last
-    /// map instead, which the other datacenters still have. The version of that map is raised above every version that
-    /// the other datacenters may have received. `None` for a node that was added later and knows no map.
+    /// The first map of this datacenter. A control group that has no map yet commits this map. Normally the map is
+    /// built from the configuration. A datacenter that has lost all disks creates its raft groups again, and reuses its
+    /// last map instead. The other datacenters still have that map. The reused map gets a version above every version
+    /// that the other datacenters may have received. Returns `None` for a node that was added later and knows no map.
     pub fn first(&self) -> Option<DatacenterMap> {
         let again = self.own().map(|map| DatacenterMap { version: map.version + MAP_VERSIONS_SKIPPED, ..map.clone() });
         again.or_else(|| self.configured_map())
@@ -214,8 +215,8 @@ impl ClusterMap {
         self.certificates_of(|id, _| is_forgotten(id), is_forgotten)
     }
 
-    /// Certificate names of the nodes in the cluster maps that match `is_node_meant`, and of the initial nodes of the
-    /// datacenters that match `is_datacenter_meant`.
+    /// The certificate names of two sets of nodes. `is_node_meant` selects nodes from the cluster maps.
+    /// `is_datacenter_meant` selects datacenters, and all initial nodes of those datacenters are included.
     fn certificates_of(
         &self,
         is_node_meant: impl Fn(DatacenterId, &MapNode) -> bool,

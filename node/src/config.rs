@@ -1,8 +1,8 @@
-//! A node's configuration: `node.toml`, read once at start, and the secrets beside it.
+//! A node's configuration: `node.toml` and the secrets file beside it. The node reads `node.toml` once, when it starts.
 //!
 //! Invariants: unknown keys are refused; every id, name and code is parsed into its type here, so that the rest of the
 //! node only sees valid values; a secrets file that other users can read is refused. Each error is one line that names
-//! the field and what to change, and the process exits with 2.
+//! the field and what to change, and the process exits with status 2.
 
 mod traces;
 mod webhooks;
@@ -22,8 +22,8 @@ pub use traces::TracesSection;
 pub use webhooks::WebhookSection;
 
 pub const CONFIG_VERSION: u32 = 1;
-/// A marker file beside `node.toml`. It shows that the node belongs to a new datacenter. `init` writes it, and the node
-/// deletes it once it has started (`founders-bootstrap`).
+/// A marker file beside `node.toml`. It shows that the node belongs to a new datacenter. `init` writes the file, and
+/// the node deletes the file after starting (`founders-bootstrap`).
 pub const FOUNDING_MARK: &str = "new-datacenter";
 /// The length of a calendar day. Tests configure shorter days.
 const DAY_SECONDS: u64 = 24 * 3600;
@@ -85,8 +85,8 @@ pub struct NodeFile {
     /// Addresses that receive events of buckets.
     #[serde(rename = "webhook", default, skip_serializing_if = "Vec::is_empty")]
     pub webhooks: Vec<WebhookSection>,
-    /// All datacenters with their nodes, this one included. Addresses of other datacenters' nodes may be those
-    /// of an intermediate proxy.
+    /// All datacenters with their nodes, including the local datacenter. For a node in another datacenter, the
+    /// addresses may point to a proxy.
     #[serde(rename = "datacenter")]
     pub datacenters: Vec<DatacenterSection>,
 }
@@ -98,7 +98,7 @@ pub struct ClusterSection {
     pub id: String,
     /// The number of partitions. It is fixed for the life of the cluster, and the same in every datacenter.
     pub partitions: u16,
-    /// The replica code of volumes for buckets that have none of their own.
+    /// The default replica code of volumes. It applies to buckets that have no replica code of their own.
     pub replication: String,
 }
 
@@ -185,8 +185,8 @@ pub struct TimingSection {
     /// Each node reads all of its volumes again within this many days, to find damage.
     #[serde(skip_serializing_if = "is_verify_days_default")]
     pub verify_days: u64,
-    /// How long a request with `x-meridian-after` waits for writes that its client has already seen in another
-    /// datacenter.
+    /// How long a request with `x-meridian-after` waits for the arrival of writes that its client has already seen in
+    /// another datacenter.
     pub session_wait_ms: u64,
     /// How long a request with `x-meridian-ack: remote` waits for the confirmation of other datacenters.
     pub remote_ack_wait_ms: u64,
@@ -240,7 +240,7 @@ pub struct ReplicationSection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogSection {
-    /// Maximum size of the log that a datacenter keeps for an unreachable datacenter. Beyond this size the log is
+    /// Maximum size of the log that is kept while another datacenter is unreachable. Beyond this size the log is
     /// trimmed.
     pub retain_bytes: u64,
 }
@@ -277,8 +277,8 @@ impl Default for LifecycleSection {
 pub struct S3Section {
     /// Domains whose subdomains are bucket names (virtual-host style), without ports.
     pub domains: Vec<String>,
-    /// How long the lines of a bucket's access log are buffered. They are then written to the target bucket that the
-    /// bucket's owner has configured.
+    /// How long the lines of a bucket's access log are buffered. They are then written to the target bucket of the
+    /// logging configuration.
     pub bucket_logs_seconds: u64,
     /// Accepts requests, presigned URLs and forms that are signed with Signature Version 2.
     pub signature_v2: bool,
@@ -373,7 +373,8 @@ pub struct EncryptionSection {
     /// Accept customer keys (SSE-C) over plain HTTP. Use only if traffic between clients and this node can't be
     /// intercepted.
     pub customer_keys_over_http: bool,
-    /// Add a key to the list when a client first names it. `meridian dev` sets this.
+    /// If a client names a key that is not in the list, create the key and add it to the list. `meridian dev` sets
+    /// this.
     #[serde(skip)]
     pub make_keys: bool,
 }
@@ -531,13 +532,13 @@ impl NodeConfig {
         let cluster =
             file.cluster.id.parse().map_err(|e| field("cluster.id", format!("{e}"), "copy it from another node"))?;
         if file.timing.verify_days == 0 {
-            return Err(field("timing.verify_days", "is 0", "write at least 1"));
+            return Err(field("timing.verify_days", "is 0", "set it to at least 1"));
         }
         if file.replication.rate_bytes_per_second_max == Some(0) {
             return Err(field(
                 "replication.rate_bytes_per_second_max",
                 "is 0, so nothing would be replicated",
-                "write at least 1, or leave it out for no cap",
+                "set it to at least 1, or leave it out for no limit",
             ));
         }
         if file.s3.bucket_logs_seconds == 0 || file.s3.bucket_logs_seconds > DAY_SECONDS {
@@ -561,14 +562,14 @@ impl NodeConfig {
             return Err(field(
                 "timing.raft_heartbeat_ms",
                 "and raft_election_ms_min, raft_election_ms_max must increase in this order",
-                "leave them out, or let a follower wait for more than two heartbeats",
+                "leave them out, or set the election timeouts to more than two heartbeat intervals",
             ));
         }
         if file.lifecycle.day_seconds == 0 || file.lifecycle.day_seconds > DAY_SECONDS {
             return Err(field(
                 "lifecycle.day_seconds",
                 format!("{} is outside 1..={DAY_SECONDS}", file.lifecycle.day_seconds),
-                "leave it out for real days",
+                "leave it out for days of 24 hours",
             ));
         }
         if file.cluster.partitions == 0 || file.cluster.partitions > limits::PARTITIONS_MAX {
@@ -582,7 +583,7 @@ impl NodeConfig {
             .cluster
             .replication
             .parse()
-            .map_err(|e| field("cluster.replication", format!("{e}"), "write one such as 000, 100 or 200"))?;
+            .map_err(|e| field("cluster.replication", format!("{e}"), "use a code such as 000, 100 or 200"))?;
         if file.timing.lag_warn_ms > file.timing.lag_critical_ms {
             return Err(field(
                 "timing.lag_warn_ms",
@@ -650,7 +651,7 @@ fn check_limits(limits: &LimitsSection) -> Result<(), ConfigError> {
     let volume_mib_max = limits::VOLUME_SIZE_MAX >> 20;
     if limits.volume_size_mib == 0 || limits.volume_size_mib > volume_mib_max {
         let problem = format!("{} is outside 1..={volume_mib_max}", limits.volume_size_mib);
-        return Err(field("limits.volume_size_mib", problem, "leave it out for the largest"));
+        return Err(field("limits.volume_size_mib", problem, "leave it out for the largest size"));
     }
     let needed = [
         ("limits.cache_mib", limits.cache_mib),
@@ -675,7 +676,7 @@ fn check_datacenters(sections: &[DatacenterSection]) -> Result<Vec<Datacenter>, 
         let id = DatacenterId::new(section.id).map_err(|e| field(&at, format!("{e}"), "give it an id in 1..=254"))?;
         let name: DatacenterName = section.name.parse().map_err(|e| field(&at, format!("{e}"), "rename it"))?;
         if !ids.insert(id) || !names.insert(section.name.clone()) {
-            return Err(field(&at, "its id or name is used twice", "give each datacenter its own"));
+            return Err(field(&at, "its id or name is used twice", "give each datacenter a unique id and name"));
         }
         if section.nodes.is_empty() {
             return Err(field(&at, "has no node", "add a [[datacenter.node]]"));
@@ -686,7 +687,7 @@ fn check_datacenters(sections: &[DatacenterSection]) -> Result<Vec<Datacenter>, 
             let at = format!("node {:?}", node.name);
             let name: NodeName = node.name.parse().map_err(|e| field(&at, format!("{e}"), "rename it"))?;
             if node.id == 0 || !node_ids.insert(node.id) || !names.insert(node.name.clone()) {
-                return Err(field(&at, "its id or name is used twice, or its id is 0", "give each node its own"));
+                return Err(field(&at, "its id or name is used twice, or its id is 0", "use a unique id and name"));
             }
             for address in [&node.s3, &node.rest, &node.grpc, &node.bulk] {
                 if let Some(other) = sockets.insert(address.clone(), node.name.clone()) {

@@ -18,7 +18,7 @@ use crate::restart::{self, Restart};
 use crate::server::{ProcessMemory, RunningNode};
 use crate::signals::StopSignals;
 
-/// How long the datacenters may take until all of them are ready.
+/// How long to wait for all datacenters to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The flush interval of bucket access logs. It is short, so that a user who tries the feature sees log objects soon.
 const BUCKET_LOGS_SECONDS: u64 = 5;
@@ -54,7 +54,8 @@ pub async fn run(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> 
     let starting = try_join_all(configs.into_iter().map(|config| RunningNode::start(config, memory.clone())));
     let nodes = tokio::select! {
         nodes = starting => nodes?,
-        // Interrupting the start is as safe as a kill. The next start continues the work.
+        // It is safe to interrupt the start here, just as it is safe to kill the process. The next start continues the
+        // work.
         () = stop.received() => return Ok(ExitCode::SUCCESS),
     };
     let all_ready = async {
@@ -103,7 +104,7 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
         if made_with != requested {
             let directory = directory.display();
             bail!(UsageError(format!(
-                "{directory} was made with {made_with}; start it with these, or choose another --dir"
+                "{directory} was made with {made_with}; use the same options, or choose another --dir"
             )));
         }
         for name in ready.datacenters.iter().map(|datacenter| datacenter.name.as_str()).chain(["ca"]) {
@@ -138,7 +139,7 @@ fn flags(datacenters: u16, nodes: u16, port_base: u16, tls: bool) -> String {
     format!("--datacenters {datacenters} --nodes {nodes} --port-base {port_base}{tls}")
 }
 
-/// The options of `meridian dev` that were used when the cluster was created and can't be changed later.
+/// Returns the options of `meridian dev` with which the cluster was created. These options can't be changed later.
 fn made_with(ready: &ReadyFile) -> String {
     let first = ready.datacenters.first();
     let port_base = first.and_then(|dc| dc.s3.rsplit(':').next()?.parse().ok()).unwrap_or(0);
@@ -169,7 +170,7 @@ fn welcome(ready: &ReadyFile, directory: &Path, elapsed: Duration) -> String {
     [
         format!("Ready after {:.1} s.\n\n{endpoints}", elapsed.as_secs_f64()),
         format!(
-            "Try it: write in {}, read in {} (Ctrl-C stops the cluster, {keep} keeps it):\n",
+            "Try it: write in {}, read in {} (Ctrl-C stops the cluster; its data stays in {keep}):\n",
             first.name, last.name
         ),
         format!("  {write} -X PUT {}/hello", first.s3),
@@ -190,7 +191,7 @@ mod tests {
     use crate::cli::{Cli, Command};
 
     #[test]
-    fn a_cluster_is_started_with_what_it_was_made_with() {
+    fn a_cluster_must_be_restarted_with_its_original_options() {
         let directory = tempfile::tempdir().unwrap();
         let open = |words: &[&str]| {
             let Command::Dev(args) = Cli::parse_from(["meridian", "dev"].iter().chain(words)).command else {

@@ -1,6 +1,6 @@
-//! The feature level that this node announces, and the one that its datacenter already uses. A feature level
-//! (`meridian_types::FeatureLevel`) is a version number for the formats of raft commands and stored rows that a release
-//! understands.
+//! The feature level that this node announces, and the feature level that its datacenter already uses. A feature level
+//! (`meridian_types::FeatureLevel`) is a version number. It states which formats of raft commands and stored rows a
+//! release understands.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ pub enum FeatureLevelError {
     Control(#[from] meridian_control::ControlError),
 }
 
-/// Refuses to start a node whose feature level is below the level in use. It could not read the newer rows.
+/// Refuses to start a node whose feature level is below the level in use. Such a node would be unable to read rows in
+/// the newer formats.
 ///
 /// # Errors
 /// `RolledBack` with both levels; `Control` if the node's rows can't be read.

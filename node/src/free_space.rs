@@ -1,5 +1,5 @@
-//! Watches the free space on this node's disk, and announces it to the other nodes by gossip. The announced value is
-//! used to choose nodes for new volumes (placement).
+//! Watches the free space on this node's disk, and announces the amount to the other nodes by gossip. The announced
+//! value is used to choose nodes for new volumes (placement).
 //!
 //! Gossip is only a hint. With a stale value, placement makes worse choices, and a write that does not fit fails (after
 //! ENOSPC, the volume accepts no more appends).
@@ -63,8 +63,8 @@ pub async fn watch(room: Arc<DiskRoom>) {
     }
 }
 
-/// Why a node can't write metadata because its disk is full, as a message for operators. `None` if the disk has room
-/// for metadata.
+/// The message for operators when a node's disk is too full to write metadata. `None` if the disk has room for
+/// metadata.
 pub fn missing_for_metadata(room: Room) -> Option<&'static str> {
     match room {
         Room::Metadata => None,

@@ -6,7 +6,7 @@
 //! is said to have gone back in time.
 //!
 //! Invariants: a directory of another cluster, datacenter or node is refused. A configuration is refused if it would
-//! move existing object keys to other partitions, or raft groups to other nodes. Only one process at a time uses a
+//! move existing object keys to other partitions, or move raft groups to other nodes. Only one process at a time uses a
 //! directory.
 
 use std::collections::BTreeMap;
@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 /// The directory of the metadata store.
 pub const METADATA: &str = "meta";
-/// A marker file. It is written when the node decides to recreate the datacenter's raft groups after all disks were
-/// lost, and deleted when the new groups have committed that decision.
+/// A marker file. After all disks of a datacenter were lost, the node may decide to recreate the datacenter's raft
+/// groups. The file is written at that moment. It is deleted when the new groups have committed that decision.
 const FOUNDS_AGAIN: &str = "founding-again";
 
 const IDENTITY_VERSION: u8 = 2;
@@ -42,7 +42,8 @@ pub enum IdentityError {
     )]
     Damaged { path: PathBuf, source: RecordError },
     #[error(
-        "node.data: {} belongs to {found}, this configuration is {wanted}; point node.data elsewhere", path.display()
+        "node.data: {} belongs to {found}, but this configuration is for {wanted}; point node.data elsewhere",
+        path.display()
     )]
     Foreign { path: PathBuf, found: String, wanted: String },
     #[error(
@@ -52,7 +53,7 @@ pub enum IdentityError {
     WentBack { directory: PathBuf, boot_counter: u64, remembered: u64 },
     #[error(
         "node.data: {} is empty, but other nodes remember boot {remembered} of this node: its disk was replaced, and \
-         what it had confirmed to others is lost; a node can't come back without its disk", directory.display()
+         the data that it had acknowledged is lost; a node can't come back without its disk", directory.display()
     )]
     Replaced { directory: PathBuf, remembered: u64 },
     #[error("node.data: {} is in use by another process; stop it first", path.display())]
@@ -72,7 +73,7 @@ pub enum IdentityError {
 fn with_advice(error: &io::Error) -> String {
     let advice = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "make room on that disk",
-        _ => "name a directory that this node may write",
+        _ => "specify a directory that this node can write to",
     };
     format!("{error}; {advice}")
 }
@@ -81,8 +82,8 @@ fn with_advice(error: &io::Error) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     pub partitions: u16,
-    /// The nodes of this datacenter with their racks. The list is cleared when the nodes in the cluster map first
-    /// differ from it (see `Identity::follow_map`).
+    /// The nodes of this datacenter with their racks. This list is cleared as soon as the cluster map contains
+    /// different nodes or racks (see `Identity::follow_map`).
     pub nodes: BTreeMap<NodeId, String>,
 }
 
@@ -111,9 +112,9 @@ struct Stored {
     datacenter: DatacenterId,
     node: NodeId,
     boot_counter: u64,
-    /// Set while a renewal is pending, because this disk went back in time or all disks of the datacenter were lost
-    /// (rollback-detected). In a renewal, the replication logs continue under this new incarnation, and the old volumes
-    /// are closed for appends.
+    /// Set while a renewal is pending. A renewal is needed if this disk went back in time, or if all disks of the
+    /// datacenter were lost (rollback-detected). In a renewal, the replication logs continue under this new
+    /// incarnation, and the old volumes are closed for appends.
     renewal: Option<Incarnation>,
 }
 
@@ -137,7 +138,8 @@ impl Identity {
     /// started.
     ///
     /// # Errors
-    /// Names the owner of the directory, the process that uses it, or the part of `layout` that can't be changed.
+    /// If the directory belongs to another node, if another process is using it, or if `layout` differs from the
+    /// recorded layout.
     pub fn take(
         directory: &Path,
         cluster: ClusterId,
@@ -211,10 +213,10 @@ impl Identity {
         self.stored.boot_counter
     }
 
-    /// Compares this boot with the boots that other nodes have recorded, to detect a disk that went back in time. If
-    /// the disk went back and this node is the only one of its datacenter, the node continues under a new incarnation
-    /// of its replication logs. The new incarnation is written to disk before it is returned. It is returned again at
-    /// each start until `renewed` is called.
+    /// Compares the boot counter with the values that other nodes have recorded for this node, to detect a disk that
+    /// went back in time. If the disk went back and this node is the only one of its datacenter, the node continues
+    /// under a new incarnation of its replication logs. This function writes the new incarnation to disk and then
+    /// returns it. After a restart, the function returns the same incarnation again, until `renewed` has been called.
     ///
     /// # Errors
     /// `WentBack` or `Replaced` if the disk went back in time or was replaced, and the datacenter has several `nodes`.
@@ -244,14 +246,14 @@ impl Identity {
 
     /// Records that all disks of this datacenter were lost, and that its raft groups are founded again (recreated)
     /// under a new incarnation of its logs. This function writes the marker file, and `confirm` writes the incarnation.
-    /// Once both are on disk, the next start continues an interrupted founding.
+    /// If the founding is interrupted after both are on disk, the node resumes it at the next start.
     ///
     /// # Errors
     /// If the decision can't be written.
     pub fn found_again(&mut self, remembered: RememberedBoot) -> Result<Option<Renewal>, IdentityError> {
         let incarnation = Incarnation(remembered.incarnation.0 + 1);
-        tracing::error!(%incarnation, "all disks of this datacenter are empty, and other datacenters remember it: it \
-            is founded again, and recovers its data from them");
+        tracing::error!(%incarnation, "all disks of this datacenter are empty, but other datacenters remember it: \
+            this datacenter is founded again, and recovers its data from the others");
         let marker = self.path.with_file_name(FOUNDS_AGAIN);
         self.written("write", &marker, crate::init::write_atomically(&marker, b""))?;
         self.founds_again = true;
@@ -271,9 +273,9 @@ impl Identity {
         self.stored.renewal.filter(|_| self.founds_again)
     }
 
-    /// Called when other nodes have recorded a later boot of this node than its disk has. Chooses a new incarnation and
-    /// writes it to the identity file. The node's logs continue under that incarnation from the next start at the
-    /// latest.
+    /// Called when the boot counter on this disk is behind the value that other nodes have recorded for this node.
+    /// Chooses a new incarnation and writes it to the identity file. The node's logs switch to that incarnation no
+    /// later than the next time the node starts.
     ///
     /// # Errors
     /// If the record can't be written.
@@ -305,7 +307,7 @@ impl Identity {
     /// Records that volumes and logs have been renewed.
     ///
     /// # Errors
-    /// If that can't be written; the next start renews them again, which is harmless.
+    /// If the record can't be written. The node then repeats the renewal when it next starts, which is harmless.
     pub fn renewed(&mut self) -> Result<(), IdentityError> {
         self.stored.renewal = None;
         self.write()?;
@@ -364,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_groups_stay_where_they_are() {
+    fn a_changed_partition_count_or_node_list_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         drop(take(dir.path(), 1, 1).unwrap());
         let refusal = |layout| take_as(dir.path(), 1, 1, layout).unwrap_err().to_string();
@@ -385,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_from_before_layouts_were_kept_takes_the_one_that_it_is_given() {
+    fn an_identity_file_without_a_layout_adopts_the_configured_layout() {
         let dir = tempfile::tempdir().unwrap();
         let stored = take(dir.path(), 1, 1).unwrap().stored.clone();
         let bytes = encode_record(RecordKind::NodeIdentity, WITHOUT_LAYOUT, &stored);
@@ -403,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_went_back_is_renewed_once_and_counts_on_from_what_others_remember() {
+    fn a_restored_disk_is_renewed_once_and_its_boot_counter_is_raised() {
         let dir = tempfile::tempdir().unwrap();
         let mut identity = take(dir.path(), 1, 1).unwrap();
         assert_eq!(identity.judge(&PeerReports::default(), 1).unwrap(), None);
@@ -455,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_of_others_are_refused() {
+    fn foreign_locked_and_damaged_directories_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         drop(take(dir.path(), 1, 1).unwrap());
         assert!(matches!(take(dir.path(), 2, 1), Err(IdentityError::Foreign { .. })));

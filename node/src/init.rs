@@ -1,6 +1,6 @@
-//! `meridian init`: writes the files of a new cluster to a directory, `D` below. Each node gets a configuration, a TLS
-//! identity and secrets. The directory also contains the CA, and `ready.json`, which lists all addresses and keys for
-//! clients.
+//! `meridian init`: writes the files of a new cluster to a directory, which is called `D` below. Each node gets a
+//! configuration, a TLS identity and secrets. The directory also contains the CA, and `ready.json`, which lists all
+//! addresses and keys for clients.
 //!
 //! ```text
 //! D/ca/{ca.pem,ca.key}      the CA; its key is needed only to add nodes and to renew certificates
@@ -75,7 +75,7 @@ pub struct ReadyFile {
     pub datacenters: Vec<ReadyDatacenter>,
     pub access_key: String,
     pub secret_key: String,
-    /// The certificate of the CA that verifies the endpoints' certificates, if the endpoints use `https`.
+    /// The CA certificate with which clients verify the endpoints. It is set only if the endpoints use `https`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_pem: Option<String>,
 }
@@ -136,8 +136,8 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
     std::fs::File::open(parent).and_then(|dir| dir.sync_all()).with_context(|| format!("sync {}", parent.display()))
 }
 
-/// Creates a directory with its parents. When run as root, it sets the owner of each new directory to the owner of the
-/// parent directory, because the node runs as that user. `write_atomically` does the same for files.
+/// Creates a directory with its parents. If the caller is root, each new directory gets the owner of its parent
+/// directory, because the node runs as that owner. `write_atomically` does the same for files.
 pub fn create_directory(path: &Path) -> Result<()> {
     if path.is_dir() {
         return Ok(());
@@ -157,8 +157,8 @@ pub fn create_directory(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Sets the owner of `file` to the owner of the file at `path` that it replaces. If there is no such file, uses the
-/// owner of the directory `parent`. So the user that runs the node can still read a file that root has written.
+/// `file` is about to replace the file at `path`. Gives `file` the owner of the old file, or the owner of the directory
+/// `parent` if there is no old file. This lets the user that runs the node read a file that root has written.
 fn keep_owner(file: &std::fs::File, path: &Path, parent: &Path) {
     let replaced = std::fs::metadata(path).ok();
     if let Some(replaced) = &replaced {
@@ -205,9 +205,10 @@ impl ClusterPlan {
         Ok(code)
     }
 
-    /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the local one. A
-    /// datacenter of three nodes in two racks is an exception, because with two required copies the loss of one node
-    /// would stop its writes. Such a datacenter gets the second copy only if it is the only datacenter of the cluster.
+    /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the datacenter that
+    /// accepts the write. A datacenter of three nodes in two racks is an exception, because with two required copies
+    /// the loss of one node would stop its writes. Such a datacenter gets the second copy only if it is the only
+    /// datacenter of the cluster.
     pub fn code(&self) -> ReplicaCode {
         self.code.unwrap_or_else(|| {
             let with_second = ReplicaCode::for_shape(self.datacenters as u8, self.nodes, self.racks);
@@ -334,8 +335,8 @@ impl ClusterPlan {
         let outside = (0..self.datacenters).map(|index| self.datacenter(index, self.wan_address()));
         let outside: Vec<DatacenterSection> = outside.collect::<Result<_>>()?;
         for (index, datacenter) in inside.iter().enumerate() {
-            // The nodes of this datacenter reach each other at their internal addresses, and other datacenters at their
-            // WAN addresses.
+            // A node uses internal addresses for the nodes of its own datacenter, and WAN addresses for the nodes of
+            // other datacenters.
             let mut seen = outside.clone();
             seen[index] = datacenter.clone();
             for node in &datacenter.nodes {
@@ -395,7 +396,8 @@ impl ClusterPlan {
         write_atomically(&home.join("node.toml"), toml::to_string(&file)?.as_bytes())
     }
 
-    /// Writes a certificate for the client ports that is valid for every name by which clients may know the node.
+    /// Writes a certificate for the client ports. The certificate is valid for every host name that clients may use for
+    /// the node.
     fn write_client_tls(
         &self,
         authority: &Authority,
@@ -487,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_may_be_reached_by_name_and_clients_from_elsewhere() {
+    fn internal_wan_and_public_addresses_may_differ() {
         let dir = tempfile::tempdir().unwrap();
         let named = |address: &str| ClusterPlan {
             address: address.into(),
@@ -521,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_written_cluster_loads_and_its_ports_lie_as_documented() {
+    fn a_written_cluster_loads_and_has_the_documented_ports() {
         let dir = tempfile::tempdir().unwrap();
         let ready = plan(dir.path()).write().unwrap();
         assert_eq!(ready.datacenters[1].s3, "http://127.0.0.1:9100");
@@ -535,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_for_clients_is_made_where_it_is_requested() {
+    fn the_client_ports_get_certificates_if_tls_is_requested() {
         let dir = tempfile::tempdir().unwrap();
         let ready = ClusterPlan { tls: true, ..plan(dir.path()) }.write().unwrap();
         assert_eq!(ready.datacenters[1].nodes[0].rest, "https://127.0.0.1:9101");
@@ -548,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn a_code_that_can_not_be_met_says_what_is_missing() {
+    fn the_error_for_an_unsatisfiable_replica_code_names_what_is_missing() {
         let dir = tempfile::tempdir().unwrap();
         let refusal = |code: &str| {
             let plan = ClusterPlan { code: Some(code.parse().unwrap()), ..plan(dir.path()) };
@@ -560,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_says_what_it_survives() {
+    fn a_plan_describes_which_losses_the_cluster_survives() {
         let dir = tempfile::tempdir().unwrap();
         let survives = |datacenters, nodes, racks, code: Option<&str>| {
             let code = code.map(|code| code.parse().unwrap());
@@ -588,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn several_nodes_stand_in_turn_in_the_racks_and_ports_follow_their_number() {
+    fn nodes_get_racks_round_robin_and_ports_by_node_number() {
         let dir = tempfile::tempdir().unwrap();
         let plan = ClusterPlan { nodes: 5, racks: 2, code: Some("111".parse().unwrap()), ..plan(dir.path()) };
         let ready = plan.write().unwrap();

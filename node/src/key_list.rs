@@ -27,7 +27,7 @@ use crate::config::located;
 use crate::init::write_atomically;
 
 const LIST_VERSION: u32 = 1;
-/// The longest time until a node reads a changed list.
+/// The maximum delay before a node notices that the file has changed.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// A node stops creating keys automatically when the list has this many.
 const KEYS_MADE_MAX: usize = 10_000;
@@ -58,7 +58,7 @@ impl Default for KeyList {
 }
 
 impl KeyList {
-    /// Reads a list; a missing one is empty.
+    /// Reads a list. Returns an empty list if the file does not exist.
     ///
     /// # Errors
     /// If the list can't be read, or has a newer format version.
@@ -142,13 +142,14 @@ fn managed() -> KeyEntry {
 fn check_id(id: &str) -> Result<()> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_/:.".contains(&byte);
     if id.is_empty() || id.len() > 256 || id.starts_with("arn:") || !id.bytes().all(is_plain) {
-        let advice = "write up to 256 letters, digits and any of - _ / : . and no ARN";
+        let advice = "use up to 256 letters, digits and the characters - _ / : . (an ARN is not accepted)";
         bail!(UsageError(format!("{id:?} is not a key id: {advice}")));
     }
     Ok(())
 }
 
-/// The key list of a running node. It is read at start. A later lookup reads it again if the file has changed.
+/// The key list of a running node. The file is read when the node starts. A lookup reads the file again if it has
+/// changed.
 #[derive(Debug)]
 pub struct KeyFile {
     path: PathBuf,
@@ -189,7 +190,7 @@ impl KeyFile {
         }
         match KeyList::load(&self.path) {
             Ok(list) => (known.list, known.seen) = (list, seen),
-            Err(error) => tracing::warn!(%error, "the list of keys can't be read; the last one stays in force"),
+            Err(error) => tracing::warn!(%error, "the list of keys can't be read; the previous list stays in force"),
         }
     }
 
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_fails_writes_nothing_and_odd_files_are_refused() {
+    fn a_failed_change_writes_nothing_and_invalid_files_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kms.toml");
         for id in ["", "a b", "arn:aws:kms:x", &"k".repeat(257)] {
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_knows_its_list_and_a_changed_one() {
+    fn a_node_reloads_the_key_list_when_the_file_changes() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kms.toml");
         let file = KeyFile::open(path.clone(), false).unwrap();
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_development_cluster_makes_keys_when_they_are_named() {
+    fn a_development_cluster_creates_a_key_on_first_use() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kms.toml");
         let file = KeyFile::open(path.clone(), true).unwrap();

@@ -84,8 +84,8 @@ fn main() -> ExitCode {
     code
 }
 
-/// Disables transparent huge pages. With them, each allocator arena occupies megabytes although it uses only a few
-/// pages (ADR 0079). A failure is ignored.
+/// Disables transparent huge pages. With huge pages, each allocator arena occupies megabytes, even if it needs only a
+/// few normal pages (ADR 0079). A failure is ignored.
 fn without_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
@@ -169,7 +169,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 fn init_logging(json: bool) {
     let filter = tracing_subscriber::EnvFilter::try_from_env("MERIDIAN_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,meridian=info,openraft=error,chitchat=error"))
-        // s3s logs whole requests, including their secrets, so it is silent at every level.
+        // s3s logs whole requests, including their secrets, so its logging is turned off at every level.
         .add_directive("s3s=off".parse().expect("a valid directive"));
     let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);

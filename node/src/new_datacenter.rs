@@ -1,10 +1,10 @@
-//! Writes the node directories of a datacenter that is added to a running cluster, as `meridian init` does for the
-//! first datacenters.
+//! Writes the node directories for a datacenter that is added to a running cluster. `meridian init` does the same for
+//! the initial datacenters.
 //!
 //! The directories are written into the cluster directory, which contains the CA's key. Settings and secrets are copied
 //! from another node of the cluster. The node lists of the other datacenters come from the running cluster.
 //!
-//! Invariants: nothing that exists is overwritten, except `ready.json`, to which the new datacenter is added; every
+//! Invariants: the only existing file that changes is `ready.json`, which gets an entry for the new datacenter. Every
 //! file is accessible only to its owner.
 
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ pub struct DatacenterPlan {
     pub port_base: Option<u16>,
 }
 
-/// A cluster directory that a datacenter is added to.
+/// The directory of an existing cluster. The files of the new datacenter are written into it.
 pub struct ClusterFiles {
     path: PathBuf,
     ready: ReadyFile,
@@ -90,7 +90,7 @@ impl ClusterFiles {
         let base = plan.port_base.or_else(|| if hosts.contains(&address) { behind } else { Some(first) });
         let base = base.filter(|base| *base <= u16::MAX - DATACENTER_PORTS);
         let base = base.ok_or_else(|| refused("no ports are free; give the first one with --port-base".to_owned()))?;
-        // Where every node has a host of its own, all may use the same ports (`init --same-ports`).
+        // If every node has its own host, all nodes may use the same ports (`init --same-ports`).
         let step = if address.contains("{node}") && ports.len() == 1 { 0 } else { NODE_PORTS };
         let nodes = (0..plan.nodes).map(|index| node_entry(plan, &address, base + step * index, index));
         let nodes = nodes.collect::<Result<Vec<_>>>()?;
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datacenter_gets_directories_that_load_and_ports_behind_the_others() {
+    fn a_new_datacenter_gets_valid_configurations_and_ports_above_the_existing_ports() {
         let dir = tempfile::tempdir().unwrap();
         let files = cluster(dir.path(), "127.0.0.1");
         let entry = files.entry(&plan()).unwrap();

@@ -26,7 +26,7 @@ pub struct Place {
     pub address: Option<String>,
     /// The host for connections from other datacenters, if it differs from `address`.
     pub wan_address: Option<String>,
-    /// The host for clients in `ready.json`, if it differs from `address`.
+    /// The host that clients connect to, if it differs from `address`. It is written to `ready.json`.
     pub public_address: Option<String>,
     /// The first port of the new node.
     pub port: Option<u16>,
@@ -48,7 +48,7 @@ impl ModelNode {
     pub fn find(path: &Path, ready: &ReadyFile, preferred: Option<usize>) -> Result<Self> {
         if !path.join("ca/ca.key").exists() {
             let path = path.display();
-            return Err(UsageError(format!("{path} has no ca/ca.key; run this where `meridian init` wrote it")).into());
+            return Err(UsageError(format!("{path} has no ca/ca.key; use the directory from `meridian init`")).into());
         }
         let own = preferred.and_then(|place| ready.datacenters.get(place));
         let others = ready.datacenters.iter().filter(|dc| own.is_none_or(|own| dc.name != own.name));
@@ -66,10 +66,10 @@ impl ModelNode {
     }
 }
 
-/// Loads the CA of the cluster in a directory, with its key.
+/// Loads the certificate and the key of the cluster's CA from the cluster directory `path`.
 ///
 /// # Errors
-/// When its files can't be read.
+/// When the CA's files can't be read.
 pub fn load_authority(path: &Path, cluster_name: &str) -> Result<Authority> {
     let read = |name: &str| {
         let path = path.join("ca").join(name);
@@ -143,7 +143,8 @@ impl ClusterDirectory {
         self.path.join(self.datacenter()).join(name)
     }
 
-    /// The new node's addresses. By default it gets the host of the datacenter's nodes, and the ports after theirs.
+    /// The new node's addresses. By default, the new node gets the same host as the datacenter's existing nodes, and
+    /// the next free ports.
     ///
     /// # Errors
     /// `UsageError` if each node has its own host, and no host is given for the new node.
@@ -192,7 +193,7 @@ impl ClusterDirectory {
     /// Writes the node's directory, adds the node to `ready.json`, and removes `replaced` from that file.
     ///
     /// # Errors
-    /// If a directory of that name exists, or the directory can't be written.
+    /// If the node's directory already contains a `node.toml`, or can't be written.
     pub fn write(mut self, added: &AddedNode, place: &Place, replaced: Option<&str>) -> Result<PathBuf> {
         let node = added.nodes.iter().find(|node| node.id == added.id).context("the response omits the new node")?;
         let (datacenter, home) = (self.datacenter().to_owned(), self.home(&node.name));

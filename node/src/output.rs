@@ -1,7 +1,7 @@
 //! The output of commands. Results are written to standard output, and remarks to standard error.
 //!
-//! Invariants: a reader that closes the pipe early (`| head -1`) is not an error and does not change the exit code; any
-//! other reason that prevents writing a result, such as a full disk, is an error.
+//! Invariants: if the reader closes the pipe early (`| head -1`), the command does not fail and its exit code does not
+//! change. Any other failure to write a result is an error, for example a full disk.
 
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
@@ -12,7 +12,7 @@ use serde::Serialize;
 /// Writes one or several lines to standard output. Returns false if the reader has closed the pipe.
 ///
 /// # Errors
-/// If the write failed for another reason than a closed reader.
+/// If the write failed for any reason other than a closed pipe.
 pub fn say(text: impl Display) -> Result<bool> {
     // Build the line first and write it once, so that output of other threads can't get in between.
     let line = format!("{text}\n");
@@ -28,7 +28,7 @@ pub fn say_json(value: &impl Serialize) -> Result<bool> {
     say(serde_json::to_string_pretty(value)?)
 }
 
-/// Writes a remark to standard error, unless its reader has closed it.
+/// Writes a remark to standard error. Write errors, such as a closed pipe, are ignored.
 pub fn remark(text: impl Display) {
     let _ = std::io::stderr().lock().write_all(format!("{text}\n").as_bytes());
 }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_that_has_left_is_no_failure_and_a_full_disk_is() {
+    fn a_closed_pipe_is_ignored_but_a_full_disk_is_an_error() {
         assert!(unless_closed(Ok(())).unwrap());
         assert!(!unless_closed(Err(ErrorKind::BrokenPipe.into())).unwrap());
         assert!(unless_closed(Err(ErrorKind::StorageFull.into())).is_err());
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_end_where_their_text_does() {
+    fn table_rows_have_no_trailing_spaces() {
         let mut rows = table(&["NAME", "STATE"]);
         rows.add_row(vec!["dc-a".to_owned(), "a long one".to_owned()]);
         rows.add_row(vec!["dc-b".to_owned(), "ok".to_owned()]);

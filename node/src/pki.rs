@@ -1,8 +1,8 @@
 //! The cluster's own certificates: a CA created by `meridian init`, and one certificate for each node.
 //!
-//! A node's certificate has the name `NODE.DC.meridian`. A peer compares this name with the node that it wants to
-//! reach, and does not check the address. So the address may belong to a proxy. The CA's key stays in the cluster
-//! directory, to issue certificates for nodes that are added later.
+//! A node's certificate has the name `NODE.DC.meridian`. A connecting peer checks that this is the name of the node
+//! that it wants to reach. The peer does not check the address. So the address may belong to a proxy. The CA's key
+//! stays in the cluster directory, to issue certificates for nodes that are added later.
 
 use anyhow::{Context, Result};
 use jiff::ToSpan;
@@ -52,8 +52,9 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// A certificate for the client ports, valid for `names`: addresses or DNS names. It can't be used for connections
-    /// between nodes: a node rejects a peer that presents it, whether the peer is the TLS client or the TLS server.
+    /// A certificate for the client ports, valid for `names`: addresses or DNS names. The certificate can't be used for
+    /// connections between nodes. A node rejects any peer that presents this certificate, as a TLS client or as a TLS
+    /// server.
     pub fn issue_for_clients(&self, names: Vec<String>) -> Result<NodeCertificate> {
         let key = KeyPair::generate().context("make a key for the client ports")?;
         let mut params = CertificateParams::new(names).context("name the client ports")?;
@@ -108,8 +109,8 @@ impl PublicKeyData for NodeKey {
     }
 }
 
-/// The parameters of a cluster's CA. Its distinguished name must not change, because certificates identify their issuer
-/// by this name.
+/// The parameters of a cluster's CA. The CA's distinguished name must not change, because certificates identify their
+/// issuer by this name.
 fn params(cluster_name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&format!("meridian cluster {cluster_name}"));
@@ -132,7 +133,8 @@ fn today() -> Date {
 
 fn set_validity(params: &mut CertificateParams) {
     let year = i32::from(today().year());
-    // Validity begins in the past year, so that a node accepts the certificate even if its clock is behind.
+    // Validity begins on 1 January of the previous year, so that a node accepts the certificate even if its clock is
+    // behind.
     params.not_before = rcgen::date_time_ymd(year - 1, 1, 1);
     params.not_after = rcgen::date_time_ymd(year + VALID_YEARS, 1, 1);
 }

@@ -1,5 +1,5 @@
-//! Protects a node's data from other users of its machine: objects are unencrypted on the disk, unless their bucket
-//! encrypts them.
+//! Protects a node's data from other users of its machine. This is necessary because objects are stored unencrypted,
+//! unless encryption is enabled for them.
 //!
 //! The umask of the process makes every new file private to its owner, including the files that RocksDB creates. The
 //! permissions of older data directories are tightened when a node starts.
@@ -27,7 +27,7 @@ pub fn tighten_data(data: &Path) {
     }
 }
 
-/// Removes the permissions of other users from a directory and its content. A failure is only logged, because some
+/// Removes the permissions of other users from a directory and everything in it. A failure is only logged, because some
 /// container platforms mount a directory that belongs to another user. The files that the node creates there are still
 /// private.
 pub fn tighten(directory: &Path) {

@@ -2,7 +2,7 @@
 //!
 //! RocksDB, raft and the hybrid clock can't continue after a write has failed because the disk was full. Reopening them
 //! would require dropping everything that refers to them. `exec` is simpler: it ends every thread and closes every file
-//! at once. The process id, arguments and environment stay, so a supervisor notices nothing (ADR 0160).
+//! at once. The process id, arguments and environment stay the same, so a supervisor notices nothing (ADR 0160).
 //!
 //! Invariants: only a full disk causes a restart, because after any other disk error the disk must be checked first
 //! (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at least
@@ -22,20 +22,20 @@ use crate::identity::METADATA;
 use crate::server::RunningNode;
 use crate::signals::StopSignals;
 
-/// The free space that a start needs. It is less than the size of the ballast (a file that only reserves space), so
-/// deleting the ballast frees enough.
+/// The free space that a node needs to start. The ballast, a file that only reserves space, is larger than this amount.
+/// So deleting the ballast frees enough space.
 const FREE_BYTES_MIN: u64 = BALLAST_BYTES * 3 / 4;
 /// The shortest time between two restarts.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// How often the disk is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a restart waits for the parts of a node that are still running to stop.
+/// The time limit for stopping the remaining parts of a node before a restart.
 const STOP_MAX: Duration = Duration::from_secs(15);
 
 /// The disks of this process's nodes.
 pub struct Restart {
     began: Instant,
-    /// Each data directory, with the monitor of the free space on its metadata disk.
+    /// For each node: its data directory, and a monitor of the free space on its metadata disk.
     disks: Vec<(PathBuf, DiskRoom)>,
 }
 
@@ -100,7 +100,7 @@ pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<Ex
     // An upgrade may have replaced the program file. The running program is then still available below /proc.
     let programs = [std::env::current_exe().ok(), Some(PathBuf::from("/proc/self/exe"))];
     if stop.was_received().await {
-        tracing::info!("stopped by a signal; the next start continues");
+        tracing::info!("stopped by a signal; the restart is cancelled");
         return Ok(ExitCode::SUCCESS);
     }
     let mut failed = None;

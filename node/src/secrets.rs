@@ -1,13 +1,13 @@
-//! The secrets that all nodes of a cluster share, and how they rotate while it runs.
+//! The secrets that all nodes of a cluster share, and their rotation while the cluster runs.
 //!
 //! A rotation adds a new version of a secret. Each node stores all versions in its data directory. A new version is
-//! first sent to every node over mutual TLS, and is used only when all nodes have it. `versions` decides which version
-//! is in use. `keeper` stores the versions and passes them to the components of the node. `exchange` transfers them
-//! between nodes. `rotation` performs the steps of `meridian secrets rotate`. `sealed_search` finds data that is still
-//! sealed under an old cluster key.
+//! first sent to every node over mutual TLS, and is used only when all nodes have it. The module `versions` decides
+//! which version is in use. `keeper` stores the versions and passes them to the components of the node. `exchange`
+//! transfers them between nodes. `rotation` performs the steps of `meridian secrets rotate`. `sealed_search` finds data
+//! that is still sealed under an old cluster key.
 //!
-//! Invariants: a node stores a version before it confirms that it has it; secrets are sent only over mutual TLS, or
-//! sealed (encrypted); the private key of a certificate never leaves its node.
+//! Invariants: a node stores a version before it confirms receipt; secrets are sent only over mutual TLS, or sealed
+//! (encrypted); the private key of a certificate never leaves its node.
 
 mod certificates;
 mod exchange;

@@ -1,8 +1,9 @@
 //! A running node. Its subsystems start in four phases: storage, consensus, replication and client ports. They stop in
 //! the reverse order.
 //!
-//! Invariants: the node serves nothing until it has incremented its boot counter and registered the new value, so that
-//! a disk restored from an old copy is detected (rollback-detected). Ports are bound before anything is started.
+//! Invariants: the node serves nothing until it has incremented its boot counter and registered the new value. The
+//! registration detects a disk that was restored from an old copy (rollback-detected). Ports are bound before anything
+//! is started.
 
 mod clients;
 mod consensus;
@@ -56,7 +57,7 @@ impl ProcessMemory {
     }
 }
 
-/// A node of a cluster that has been started.
+/// A running node.
 pub struct RunningNode {
     view: Arc<View>,
     replication: Replication,
@@ -110,7 +111,8 @@ impl RunningNode {
         (!ready).then(|| format!("{} is not ready: {}", self.view.config.member.name, missing.join("; ")))
     }
 
-    /// Why a part of the node has stopped, if the cause is a full disk. That part continues only after a restart.
+    /// If a full disk has stopped a part of the node, returns a description of the failure. That part stays stopped
+    /// until the node is restarted.
     pub fn stopped_by_full_disk(&self) -> Option<String> {
         self.storage.stopped_by_full_disk()
     }

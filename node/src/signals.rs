@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// A signal that has arrived reaches its receivers within this time.
+/// The maximum delay between the arrival of a signal at the process and its delivery to `StopSignals`.
 const DELIVERY_MAX: Duration = Duration::from_millis(50);
 
 /// Receives SIGINT (Ctrl-C) and SIGTERM. A signal that arrives between `listen` and the first wait is not lost.
@@ -29,7 +29,8 @@ impl StopSignals {
         }
     }
 
-    /// Whether a signal has arrived that no earlier call has reported. Waits up to `DELIVERY_MAX`.
+    /// Whether a new signal has arrived. Signals that an earlier call has reported do not count. Waits up to
+    /// `DELIVERY_MAX`.
     pub async fn was_received(&mut self) -> bool {
         tokio::time::timeout(DELIVERY_MAX, self.received()).await.is_ok()
     }

@@ -21,19 +21,19 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::client::UsageError;
 
-/// A failed machine does not refuse connections, so connecting needs a timeout.
+/// A machine that is down does not respond at all, not even with a refusal. So connecting needs a timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
-/// A client that trusts the CA certificates in `ca_pem`. Plain HTTP needs none.
+/// A client that trusts the CA certificates in `ca_pem`. Plain HTTP needs no CA certificate.
 ///
 /// # Errors
 /// The errors of `tls_config`.
 pub fn http_client(endpoint: &str, ca_pem: Option<&str>) -> Result<HttpClient> {
     let config = tls_config(endpoint, ca_pem)?;
     let mut tcp = HttpConnector::new();
-    // Accept `https` URLs too, because the TLS connector wraps this one.
+    // Accept `https` URLs too, because the TLS connector wraps this TCP connector.
     tcp.enforce_http(false);
     // Headers and body are written separately, so Nagle's algorithm would delay the body.
     tcp.set_nodelay(true);
@@ -57,7 +57,7 @@ pub fn tls_config(endpoint: &str, ca_pem: Option<&str>) -> Result<ClientConfig> 
     }
     if roots.is_empty() && endpoint.starts_with("https:") {
         let advice =
-            "the certificate can't be verified without a CA; give --ca-file, or a --ready-file that contains it";
+            "the certificate can't be verified without a CA; give --ca-file, or a --ready-file that contains the CA";
         return Err(UsageError(format!("{endpoint}: {advice}")).into());
     }
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))

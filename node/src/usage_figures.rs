@@ -1,7 +1,7 @@
 //! The usage of buckets in `/metrics`.
 //!
-//! Each node reports the partitions that it leads, so that the sum over the nodes of a datacenter is what a bucket
-//! stores there. Invariant: the number of series is limited.
+//! Each node reports only the usage in the partitions that it leads. The sum over all nodes of a datacenter is
+//! therefore a bucket's total usage in that datacenter. Invariant: the number of series is limited.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,7 +15,8 @@ use metrics::Label;
 /// The maximum number of buckets that get their own series. They are chosen in the order of their names. All further
 /// buckets are summed up under the label `OTHERS`.
 const BUCKETS_SHOWN_MAX: usize = 500;
-/// The label for the sum of the remaining buckets. It is not a valid bucket name, so it can't collide with one.
+/// The label for the sum of the remaining buckets. The label is not a valid bucket name, so no bucket can have the same
+/// label.
 const OTHERS: &str = "*";
 
 /// Updates the gauges. Bucket names appear only if `named` is set, because `/metrics` can be read without
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_above_the_limit_share_their_series() {
+    fn buckets_beyond_the_limit_are_summed_under_one_label() {
         let buckets: Vec<BucketRow> = (0..BUCKETS_SHOWN_MAX + 3).map(bucket).collect();
         let one = Stored { count: 1, bytes: 5 };
         let usage = Usage { objects: one, versions: one, parts: Stored::default() };

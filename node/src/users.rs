@@ -1,7 +1,8 @@
-//! The users of the cluster. The administrator is created by `meridian init`, and its keys are in each node's secrets.
-//! All other users are stored in the catalog.
+//! The users of the cluster. The administrator is created by `meridian init`, and the administrator's keys are stored
+//! in each node's secrets. All other users are stored in the catalog.
 //!
-//! Invariants: the administrator's keys work before there is a catalog, and no other user can have the same access key.
+//! Invariants: the administrator's keys work before there is a catalog, and no other user can have an access key of the
+//! administrator.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! The version of this program, with the commit that it was built from.
 //!
-//! `make release` and `make dist` pass the commit as `MERIDIAN_COMMIT`. Other builds do not, because this crate would
-//! then be recompiled after each commit.
+//! `make release` and `make dist` pass the commit as `MERIDIAN_COMMIT`. Other builds do not pass it, to avoid
+//! recompiling this crate after each commit.
 
 use std::sync::LazyLock;
 

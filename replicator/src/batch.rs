@@ -1,11 +1,11 @@
-//! A pulled batch of log entries, and the check that it must pass before a cursor moves over it (rollback-detected,
+//! A pulled batch of log entries, and the check that a batch must pass before the cursor advances (rollback-detected,
 //! entry-never-skipped).
 //!
-//! The same check runs twice. It runs before a batch is proposed, where an invalid batch stops (*holds*) its stream. It
-//! runs again in the partition's `apply`, which ignores a late or duplicate batch. This module applies nothing and does
-//! not interpret mutations.
+//! The same check runs twice. It first runs before a batch is proposed to raft. If the batch is invalid at that point,
+//! the replication stream is stopped (*held*). The check runs again in the partition's `apply`, which ignores a late or
+//! duplicate batch. This module applies nothing and does not interpret mutations.
 //!
-//! Invariants: no entry is skipped; a checked batch yields exactly one cursor, the one after all its entries; the
+//! Invariants: no entry is skipped; a checked batch moves the cursor past all entries of the batch at once; the
 //! result depends on the cursor and the batch alone, so the check may run inside a state machine.
 
 use bytes::Bytes;
@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Cursor, LogEntry, LogHead, OriginCursor};
 
-/// The largest total size of entries accepted in one batch. A source stops adding entries once a batch has passed
-/// `LOG_BATCH_SIZE_MAX`, so a batch may exceed that limit by one entry. An entry is only slightly larger than its
-/// mutation.
+/// The largest total size of entries accepted in one batch. A source stops adding entries once the size of a batch
+/// exceeds `LOG_BATCH_SIZE_MAX`, so a batch may exceed that limit by one entry. An entry is only slightly larger than
+/// its mutation.
 const BATCH_SIZE_ACCEPTED_MAX: usize = limits::LOG_BATCH_SIZE_MAX + limits::MUTATION_SIZE_MAX + (1 << 16);
 
-/// Entries of one origin's log of one partition, as pulled from `source` (the origin itself, or a relay).
+/// Entries from the log that one datacenter (the origin) has written for one partition. They were pulled from `source`,
+/// which is either the origin or a relay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The datacenter that sent the batch. The origin is `after.origin`.
@@ -37,7 +38,7 @@ pub struct Batch {
 /// A batch that is known to follow its cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckedBatch {
-    /// Each entry with the hash of the log up to and including it, and its encoded bytes.
+    /// For each entry: the decoded entry, the hash of the log up to and including the entry, and the encoded entry.
     pub entries: Vec<(LogEntry, EntryHash, Bytes)>,
     /// The cursor once all entries are applied.
     pub cursor: Cursor,
@@ -83,8 +84,8 @@ impl BatchError {
 
 impl Batch {
     /// Creates a batch for a peer whose cursor is `after`. `entries` are the entries that follow this cursor, and
-    /// `head` is the end of the log. Both must be read from the same snapshot. If the entries reach the head, `closed`
-    /// is the head's closed timestamp. Otherwise it is the timestamp of the last entry.
+    /// `head` is the end of the log. `entries` and `head` must be read from the same snapshot. If the entries reach the
+    /// head, `closed` is the head's closed timestamp. Otherwise it is the timestamp of the last entry.
     ///
     /// # Errors
     /// The last entry does not decode: this log is damaged.
@@ -130,7 +131,7 @@ pub fn check_batch(cursor: &Cursor, batch: &Batch) -> Result<CheckedBatch, Batch
     Ok(CheckedBatch { entries, cursor: reached })
 }
 
-/// Checks that the position after which a batch starts is the cursor (entry-never-skipped). If the sequence number is
+/// Checks that the batch starts directly after the cursor (entry-never-skipped). If the sequence number is
 /// the same but the hash differs, the batch belongs to a different history (rollback-detected).
 fn check_start(cursor: &LogPosition, after: &LogPosition) -> Result<(), BatchError> {
     let origin = cursor.origin;

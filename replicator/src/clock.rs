@@ -1,12 +1,12 @@
 //! The guard over the hybrid logical clock: the only source of stamps in a node (stamps-only-rise,
 //! stamps-below-durable-bound).
 //!
-//! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds four things. It keeps an upper
-//! bound that is persisted in advance, so that stamps never decrease over a restart. When the logical counter of a
-//! timestamp overflows, it advances the millisecond part. It limits how far another datacenter's clock may advance this
-//! one. And it refuses to stamp when the wall clock can't be trusted. The guard reads no clock and writes no file: its
-//! caller (the shell) passes in the wall clock time as `wall`, and persists the bound. Only the millisecond part of
-//! `wall` is used.
+//! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds four things. First, it keeps an
+//! upper bound that is persisted in advance, so that stamps never decrease across a restart. Second, it advances the
+//! millisecond part of a timestamp when the logical counter overflows. Third, it limits how far a stamp from another
+//! datacenter may advance the local clock. Fourth, it refuses to stamp when the wall clock can't be trusted. The guard
+//! reads no clock and writes no file: its caller (the shell) passes in the wall clock time as `wall`, and persists the
+//! bound. Only the millisecond part of `wall` is used.
 //!
 //! ```text
 //!   ≤ last ──────── next stamp ──────── bound (durable) ──────── wall + skew/2 (most that may become durable)
@@ -15,15 +15,17 @@
 //! Invariants:
 //! - Stamps increase strictly, even across a restart. An earlier boot issued no stamp above its durable bound, and the
 //!   current boot issues only stamps above that bound.
-//! - No stamp is above the durable bound, and the bound is at most `skew_ms_max`/2 ahead of the wall clock that it was
-//!   computed from. So a wall clock that jumps to the year 2100 is detected before it reaches a stamp.
+//! - No stamp is above the durable bound, and the bound is at most `skew_ms_max`/2 ahead of the wall clock at the time
+//!   when the bound is computed. So a wall clock that jumps to the year 2100 is detected before any stamp uses the
+//!   wrong time.
 //! - A remote stamp further ahead than `skew_ms_max` changes nothing.
 
 use hlc_gen::source::ManualClock;
 use hlc_gen::{HlcGenerator, HlcTimestamp};
 use meridian_types::{Plant, Planted, Sound, Timestamp, limits};
 
-/// The greatest time that hlc-gen can represent, in the year 2109: it compares Unix milliseconds with 42 bits.
+/// The greatest time that hlc-gen can represent, in the year 2109. hlc-gen requires Unix milliseconds to fit into 42
+/// bits.
 const CLOCK_END: Timestamp = Timestamp::from_unix_ms((1 << 42) - 1);
 
 /// The greatest value of the logical bits.
@@ -82,8 +84,8 @@ pub enum ClockError {
     /// theirs are ahead).
     #[error("{disagreeing} of {peers} peers disagree with this wall clock, by a median of {by_ms} ms")]
     PeersDisagree { disagreeing: usize, peers: usize, by_ms: i64 },
-    /// Peers have seen a later boot of this node than its disk records (rollback-detected), or it was removed from its
-    /// datacenter.
+    /// Peers have seen a boot of this node that is later than the last boot recorded on its disk (rollback-detected).
+    /// This error is also returned if the node was removed from its datacenter.
     #[error("this node's disk went back in time, or it was removed: nothing is stamped before it is restarted")]
     DiskWentBack,
 }
@@ -120,7 +122,7 @@ impl ClockGuard {
 }
 
 impl<P: Plant> ClockGuard<P> {
-    /// `new` with planted bugs for the simulation to find.
+    /// Like `new`, but can enable deliberate (planted) bugs, which the simulation must find.
     pub fn planted(plant: P, config: ClockConfig, persisted_bound: Option<Timestamp>) -> Self {
         let mut guard = Self {
             plant,
@@ -169,9 +171,9 @@ impl<P: Plant> ClockGuard<P> {
         }
     }
 
-    /// Merges a stamp of another datacenter, unless it is further ahead of `wall` than allowed. In that case the stream
-    /// of changes from that datacenter stops at the entry with this stamp (it is held), because one wrong clock must
-    /// not advance all others (stamps-below-durable-bound).
+    /// Merges a stamp of another datacenter, unless it is further ahead of `wall` than allowed. One wrong clock must
+    /// not advance all other clocks. So if the stamp is too far ahead, the stream of changes from that datacenter is
+    /// held: it stops at the entry with this stamp (stamps-below-durable-bound).
     ///
     /// # Errors
     /// `Skewed`: nothing was merged.
@@ -220,8 +222,8 @@ impl<P: Plant> ClockGuard<P> {
     }
 
     /// Compares the wall clock with the monotonic clock. `monotonic_ms` must include suspended time (CLOCK_BOOTTIME on
-    /// Linux). Call it before each `bound_wanted`, with the same `wall`. A jump between two calls then can't reach a
-    /// stamp, because the bound was computed from the wall clock before the jump.
+    /// Linux). Call it before each `bound_wanted`, with the same `wall`. If the wall clock jumps between two calls, no
+    /// stamp uses the wrong time, because the bound was computed from the wall clock before the jump.
     ///
     /// # Errors
     /// `WallClockJumped`: `next` refuses to stamp until the wall clock returns to the expected time, most peers agree
@@ -244,9 +246,9 @@ impl<P: Plant> ClockGuard<P> {
 
     /// Compares the wall clock with those of the peers. Each value in the arguments is a peer's clock minus the local
     /// clock, in milliseconds, for a peer that responded recently. `siblings_ms` covers the peers in the local
-    /// datacenter, and `others_ms` the peers in other datacenters. When most peers agree with this clock, the jump that
-    /// caused a `WallClockJumped` was a correction, so that error is cleared too. If only one peer responds, its
-    /// agreement is enough (`clocks-need-a-witness`).
+    /// datacenter, and `others_ms` the peers in other datacenters. If most peers agree with the local clock, an earlier
+    /// jump of this clock counts as a correction, and the error `WallClockJumped` is cleared. If only one peer
+    /// responds, its agreement is enough (`clocks-need-a-witness`).
     ///
     /// A single peer that disagrees shows only that one of two clocks is wrong. If that peer is in another datacenter,
     /// this node continues, because the peer's `observe_remote` rejects stamps that are too far ahead. Within a
@@ -278,8 +280,8 @@ impl<P: Plant> ClockGuard<P> {
         self.peers_disagree.map_or(Ok(()), Err)
     }
 
-    /// Accepts the current wall clock, whatever it was before. Used by a node that has no peer to compare it with, and
-    /// by one whose peers agree with it.
+    /// Accepts the current wall clock, whatever it was before. A node calls this if it has no peers, or if its peers
+    /// agree with its clock.
     pub fn accept_wall(&mut self) {
         if self.jumped_by_ms.take().is_some() {
             self.baseline = None;
@@ -300,7 +302,7 @@ impl<P: Plant> ClockGuard<P> {
     /// Checks whether the wall clock is currently trusted.
     ///
     /// # Errors
-    /// `WallClockJumped` or `PeersDisagree`, while one of them makes `next` refuse.
+    /// `WallClockJumped` or `PeersDisagree`, if `next` currently refuses to stamp for that reason.
     pub fn check_belief(&self) -> Result<(), ClockError> {
         match (self.jumped_by_ms, self.peers_disagree) {
             (Some(by_ms), _) => Err(ClockError::WallClockJumped { by_ms }),

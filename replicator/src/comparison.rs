@@ -1,4 +1,4 @@
-//! How two datacenters compare the rows of a partition while both of them are written to. They compare fingerprints
+//! How two datacenters compare the rows of a partition while both datacenters accept writes. They compare fingerprints
 //! (sums of row hashes) of key ranges. The comparison covers only the writes that both datacenters have applied. These
 //! writes define the comparison point, which is derived from the position of each datacenter (`ReplicaPosition`).
 //! Ranges that differ are divided until the differing rows are found.
@@ -36,9 +36,10 @@ impl ReplicaPosition {
         self.applied.get(&stamp.datacenter).is_some_and(|through| stamp.timestamp <= *through)
     }
 
-    /// Whether this datacenter has applied all deletes whose tombstones `other` may have removed. Each origin is
-    /// checked up to the settled time of `other`, but no further than `other` has applied that origin's log. The second
-    /// limit is needed because the position of a forgotten datacenter stays below the settled time forever.
+    /// Whether this datacenter has applied all deletes whose tombstones `other` may have removed. For each origin, this
+    /// datacenter must have reached the earlier of two times: the settled time of `other`, and the time up to which
+    /// `other` has applied that origin's writes. The second time matters if the origin is a forgotten datacenter,
+    /// because the applied time of such an origin stays below the settled time forever.
     pub fn has_settled_of(&self, other: &Self) -> bool {
         let is_applied = |(origin, through): (&DatacenterId, &Timestamp)| {
             self.applied.get(origin).copied().unwrap_or(Timestamp::ZERO) >= *through.min(&other.settled)
@@ -80,8 +81,8 @@ impl ComparisonPoint {
         stamp.timestamp > self.settled
     }
 
-    /// Writes that only one of the two datacenters has applied are stamped above this; `Timestamp::MAX` if there are
-    /// none.
+    /// If only one of the two datacenters has applied a write, the write is stamped above the returned time. Returns
+    /// `Timestamp::MAX` if both datacenters have applied the same writes.
     pub fn since(&self) -> Timestamp {
         self.since
     }
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_point_is_what_both_have_applied() {
+    fn the_comparison_point_includes_only_writes_that_both_datacenters_have_applied() {
         let (one, other) = (position(&[(1, 90), (2, 50), (3, 7)], 5), position(&[(1, 80), (2, 60), (3, 7)], 6));
         let point = ComparisonPoint::between(&one, &other);
         assert_eq!(point, ComparisonPoint::between(&other, &one));
@@ -154,8 +155,8 @@ mod tests {
         assert!(point.includes(stamp(80, 1)) && point.includes(stamp(50, 2)) && point.includes(stamp(7, 3)));
         assert!(!point.includes(stamp(81, 1)) && !point.includes(stamp(51, 2)) && !point.includes(stamp(1, 4)));
         assert!(point.keeps_tombstone(stamp(7, 1)) && !point.keeps_tombstone(stamp(6, 1)));
-        // Datacenter 3 is far behind, but it does not lower `since`, because both sides have applied the same part of
-        // its log.
+        // Datacenter 3 is far behind, but it does not lower `since`, because both sides have applied the log of
+        // datacenter 3 up to the same time.
         assert_eq!(point.since(), Timestamp::from_raw(50));
         assert_eq!(ComparisonPoint::between(&one, &one).since(), Timestamp::MAX);
     }

@@ -1,5 +1,5 @@
-//! Conflict resolution: of two mutations the one with the greater stamp wins in every datacenter. Also decides whether
-//! the two were concurrent.
+//! Conflict resolution: if two mutations change the same row, the greater stamp wins in every datacenter. This module
+//! also decides whether the two mutations were concurrent.
 //!
 //! This module does not merge rows. The index merges them, using the results of these functions. Invariants:
 //! `precedence` is a total order on stamps, so every datacenter picks the same winner; whether two mutations were
@@ -33,13 +33,14 @@ pub fn precedence(plant: impl Plant, existing: Stamp, incoming: Stamp) -> Preced
     }
 }
 
-/// Whether two mutations were concurrent. The origin of a mutation is the datacenter that accepted it. The two are
-/// concurrent if the winner's origin accepted the winner before it had applied the loser (concurrency-without-clocks).
+/// Whether two mutations were concurrent. The origin of a mutation is the datacenter that accepted it. The two
+/// mutations are concurrent if the winner's origin had not yet applied the loser when it accepted the winner
+/// (concurrency-without-clocks).
 ///
-/// `winner_cursors` are the cursors in the winner's log entry: they show how far its origin had applied the logs of the
-/// other datacenters. `loser` is the position of the loser in the log of `loser_origin`. Two mutations of one origin
-/// are never concurrent; call this only for two different origins, because a mutation's cursor vector need not include
-/// its own origin.
+/// `winner_cursors` are the cursors in the winner's log entry: they show how far the winner's origin had applied the
+/// logs of the other datacenters. `loser` is the position of the loser in the log of `loser_origin`. Two mutations of
+/// one origin are never concurrent. Do not call this function for them, because `winner_cursors` may have no cursor for
+/// the winner's origin.
 pub fn is_concurrent(winner_cursors: &CursorVector, loser_origin: DatacenterId, loser: OriginCursor) -> bool {
     winner_cursors.get(loser_origin) < loser
 }

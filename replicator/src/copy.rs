@@ -1,8 +1,8 @@
-//! The copy of one partition from another datacenter, as a state machine (absence-is-merged).
+//! A state machine that copies one partition from another datacenter (absence-is-merged).
 //!
-//! The shell (the code that does the I/O) performs one effect at a time and returns one event for it. A member is
-//! another datacenter of the cluster. The `CopyStage` that is committed in the partition determines the next step of
-//! the copy, so that a new leader or a restarted node continues it.
+//! The shell (the code that does the I/O) performs one effect at a time and returns one event for each effect. In this
+//! module, a member is another datacenter of the cluster, and a part is a batch of rows. The current `CopyStage` is
+//! committed in the partition and determines the next step. So a new leader or a restarted node can continue the copy.
 //!
 //! ```text
 //!   Rows ──────────────────▶ Merged ─────────▶ Logs ───────────────▶ Done
@@ -14,22 +14,22 @@
 //! ```
 //!
 //! In step 1, every member records that this datacenter has received nothing yet. This step comes first because of
-//! tombstones. A member drops a tombstone once all members that it knows have reported that they have it. A member may
-//! not know this datacenter yet, or may still rely on reports from before this datacenter lost its state. If a key is
-//! deleted after its row was copied, such a member could drop the tombstone before this datacenter has received it. The
-//! deleted key would then remain here permanently (silent-member-counts-zero). A datacenter that has kept its state
-//! skips step 1, because its reported positions are still correct.
+//! tombstones. A member drops a tombstone once every datacenter known to that member has confirmed the tombstone. But
+//! the member may not know this datacenter yet, or may still rely on reports from before this datacenter lost its
+//! state. If a key is deleted after its row was copied, such a member could drop the tombstone before this datacenter
+//! has received the deletion. The deleted key would then remain here permanently (silent-member-counts-zero). A
+//! datacenter that has kept its state skips step 1, because its reported positions are still correct.
 //!
-//! Invariants: no part is read before all members have confirmed step 1; the cursors move only after the last part;
-//! each requested part follows the last committed one, whichever member it comes from; after a failure the copy moves
-//! on to the next member, and the failure is shown until there is progress.
+//! Invariants: no part is read before all members have confirmed step 1. The cursors move only after the last part.
+//! Each part begins after the last committed key, even if the previous part came from a different member. After a
+//! failure, the copy moves on to the next member, and the failure is shown until there is progress.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use meridian_types::{DatacenterId, Plant, Planted, Sound};
 
-/// The first wait after a failure; each further one doubles it.
+/// The wait after the first failure. The wait doubles with each further failure.
 const BACKOFF_MS_MIN: u64 = 200;
 /// The longest wait between retries.
 const BACKOFF_MS_MAX: u64 = 3_000;
@@ -53,13 +53,13 @@ pub enum CopyStage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyNeeds {
     /// Step 1 is needed, because this datacenter is new to the other members or has lost its state. Without that step,
-    /// they would not keep the tombstones that it needs.
+    /// the members would not keep the tombstones that this datacenter needs.
     pub to_be_counted: bool,
     /// This datacenter's own log was lost.
     pub own_log: bool,
 }
 
-/// An input. Each completes the effect in progress, except for `Started`, `Tick` and `Stopped`.
+/// An input of the state machine. Every event except `Started`, `Tick` and `Stopped` completes the effect in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopyEvent {
     /// This node leads the partition.
@@ -68,8 +68,8 @@ pub enum CopyEvent {
     },
     /// The member has confirmed that it counts this datacenter as having no data (step 1).
     Counted,
-    /// A part was read from the member's view (a snapshot) with this id, and is merged. `stage` is the stage that is
-    /// now committed.
+    /// A part was read from a member and merged. `view` is the id of the snapshot from which the part was read. `stage`
+    /// is the stage that is now committed.
     Merged {
         view: u64,
         stage: CopyStage,
@@ -78,10 +78,10 @@ pub enum CopyEvent {
     Committed {
         stage: CopyStage,
     },
-    /// This datacenter has recovered all entries of its own log that the member has.
+    /// This datacenter has recovered its own log from the member, as far as the member has that log.
     TookBack,
-    /// The member has applied more of this datacenter's log, but has already trimmed the entries that are needed next.
-    /// Their effects can only be recovered from the member's rows.
+    /// The member has applied entries of this datacenter's log that are not recovered yet, but it has already trimmed
+    /// the next entries. The changes in those entries can only be recovered from the member's rows.
     TookTooLate,
     /// The effect in progress failed, but may have been performed anyway.
     Failed {
@@ -95,16 +95,16 @@ pub enum CopyEvent {
 /// What the shell has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CopyEffect {
-    /// Requests that the member count this datacenter as having nothing, on all of its nodes.
+    /// Asks the member to record, on all of the member's nodes, that this datacenter has received nothing yet (step 1).
     RequestCount { member: DatacenterId },
     /// Reads the rows after the key `after` and merges them. `view` is the id of a snapshot that the member `from`
-    /// already holds. With `None`, the member opens a new one.
+    /// already holds. With `None`, the member opens a new snapshot.
     CopyPart { from: DatacenterId, view: Option<u64>, after: Bytes },
     /// Commits the end of `stage`. The end of `Merged` moves the cursors, and the end of `Logs` completes the copy.
     EndStage { stage: CopyStage },
-    /// Pulls the entries of this datacenter's own log that the member has.
+    /// Recovers this datacenter's own log by pulling its entries from the member.
     TakeBack { member: DatacenterId },
-    /// Commits a return to the start of the `Rows` stage, and returns `Committed`.
+    /// Commits a reset to the start of the `Rows` stage. The shell then reports `Committed`.
     StartAgain,
     /// Send `Tick` after this time.
     Retry { after_ms: u64 },
@@ -117,12 +117,12 @@ pub struct PartitionCopy<P: Plant = Sound> {
     needs: CopyNeeds,
     /// The other members, the nearest first.
     members: Vec<DatacenterId>,
-    /// The members that count this datacenter as having nothing.
+    /// The members that have confirmed step 1.
     counted: BTreeSet<DatacenterId>,
     /// The members from which the local log has been recovered.
     returned: BTreeSet<DatacenterId>,
     stage: Option<CopyStage>,
-    /// The member whose rows have to be merged, because its copy of this datacenter's log has been trimmed.
+    /// The member that has trimmed entries of this datacenter's lost log. The rows must be copied from that member.
     source: Option<DatacenterId>,
     starts_again: bool,
     /// The view that is being read, and the member that holds it.
@@ -221,7 +221,8 @@ impl<P: Plant> PartitionCopy<P> {
         if self.in_progress.take().is_none() {
             return;
         }
-        // Drop the view. The retry opens a new one, perhaps at another member, after the last committed key.
+        // Drop the view. The retry opens a new view, perhaps at another member, and continues after the last committed
+        // key.
         self.view = None;
         self.problem = Some(reason);
         let after_ms = (BACKOFF_MS_MIN << self.failures.min(8)).min(BACKOFF_MS_MAX);
@@ -301,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_datacenter_is_counted_everywhere_before_it_reads_and_takes_its_log_back_from_all() {
+    fn a_lost_datacenter_notifies_all_members_then_copies_rows_then_recovers_its_log() {
         let mut copy = PartitionCopy::new(LOST, vec![dc(2), dc(3)]);
         let started = CopyEvent::Started { stage: rows("") };
         assert_eq!(next(&mut copy, started), CopyEffect::RequestCount { member: dc(2) });
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_of_a_member_are_merged_when_its_part_of_the_own_log_was_trimmed() {
+    fn if_a_member_has_trimmed_the_lost_log_the_rows_are_copied_from_that_member() {
         let mut copy = PartitionCopy::new(LOST, vec![dc(2), dc(3)]);
         assert_eq!(
             next(&mut copy, CopyEvent::Started { stage: CopyStage::Logs }),
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_continues_behind_the_committed_key_with_a_new_view_of_another_member() {
+    fn after_a_failure_the_copy_resumes_from_another_member_after_the_committed_key() {
         let mut copy = PartitionCopy::new(AWAY, vec![dc(2), dc(3)]);
         assert_eq!(next(&mut copy, CopyEvent::Started { stage: rows("") }), part(2, None, ""));
         assert_eq!(next(&mut copy, CopyEvent::Merged { view: 7, stage: rows("k") }), part(2, Some(7), "k"));
@@ -351,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_member_holds_the_copy_of_a_new_datacenter_until_it_is_no_member() {
+    fn a_new_datacenter_does_not_start_copying_until_an_unreachable_member_is_removed() {
         let mut copy = PartitionCopy::new(CopyNeeds { own_log: false, ..LOST }, vec![dc(2), dc(3)]);
         next(&mut copy, CopyEvent::Started { stage: rows("") });
         assert_eq!(next(&mut copy, CopyEvent::Counted), CopyEffect::RequestCount { member: dc(3) });

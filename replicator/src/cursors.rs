@@ -1,11 +1,11 @@
-//! Cursors: how far one datacenter has durably applied another's log of a partition. The datacenter that wrote a log is
-//! its origin. Each mutation carries a vector of cursors. The vector shows exactly which other mutations the origin had
-//! applied when it made this mutation. So concurrency never has to be inferred from stamps
+//! A cursor records how far a partition has durably applied the log of another datacenter. The datacenter that wrote a
+//! log is its origin. Each mutation carries a vector of cursors. The vector shows exactly which other mutations the
+//! origin had applied when it made this mutation. So concurrency never has to be inferred from stamps
 //! (concurrency-without-clocks).
 //!
-//! `check_batch`, not this module, checks whether a cursor may advance. Invariants: a vector is sorted by datacenter,
-//! and has no duplicates and no zero cursors, even after decoding. So equal vectors have equal bytes. `advance` never
-//! moves a cursor back.
+//! This module does not check whether a cursor may advance: `check_batch` does that. Invariants: a vector is sorted by
+//! datacenter, and has no duplicates and no zero cursors, even after decoding. So equal vectors have equal bytes.
+//! `advance` never moves a cursor back.
 
 use std::fmt;
 
@@ -38,8 +38,8 @@ impl From<LogPosition> for OriginCursor {
 }
 
 /// How far one partition has applied one origin's log. `applied_through` is the partition's contribution to the
-/// metadata watermark (W_meta): everything that the origin stamped at or below it in this partition has been applied
-/// here.
+/// metadata watermark (W_meta). The partition has applied every mutation of the origin with a stamp at or below
+/// `applied_through`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     pub position: LogPosition,
@@ -53,8 +53,8 @@ impl Cursor {
     }
 }
 
-/// A small sorted map from datacenter to the applied position of its log. A datacenter that is not in it is at
-/// `OriginCursor::ZERO`.
+/// A small sorted map from each datacenter to the position up to which its log is applied. A datacenter that is missing
+/// from the map has the cursor `OriginCursor::ZERO`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<(DatacenterId, OriginCursor)>", into = "Vec<(DatacenterId, OriginCursor)>")]
 pub struct CursorVector(Vec<(DatacenterId, OriginCursor)>);
@@ -192,7 +192,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cursor_vectors_keep_the_greatest_cursor_of_each_and_round_trip(
+        fn cursor_vectors_keep_the_greatest_cursor_per_datacenter_and_round_trip(
             steps in prop::collection::vec((1u8..=254, 0u32..3, 0u64..9), 0..40),
         ) {
             let vector: CursorVector = steps.iter().map(|(id, inc, seq)| (dc(*id), at(*inc, *seq))).collect();

@@ -1,8 +1,8 @@
 //! The delivery of one partition's events to one webhook, as a state machine (events-wait-for-accept).
 //!
 //! The caller (the shell) performs one `DeliveryEffect` at a time, and returns its result as a `DeliveryEvent`. The
-//! leader of the partition runs the delivery. A new leader begins at the committed progress, so it resends the events
-//! whose delivery the old leader had not committed.
+//! leader of the partition runs the delivery. A new leader begins at the committed progress, so it resends any events
+//! that the old leader delivered after its last commit.
 //!
 //! ```text
 //!            ┌──────────── accepted, or nothing to send ───────────┐
@@ -13,16 +13,16 @@
 //!            └────────────── Wait ◀── refused or failed          Commit, now and then
 //! ```
 //!
-//! A receiver that does not respond, or that reports an internal error, is tried again for as long as the log keeps the
-//! events. If a receiver refuses a request, the events of that request are resent one by one. An event that it refuses
-//! `REFUSALS_MAX` times is skipped and counted, so that it does not block all later events. Events are not kept in
-//! memory between attempts: each attempt reads them from the log again. An unreachable receiver therefore costs no
-//! memory. Entries that have been kept for too long may be removed from the log between two attempts. They are counted
-//! as missed.
+//! If a receiver does not respond or reports an internal error, the request is retried for as long as the log keeps the
+//! events. If a receiver refuses a request, the events of that request are resent one by one. If the receiver refuses
+//! an event `REFUSALS_MAX` times, the event is skipped and counted, so that it does not block all later events. Events
+//! are not kept in memory between attempts: each attempt reads them from the log again. An unreachable receiver
+//! therefore costs no memory. Entries that have been kept for too long may be removed from the log between two
+//! attempts. They are counted as missed.
 //!
-//! Invariants: the progress passes an event only when it was accepted or skipped; requests are sent in the order of the
-//! log, and each request is sent only after the response to the previous one, so that the events of a key arrive in
-//! order.
+//! Invariants: the progress advances past an event only after the event was accepted or skipped; requests are sent in
+//! the order of the log, and each request is sent only after the response to the previous one, so that the events of a
+//! key arrive in order.
 
 use meridian_types::{Plant, Planted, Sound};
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ use crate::OriginCursor;
 pub const EVENTS_IN_REQUEST_MAX: usize = 100;
 /// An event is skipped after this many refusals.
 pub const REFUSALS_MAX: u32 = 8;
-/// The first pause after a failure; each further one doubles it.
+/// The pause after the first failure. Each further failure doubles the pause.
 const PAUSE_MS_MIN: u64 = 500;
 /// The longest pause between attempts.
 const PAUSE_MS_MAX: u64 = 60_000;
@@ -42,7 +42,8 @@ const COMMIT_INTERVAL_MS: u64 = 1_000;
 /// The shortest time between commits while the cursor only passes entries without events.
 const IDLE_COMMIT_INTERVAL_MS: u64 = 30_000;
 
-/// How far a webhook has received the events of a partition. The committed form is a row of the partition.
+/// How far a webhook has received the events of a partition. When the progress is committed, it is stored as a row of
+/// the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeliveryProgress {
     /// A position in this datacenter's own log. Every entry up to here is accepted, skipped, or not an event for this
@@ -62,7 +63,7 @@ impl DeliveryProgress {
         Self { through, ..Self::default() }
     }
 
-    /// Returns the more advanced of two values. A leader that was replaced may still commit an older one.
+    /// Returns the more advanced of two values. This is needed because a former leader may still commit an older value.
     pub fn latest(self, other: Self) -> Self {
         if other.through >= self.through { other } else { self }
     }
@@ -79,9 +80,9 @@ pub enum DeliveryEvent {
     /// The delivery begins, the time of a `Wait` has come, or the log has new entries.
     Tick,
     /// The log was read from `after` (exclusive) up to `through`, and this range has the given number of events for the
-    /// webhook. Normally `after` is the requested position and `missed` is zero. If entries after the requested
-    /// position have already been removed from the log, `missed` is their number, and `after` is the position of the
-    /// last of them. If there is nothing new, `after` equals `through`.
+    /// webhook. Normally `after` is the requested position and `missed` is zero. But entries after the requested
+    /// position may already have been removed from the log. Then `missed` is the number of these entries, and `after`
+    /// is the position of the last removed entry. If there is nothing new, `after` equals `through`.
     Read {
         after: OriginCursor,
         through: OriginCursor,

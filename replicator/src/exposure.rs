@@ -1,13 +1,14 @@
-//! What would be lost with a datacenter: everything of which it has the only complete copy.
+//! Computes what would be lost if a datacenter were destroyed: all data whose only complete copy is in that datacenter.
 //!
-//! The figures are computed only from reports. A datacenter reports the writes that it has acknowledged, and each
-//! destination reports for which of them it has both the row and the bytes (status-from-destination). A datacenter that
-//! has lost its disks counts as having only the data that it reports as restored. Until it has restored the rest,
-//! another datacenter may hold the only copy of its writes (`lost-disks-hold-nothing`).
+//! The figures are computed only from reports. A datacenter reports the writes that it has acknowledged. Each
+//! destination reports the writes that it has received completely, with both the row and the bytes
+//! (status-from-destination). A datacenter that has lost its disks counts as having only the data that it reports as
+//! restored. Until the rest is restored, the only copy of a write may be in another datacenter
+//! (`lost-disks-hold-nothing`).
 //!
-//! Invariants: all figures are upper bounds for the writes that any report mentions; a datacenter without a report
-//! counts as having nothing. A datacenter may have acknowledged more writes between its last report and its
-//! destruction. So its writes are also counted from the reports of the other datacenters.
+//! Invariants: all figures are upper bounds, but they cover only the writes that at least one report mentions; a
+//! datacenter without a report counts as having nothing. A datacenter may have acknowledged more writes between its
+//! last report and its destruction. So its writes are also counted from the reports of the other datacenters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,16 +20,17 @@ pub type Sequences = BTreeMap<PartitionId, u64>;
 /// A datacenter's own report.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HoldingReport {
-    /// The sequence number of the last entry in each of its own logs.
+    /// The sequence number of the last entry in each of this datacenter's own logs.
     pub heads: Sequences,
-    /// Bytes of its own volumes that any other datacenter has to mirror: in total, and for each mirroring datacenter.
+    /// `volume_bytes` counts the bytes of this datacenter's volumes that at least one other datacenter has to mirror.
+    /// `mirrored_to` counts the bytes that each of the other datacenters has to mirror.
     pub volume_bytes: u64,
     pub mirrored_to: BTreeMap<DatacenterId, u64>,
-    /// Bytes of its own volumes that no other datacenter has to mirror.
+    /// Bytes of this datacenter's volumes that no other datacenter has to mirror.
     pub unmirrored_bytes: u64,
-    /// The copies that it holds of the other datacenters' data.
+    /// This datacenter's copies of data from other datacenters, by source.
     pub sources: BTreeMap<DatacenterId, HeldCopies>,
-    /// Set after its disks were lost, until it is fully rebuilt.
+    /// Set after this datacenter has lost its disks, until it is fully rebuilt.
     pub rebuild: Option<RebuildReport>,
 }
 
@@ -47,18 +49,18 @@ pub struct HeldCopies {
 pub struct RebuildReport {
     /// All rows are restored, and so is the datacenter's log.
     pub has_rows: bool,
-    /// Bytes of its volumes that are not restored yet, grouped by the set of datacenters that mirror them. `None` until
-    /// its volumes are registered again. During that time, it may be missing all bytes that the other datacenters
-    /// mirror.
+    /// The bytes of the datacenter's volumes that are not restored yet, grouped by the set of datacenters that mirror
+    /// them. `None` until the volumes are registered again. Until then, the datacenter may be missing all bytes that
+    /// the other datacenters mirror.
     pub missing: Option<BTreeMap<BTreeSet<DatacenterId>, u64>>,
 }
 
 /// The figures for one datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Exposed {
-    /// Acknowledged writes that no other datacenter has completely.
+    /// Acknowledged writes that have no complete copy in another datacenter.
     pub writes_without_copy: u64,
-    /// Bytes of its volumes that another datacenter has to mirror and does not have yet.
+    /// For each other datacenter, the bytes that it has to mirror from this datacenter and has not received yet.
     pub missing_bytes: Vec<(DatacenterId, u64)>,
     pub unmirrored_bytes: u64,
     /// The writes and bytes that came from datacenters whose disks were lost, and that now exist only in this
@@ -67,8 +69,8 @@ pub struct Exposed {
     pub returning_bytes: u64,
 }
 
-/// Computes what would be lost with the datacenter `id`. `own` is its report, and `others` are the reports of all other
-/// members.
+/// Computes what would be lost if the datacenter `id` were destroyed. `own` is the report of that datacenter, and
+/// `others` are the reports of all other members.
 pub fn exposed(id: DatacenterId, own: &HoldingReport, others: &BTreeMap<DatacenterId, &HoldingReport>) -> Exposed {
     exposed_planted(Sound, id, own, others)
 }
@@ -87,15 +89,15 @@ pub fn exposed_planted<P: Plant>(
     // A destination's `durable` position covers only the bytes that this destination has to mirror. If every
     // destination mirrors every volume, a write is complete elsewhere once any of these positions has reached it.
     // Otherwise it is unknown which destination mirrors the write's bytes, so all of the positions must have reached
-    // it.
+    // the write.
     let is_uniform = copies.iter().all(|(other, _)| shall_have(other) == own.volume_bytes);
     let whole = |partition: &PartitionId| {
         let sequences = copies.iter().map(|(_, copies)| copies.durable.get(partition).copied().unwrap_or(0));
         if is_uniform { sequences.max() } else { sequences.min() }.unwrap_or(0)
     };
     let mut heads = own.heads.clone();
-    // A destination may have applied writes that are newer than the origin's last report, without having their bytes
-    // yet. Raise the heads so that these writes are counted too.
+    // A destination may have applied writes that are newer than the origin's last report. It may not have the bytes of
+    // these writes yet. Raise the heads so that these writes are counted too.
     let applied = copies.iter().flat_map(|(_, copies)| &copies.applied);
     for (partition, applied) in applied.filter(|_| own.rebuild.is_none() && !plant.has(Planted::RowsAfterReportIgnored))
     {
@@ -127,17 +129,18 @@ pub fn exposed_planted<P: Plant>(
     exposed
 }
 
-/// The copy that one datacenter holds of another datacenter whose disks were lost.
+/// A copy of the data of a lost datacenter, which means a datacenter whose disks were lost. The datacenter in `here`
+/// holds this copy.
 struct Returning<'a> {
     here: (DatacenterId, &'a HeldCopies),
     report: &'a HoldingReport,
     rebuild: &'a RebuildReport,
-    /// The copies that the remaining datacenters hold of the lost one.
+    /// The copies of the same data in all third datacenters, which are neither `here` nor the lost datacenter.
     third: Vec<(DatacenterId, &'a HeldCopies)>,
 }
 
 impl Returning<'_> {
-    /// Whether `datacenter`, one of `third`, has all bytes of the lost datacenter that it has to mirror.
+    /// Whether `datacenter`, one of `third`, has all bytes that it has to mirror from the lost datacenter.
     fn is_whole_in(&self, datacenter: DatacenterId) -> bool {
         let due = self.report.mirrored_to.get(&datacenter).copied().unwrap_or(0);
         self.third.iter().any(|(other, copies)| *other == datacenter && copies.mirrored_bytes >= due)
@@ -153,8 +156,8 @@ impl Returning<'_> {
     }
 
     /// Counts the writes of the lost datacenter that are complete only here. A write is complete elsewhere only if a
-    /// single datacenter has both its row and its bytes. That is true if a third datacenter that mirrors everything has
-    /// the write, or if `through_lost` covers the write.
+    /// single datacenter has both its row and its bytes. There are two such cases: a third datacenter mirrors all
+    /// volumes and has the write, or `through_lost` covers the write.
     fn writes(&self) -> u64 {
         let Self { here, report, rebuild, third } = self;
         let due = |other: &DatacenterId| report.mirrored_to.get(other).copied().unwrap_or(0);
@@ -164,15 +167,16 @@ impl Returning<'_> {
             let copies = copies.filter_map(|(_, copies)| copies.durable.get(partition).copied());
             copies.chain([self.through_lost(partition)]).max().unwrap_or(0)
         };
-        // Count up to `applied`, not `durable`: writes after an incomplete one may be complete here too.
+        // Count up to `applied`, not `durable`: `durable` stops at the first incomplete write, but later writes may be
+        // complete here.
         let only_here = here.1.applied.iter().map(|(partition, last)| last.saturating_sub(elsewhere(partition)));
         only_here.fold(0, u64::saturating_add)
     }
 
-    /// The sequence number up to which every write that is complete here has another complete copy. That copy is either
-    /// in the lost datacenter, or in a third datacenter that mirrors the bytes which the lost one has not restored yet.
-    /// A third datacenter may have all bytes before it has their rows, so it counts only as far as it has applied the
-    /// log.
+    /// Returns a sequence number. Up to this number, every write that is complete here also has a complete copy
+    /// elsewhere. If the lost datacenter has restored the bytes of the write, that copy is in the lost datacenter.
+    /// Otherwise the copy must be in a third datacenter that mirrors these bytes. A third datacenter may receive bytes
+    /// before their rows, so its copy counts only up to the last log entry that it has applied.
     fn through_lost(&self, partition: &PartitionId) -> u64 {
         let (Some(missing), true) = (&self.rebuild.missing, self.rebuild.has_rows) else { return 0 };
         let id = self.here.0;
@@ -220,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn with_partial_mirrors_a_write_is_exposed_until_all_have_passed_it() {
+    fn with_partial_mirrors_a_write_is_exposed_until_all_destinations_have_it() {
         let (b, c) = (holder(1, [7, 20], 600), holder(1, [9, 3], 0));
         let exposed = exposed(dc(1), &own([1000, 0]), &[(dc(2), &b), (dc(3), &c)].into());
         assert_eq!(exposed.writes_without_copy, 3 + 17);
     }
 
     #[test]
-    fn equal_shares_of_the_volumes_are_not_taken_for_full_mirrors() {
+    fn partial_mirrors_of_equal_size_do_not_count_as_full_mirrors() {
         let (b, c) = (holder(1, [7, 20], 500), holder(1, [9, 3], 500));
         let exposed = exposed(dc(1), &own([500, 500]), &[(dc(2), &b), (dc(3), &c)].into());
         assert_eq!(exposed.writes_without_copy, 3 + 17);
@@ -241,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_have_the_only_copies_of_a_datacenter_whose_disks_were_lost() {
+    fn data_from_a_datacenter_with_lost_disks_is_exposed_until_it_is_restored() {
         let (b, c) = (holder(1, [10, 20], 900), holder(1, [10, 15], 700));
         let returning = |lost: &HoldingReport| {
             let exposed = exposed(dc(2), &b, &[(dc(1), lost), (dc(3), &c)].into());
@@ -273,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_and_its_bytes_in_different_datacenters_are_no_complete_copy() {
+    fn a_row_and_its_bytes_in_different_datacenters_are_not_a_complete_copy() {
         // The lost datacenter has all rows and no bytes; dc-c has all bytes, and its rows lag behind.
         let (b, mut c) = (holder(1, [10, 20], 900), holder(1, [10, 15], 900));
         let mirrors = BTreeSet::from([dc(2), dc(3)]);

@@ -1,9 +1,9 @@
-//! Determines when no running read can need replaced data any more. *Stable-data* is the time up to which every
+//! Determines when all reads of replaced data have finished. *Stable-data* is the time up to which every
 //! datacenter has all writes, including their bytes.
 //!
 //! A read that begins after a row was replaced everywhere finds the new row. A read that began earlier may continue
 //! with the old bytes for at most `READ_AFTER_REPLACEMENT_MS_MAX`. The old bytes are therefore kept for at least this
-//! long after stable-data has passed the replacement.
+//! duration, counted from the moment when stable-data passes the time of the replacement.
 //!
 //! Invariant: the value that `advance` returns was recorded at least `READ_AFTER_REPLACEMENT_MS_MAX + MARGIN_MS` ago.
 
@@ -12,10 +12,10 @@ use std::collections::VecDeque;
 use meridian_types::Timestamp;
 use meridian_types::limits::READ_AFTER_REPLACEMENT_MS_MAX;
 
-/// A safety margin on the longest read. The clocks of other nodes may run a little slower, and a read rechecks its row
-/// only between the pieces of data that it sends.
+/// A safety margin that is added to the maximum duration of a read. The clocks of other nodes may run a little slower,
+/// and a read rechecks its row only between the pieces of data that it sends.
 const MARGIN_MS: u64 = 5_000;
-/// At most one value is recorded in this time, which bounds the memory.
+/// At most one value is recorded per interval of this length, which bounds the memory.
 const RESOLUTION_MS: u64 = 1_000;
 
 /// The recent values of stable-data, with the monotonic time at which each was first known here.
@@ -26,8 +26,9 @@ pub struct FinishedReads {
 }
 
 impl FinishedReads {
-    /// Records the current stable-data. Returns the newest value that was recorded longer ago than a read of replaced
-    /// data can last. No running read needs data that was replaced up to the returned time.
+    /// Records the current stable-data. Returns the newest value that was recorded at least
+    /// `READ_AFTER_REPLACEMENT_MS_MAX + MARGIN_MS` ago. If data was replaced at or before the returned time, no running
+    /// read needs that data.
     pub fn advance(&mut self, now_ms: u64, stable_data: Timestamp) -> Timestamp {
         let is_new = self.noted.back().is_none_or(|(_, last)| *last < stable_data);
         let is_due = self.noted.back().is_none_or(|(at_ms, _)| now_ms >= at_ms + RESOLUTION_MS);
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stable_data_counts_only_after_the_longest_read() {
+    fn stable_data_is_returned_only_after_the_maximum_read_duration() {
         let (mut reads, at) = (FinishedReads::default(), Timestamp::from_raw);
         let wait_ms = READ_AFTER_REPLACEMENT_MS_MAX + MARGIN_MS;
         assert_eq!(reads.advance(10_000, at(5)), Timestamp::ZERO);

@@ -10,8 +10,8 @@
 //!   (rollback-detected, entry-never-skipped).
 //! - A watermark moves only forward, and it does not advance while any of its inputs is unknown
 //!   (closed-before-watermark).
-//! - Every issued stamp is at or below the clock's persisted upper bound, and above the bound that an earlier boot
-//!   persisted (stamps-below-durable-bound).
+//! - Every issued stamp is at or below the clock's persisted upper bound. After a restart, every issued stamp is above
+//!   the bound that was persisted before the restart (stamps-below-durable-bound).
 
 mod batch;
 mod clock;

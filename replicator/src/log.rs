@@ -1,10 +1,10 @@
 //! The entries of the replication log and their durable form (docs/formats/log-entry.md).
 //!
 //! An entry is a record of kind `LogEntry`. It contains a stamp, a log position, cursors, the mutation as the index
-//! encoded it, and the trace context if the write was sampled. The cursors show how far the origin (the datacenter that
-//! wrote the entry) had applied the other datacenters' logs of the same partition. Every datacenter stores and forwards
-//! the same bytes, because the chained hash of a position covers them (rollback-detected). This module does not
-//! interpret mutations.
+//! encoded it, and the trace context if the write was sampled. The datacenter that wrote the entry is its origin. The
+//! cursors show how far the origin had applied the other datacenters' logs of the same partition. Every datacenter
+//! stores and forwards the encoded entry unchanged, because each log position contains a chained hash of these bytes
+//! (rollback-detected). This module does not interpret mutations.
 //!
 //! Invariants: encoding is a function of the entry alone; bytes that fail the checksum or have trailing data are
 //! refused.
@@ -37,7 +37,7 @@ pub struct LogEntry {
     /// The mutation, as encoded by the object index. It is opaque to this crate.
     pub mutation: Bytes,
     /// The trace span in which the write was committed, if the write was sampled for tracing. The version of the record
-    /// shows whether it is present.
+    /// shows whether this field is present.
     #[serde(skip)]
     pub trace: Option<TraceContext>,
 }
@@ -51,7 +51,7 @@ impl LogEntry {
     }
 
     /// # Errors
-    /// Names the check that failed; no part of such an entry is returned.
+    /// The bytes are not a valid entry. The error names the check that failed.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         if !Self::is_traced(bytes) {
             return decode_record(RecordKind::LogEntry, TRACED_ENTRY_VERSION, bytes);
@@ -130,7 +130,7 @@ mod tests {
                                  ababababababababababababababababcdcdcdcdcdcdcdcd395dea6a";
 
     #[test]
-    fn a_trace_context_stands_at_the_end() {
+    fn a_trace_context_is_encoded_at_the_end_of_the_entry() {
         let trace = Some(TraceContext { trace: [0xab; 16], span: [0xcd; 8] });
         let traced = LogEntry { trace, ..golden() };
         let encoded = traced.encode();

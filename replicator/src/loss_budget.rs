@@ -1,4 +1,4 @@
-//! The loss budget of a bucket: how much of its newest writes may be lost with the datacenter that accepted them
+//! The loss budget of a bucket limits the recent writes that are lost if the datacenter that accepted them is destroyed
 //! (`loss-within-budget`).
 //!
 //! The budget is a time span, such as 30 seconds. A write is acknowledged at once if another datacenter already has all
@@ -12,12 +12,12 @@
 //!     has a copy │ would be lost: at most the budget │
 //! ```
 //!
-//! So the oldest and the newest acknowledged write that are lost with a datacenter are at most the budget apart. The
-//! budget does not limit the age of a lost write: a write that was acknowledged just before the link failed keeps aging
-//! until the link is restored, or the datacenter is lost.
+//! So if a datacenter is destroyed, all acknowledged writes that are lost lie within a time span no longer than the
+//! budget. The budget does not limit the age of a lost write. For example, a write is acknowledged just before the link
+//! fails. If the link stays down and the datacenter is destroyed an hour later, the lost write is an hour old.
 //!
-//! Invariant: the lag that is compared with the budget is the time from the last reported W_data until now, and never
-//! until the time of that report. So the lag grows while no report arrives.
+//! Invariant: the budget is compared with the lag, which is the current time minus the last reported W_data. The
+//! arrival time of the report is never used in place of the current time. So the lag grows while no report arrives.
 
 use std::fmt;
 use std::str::FromStr;
@@ -93,14 +93,15 @@ impl FromStr for LossBudget {
     }
 }
 
-/// Another datacenter's report of how far it has this datacenter's writes.
+/// A report from another datacenter. It states the time up to which that datacenter has received the writes that were
+/// accepted here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KnownCopy {
     /// The other datacenter's W_data for this datacenter. It only grows.
     pub durable_through: Timestamp,
     /// When the report arrived, by this datacenter's clock.
     pub reported_at: Timestamp,
-    /// Calls between the two datacenters get responses.
+    /// Whether calls between the two datacenters currently get responses.
     pub is_reachable: bool,
 }
 
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_keep_their_form_in_the_catalog() {
+    fn the_text_format_of_budgets_in_the_catalog_is_stable() {
         assert_eq!(BUDGET.to_string(), "max-loss-ms=30000 when-unreachable=accept");
         assert_eq!(BUDGET.to_string().parse(), Ok(BUDGET));
         let refuse = LossBudget { when_unreachable: WhenUnreachable::Refuse, ..BUDGET };

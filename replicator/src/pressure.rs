@@ -2,18 +2,18 @@
 //! destination does not keep up.
 //!
 //! With each request, a destination reports its data watermark (W_data): the time up to which it has all writes,
-//! including their bytes. It reports no watermark if something other than its speed holds it back, such as a held
-//! stream. From each W_data, the source computes how many of its written bytes the destination has. The destination's
-//! *speed* is the rate at which this number grows. The destination's *lag* is the age of the oldest chunk that it does
-//! not have yet.
+//! including their bytes. The destination reports no watermark if it is behind for a reason other than its speed, for
+//! example because a stream is held. From each W_data, the source computes how many of its written bytes the
+//! destination has. The destination's *speed* is the rate at which this number grows. The destination's *lag* is the
+//! age of the oldest chunk that it does not have yet.
 //!
 //! When the lag exceeds `LAG_MS_FREE`, the source queues the chunks of all writers. The chunks leave the queue (*pass*)
-//! in order, at a multiple of the destination's speed, however many clients write. The multiple falls as the
-//! destination's backlog grows.
+//! in order. Their rate is the destination's speed multiplied by a factor, and does not depend on the number of
+//! clients. The factor falls as the destination's backlog grows.
 //!
-//! Only a slow destination delays writes; an unreachable one does not. When a destination becomes reachable again, the
-//! lag that it has accumulated becomes its *allowance*. The allowance shrinks by half a second per second, and only lag
-//! beyond the allowance slows writes.
+//! Only a slow destination delays writes; an unreachable destination does not. When a destination becomes reachable
+//! again, the lag that it has accumulated becomes its *allowance*. The allowance shrinks by half a second per second,
+//! and only lag beyond the allowance slows writes.
 //!
 //! While nothing is written, W_data advances only rarely, so it shows neither the lag nor the speed. Both are therefore
 //! measured from the first chunk after such a pause.
@@ -35,26 +35,27 @@ use std::collections::{BTreeMap, VecDeque};
 
 use meridian_types::DatacenterId;
 
-/// A lag up to this is normal: it is the time needed to close timestamps and to report them.
+/// A lag up to this value is normal: it is the time needed to close timestamps and to report them.
 pub const LAG_MS_FREE: u64 = 2_000;
 /// The target backlog, as the time that a destination needs to fetch it. At this backlog, chunks pass at exactly the
 /// destination's speed, and the destination's W_data is `BACKLOG_MS` plus one second old.
 const BACKLOG_MS: u64 = 2_000;
 /// The longest that one chunk waits. Clients time out after a minute without a response.
 pub const WAIT_MS_MAX: u64 = 10_000;
-/// A waiting chunk checks again after this at the latest, because the limit may have been lifted.
+/// The longest time between two checks of a waiting chunk. The checks are needed because the rate limit may have been
+/// lifted in the meantime.
 pub const POLL_MS_MAX: u64 = 100;
 /// A destination that has not reported for this long slows no write, and gets an allowance when it reports again.
 pub const REPORT_AGE_MS_MAX: u64 = 2_000;
-/// A destination's speed is measured over this window, or over at least a quarter of it when there are not enough
-/// reports yet.
+/// The window over which a destination's speed is measured. While there are not enough reports yet, the window may be
+/// as short as a quarter of this value.
 const SPEED_MS: u64 = 4_000;
 /// A destination's progress advances in steps, each time the closed timestamp of a volume advances. For a destination
 /// that is behind, the last `STEPS_MIN` steps are kept for the speed measurement, even if they are older than
 /// `SPEED_MS`.
 const STEPS_MIN: usize = 4;
-/// A destination's speed counts as at least this many bytes per second, however slow it is. Chunks pass at half of this
-/// rate or faster.
+/// The lower bound for a destination's speed, in bytes per second. A lower measured speed is raised to this value.
+/// Chunks pass at half of this rate or faster.
 const SPEED_MIN: u64 = 256 << 10;
 /// A fixed cost, in bytes, that is added to the size of each chunk. It accounts for the chunk's log entries and for the
 /// work that every chunk causes.
@@ -69,7 +70,7 @@ pub struct WriteDelay {
     pub destination: DatacenterId,
     /// How long a chunk that arrives now waits.
     pub delay_ms: u64,
-    /// How far the destination is behind, by its last report.
+    /// How far the destination is behind, according to its last report.
     pub lag_ms: u64,
 }
 
@@ -77,7 +78,7 @@ pub struct WriteDelay {
 #[derive(Debug, Clone, Copy)]
 pub struct Turn {
     since_ms: u64,
-    /// The total cost of the chunks before it.
+    /// The total cost of the chunks that were queued before this chunk.
     after: u64,
     cost: u64,
 }
@@ -105,14 +106,15 @@ struct Destination {
     /// Samples from the destination's last reports, as (time of the report, total cost of the chunks that the
     /// destination had by then).
     done: VecDeque<(u64, u64)>,
-    /// Whether this destination slows writes. It is set when the destination is too far behind, and cleared when it is
-    /// no longer too far behind and the queue is empty.
+    /// Whether this destination slows writes. The flag is set when the lag is too large. The flag is cleared when the
+    /// lag is acceptable again and the queue is empty.
     slows: bool,
 }
 
 impl WritePressure {
-    /// Records a destination's report of its W_data: it has everything written up to `durable_age_ms` ago. `None` when
-    /// something other than speed delays it (a held stream, a parked range).
+    /// Records the W_data that a destination has reported. The destination has all writes that are older than
+    /// `durable_age_ms`. The value is `None` if the destination is behind for a reason other than its speed, such as a
+    /// held stream or a parked range.
     pub fn report(&mut self, now_ms: u64, destination: DatacenterId, durable_age_ms: Option<u64>) {
         self.grant(now_ms);
         self.passed.begin(now_ms);
@@ -158,7 +160,7 @@ impl WritePressure {
     }
 
     /// Returns how many milliseconds the caller must wait before it calls this function again, at most `POLL_MS_MAX`.
-    /// Returns `None` when the chunk may pass; do not call it again for that chunk.
+    /// Returns `None` when the chunk may pass; after that, do not call this function again for the chunk.
     pub fn wait_ms(&mut self, now_ms: u64, turn: &Turn) -> Option<u64> {
         self.grant(now_ms);
         let left_ms = (turn.since_ms + WAIT_MS_MAX).saturating_sub(now_ms);
@@ -176,7 +178,7 @@ impl WritePressure {
         None
     }
 
-    /// Removes a waiting chunk whose client has disconnected, so that no other chunk waits for it.
+    /// Removes a waiting chunk whose client has disconnected, so that the chunk does not delay other chunks.
     pub fn leave(&mut self, turn: &Turn) {
         self.left.insert(turn.after, turn.cost);
         self.pass_left();
@@ -443,8 +445,8 @@ mod tests {
             [(3 << 20, 1 << 20, 16), (3 << 20, 1 << 20, 40), (30 << 20, 10 << 20, 16), (30 << 20, 20 << 20, 32)]
         {
             let mut world = World::new(demand, supply, clients);
-            // Until the lag is noticed, the clients write at full speed. That backlog then takes a while to drain,
-            // while they are limited to half of the destination's speed.
+            // Until the lag is noticed, the clients write at full speed. The resulting backlog takes some time to
+            // drain. During that time, the clients are limited to half of the destination's speed.
             let first = world.run(30);
             assert!(first.lag_ms <= 9_000, "{demand} to {supply} by {clients}: {first:?}");
             let then = world.run(30);
@@ -507,8 +509,8 @@ mod tests {
         pressure.destinations[&dc(2)].slows
     }
 
-    /// While nothing is written, W_data advances only every few seconds, which must not count as lag when a burst of
-    /// writes follows.
+    /// While nothing is written, W_data advances only every few seconds. The age of such a W_data must not count as lag
+    /// when a burst of writes follows.
     #[test]
     fn bursts_after_a_pause_are_not_delayed() {
         for pause_ms in [3_000, 30_000, 3_600_000] {
@@ -529,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn the_backlog_of_a_partition_does_not_delay_writes_while_it_shrinks() {
+    fn a_shrinking_backlog_after_an_outage_does_not_delay_writes() {
         let mut pressure = kept_up();
         // The destination is unreachable for a minute. Then its lag shrinks by two seconds per second.
         for now_ms in (60_000..90_000).step_by(100) {

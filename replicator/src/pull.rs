@@ -1,10 +1,10 @@
-//! Decides how a source responds to a pull of its log. This is the one function that detects a log that was rolled back
-//! (rollback-detected).
+//! Decides how a source responds to a pull of its log. `decide_pull` is the only function that detects a rollback of
+//! the log (rollback-detected).
 //!
 //! This module reads no log: the caller looks up the hash at the peer's cursor. Invariant: a peer is served only if its
-//! cursor is a position in this log. If the source's disks were restored from an older copy, the source reuses sequence
-//! numbers for new entries. The check prevents a peer with a cursor from before the restore from skipping these
-//! entries.
+//! cursor is a position in the source's log. If the source's disks were restored from an older copy, the source reuses
+//! sequence numbers for new entries. A peer may still have a cursor that it obtained before the restore. Without the
+//! check, that peer would skip the new entries.
 
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Sound};
 
@@ -37,8 +37,8 @@ pub enum PullRefusal {
     HashMismatch { requested: LogPosition, here: EntryHash },
 }
 
-/// Decides a pull (rollback-detected): a cursor is served only if this log holds exactly the entry that it names, hash
-/// included.
+/// Decides a pull (rollback-detected): a cursor is served only if this log holds the entry that the cursor names, with
+/// the same hash.
 ///
 /// `oldest_kept` is the first sequence number that is still in the log, or head + 1 if the log is empty.
 /// `hash_at_cursor` is the hash that the log holds at the cursor's (incarnation, sequence), if any. A new incarnation
@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn a_restored_source_rejects_positions_that_it_has_lost() {
-        // The peer has applied 500 entries. The source is restored to entry 400, and continues in a new incarnation to
-        // 450 and then 600.
+        // The peer has applied 500 entries. The source is restored to entry 400 and starts a new incarnation. Its log
+        // then grows to 450 entries, and later to 600.
         let peer = position(1, 500, 50);
         for head in [position(1, 400, 40), position(2, 450, 45)] {
             let decision = decide(head, 1, peer, None);

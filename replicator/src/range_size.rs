@@ -9,9 +9,9 @@
 pub const RANGE_BYTES_MIN: usize = 128 << 10;
 /// The initial size for a link whose speed is unknown.
 const RANGE_BYTES_START: usize = 1 << 20;
-/// After a full range that took less than this, the size is doubled.
+/// The size is doubled if a response of the full requested size took less than this.
 const TOOK_MS_LOW: u64 = 200;
-/// After a range that took more than this, the size is halved.
+/// The size is halved if a response took more than this.
 const TOOK_MS_HIGH: u64 = 800;
 
 /// The request size for one link. It adapts to how long earlier requests took.

@@ -2,13 +2,13 @@
 //! balance becomes negative (a debt). The next request waits until the debt is paid. So no response has to be
 //! truncated, and the average rate stays within the limit for responses of any size.
 //!
-//! This module reads no clock: the caller passes a monotonic time in milliseconds. Invariants: in any time span, the
-//! bytes received for admitted requests are at most the rate times the span, plus one burst, plus one response; a clock
-//! that stops or steps back adds no tokens.
+//! This module reads no clock: the caller passes a monotonic time in milliseconds. Invariants: in any period, admitted
+//! requests receive at most `rate * duration` bytes, plus one burst, plus one response. A clock that stops or steps
+//! back adds no tokens.
 
-/// The size of a burst, as a time. After an idle period, this many milliseconds' worth of bytes may arrive at once.
+/// The size of a burst, in milliseconds at the maximum rate. After an idle period, one burst may arrive at once.
 const BURST_MS: u64 = 250;
-/// The smallest range worth a request.
+/// The lower limit of `range_bytes_max`. A smaller byte range is not worth a request.
 const RANGE_BYTES_MIN: u64 = 64 << 10;
 
 /// A token bucket that limits the bytes received per second.

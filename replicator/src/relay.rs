@@ -3,10 +3,10 @@
 //!
 //! `RelayChoice` decides for one origin where to pull from. The shell (the code that does the I/O) performs the calls.
 //! It informs `RelayChoice` which calls succeeded and what the other members have reported. `relayed_head` computes the
-//! log head that a relay reports for a log that it passes on.
+//! head that a relay reports for the origin's log.
 //!
-//! Invariants: an origin that responds is always preferred; a relay reports a log as complete only as far as it has
-//! applied that log itself, so that the watermarks of datacenters that pull through it are correct.
+//! Invariants: an origin that responds is always preferred. A relay reports a log as complete only up to the point that
+//! the relay itself has applied. This keeps the watermarks correct in the datacenters that pull through the relay.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use meridian_types::{DatacenterId, Plant, Planted, Timestamp};
 
 use crate::{Cursor, LogHead};
 
-/// A relay is replaced by another one only if the other is ahead by more than this. Smaller differences mean little,
-/// because reports are a few seconds old.
+/// Another member replaces the current relay only if that member is ahead by more than this time span. Smaller
+/// differences mean little, because reports are a few seconds old.
 const AHEAD_MS_MIN: u64 = 10_000;
 /// After a relay has failed, it is excluded from the choice for this long.
 const REFUSED_MS: u64 = 5_000;
@@ -95,8 +95,8 @@ impl RelayChoice {
         }
     }
 
-    /// Where to pull from now: the origin if it responds, else the member that has applied most of its log. If no
-    /// member responds either, the route is the origin, unless it was forgotten.
+    /// Where to pull from now: the origin if it responds, otherwise the member that has applied the most of the
+    /// origin's log. If no member responds either, the route is `Direct`, or `Nowhere` if the origin was forgotten.
     pub fn route(&mut self, now_ms: u64, candidates: &[RelayCandidate]) -> Route {
         if !self.silent {
             return Route::Direct;
@@ -123,9 +123,9 @@ impl RelayChoice {
 }
 
 /// The head of an origin's log as a relay reports it. The position is the last entry that the relay has applied, and
-/// the closed timestamp is the last one that the relay has applied from the origin. `own_closed` is the closed
-/// timestamp of the relay's own log. It says nothing about the origin's log, and it is used only by a bug that tests
-/// inject deliberately (`Planted::RelayClosesLog`).
+/// `closed` is the last closed timestamp of the origin that the relay has applied. `own_closed` is the closed timestamp
+/// of the relay's own log. It says nothing about the origin's log, and it is used only by a bug that tests inject
+/// deliberately (`Planted::RelayClosesLog`).
 pub fn relayed_head(plant: impl Plant, applied: &Cursor, own_closed: Timestamp) -> LogHead {
     let closed = applied.applied_through;
     let closed = if plant.has(Planted::RelayClosesLog) { closed.max(own_closed) } else { closed };
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_vouches_only_for_what_it_has_applied() {
+    fn a_relay_reports_a_log_only_as_far_as_it_has_applied() {
         let applied = Cursor { applied_through: Timestamp::from_raw(7), ..Cursor::start(dc(1)) };
         let head = relayed_head(Sound, &applied, Timestamp::from_raw(99));
         assert_eq!((head.position, head.closed), (applied.position, Timestamp::from_raw(7)));

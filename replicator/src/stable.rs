@@ -3,8 +3,9 @@
 //!
 //! `W[s→d] ≥ T` means that everything that `s` stamped at or below T is at `d`. The stable time is the smallest
 //! watermark W over all ordered pairs of members. No datacenter can still receive a new write that is stamped at or
-//! below it. It is computed from committed reports. An outdated report understates a member's progress, so the result
-//! may be too small but never too large. This module fetches and stores nothing.
+//! below the stable time. The stable time is computed from the committed watermarks that the members report. An
+//! outdated report understates a member's progress, so the result may be too small but never too large. This module
+//! fetches and stores nothing.
 //!
 //! ```text
 //!   time      for the writes stamped up to this time, every member has   what may then be deleted
@@ -13,17 +14,19 @@
 //!   settled   the mutations, and all mutations concurrent with them      tombstones and cursors of rows
 //! ```
 //!
-//! `meta` is also called stable-meta. Neither `data` nor `settled` exceeds it.
+//! `meta` is also called stable-meta. Neither `data` nor `settled` exceeds stable-meta.
 //!
-//! Tombstones are deleted at `settled` and not at `meta`, for this reason. A write that is concurrent with a tombstone
-//! may have a greater stamp, and so may still be in transit when all members have the tombstone. When that write
-//! arrives, the tombstone's row is needed to determine that the two were concurrent (concurrency-without-clocks). A
-//! member that has applied the tombstone writes nothing more that is concurrent with it. So every concurrent write was
-//! stamped before its member reported that it has the tombstone. Each report contains the member's newest stamp. Once
-//! stable-meta has passed all of these stamps, no concurrent write is still in transit (docs/adr/0016).
+//! A tombstone is deleted when `settled` has passed it, because `meta` would be too early. A write that is concurrent
+//! with a tombstone may have a greater stamp, and so may still be in transit when all members have the tombstone. When
+//! that write arrives, the tombstone's row is needed to determine that the two were concurrent
+//! (concurrency-without-clocks). Once a member has applied the tombstone, its later writes are not concurrent with the
+//! tombstone. So a member has stamped all of its concurrent writes before it reports having the tombstone. Each report
+//! contains the member's newest stamp. Once stable-meta has passed all of these stamps, no concurrent write is still in
+//! transit (docs/adr/0016).
 //!
-//! Invariants: the times only move forward; a member that has not reported counts as zero, also one that was just
-//! added; a report that is lower than the member's previous one is accepted.
+//! Invariants: the times only move forward; the watermarks of a member count as zero until the member has reported,
+//! even if it was just added; a member's report is accepted even if its watermarks are lower than in the previous
+//! report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,11 +36,13 @@ use serde::{Deserialize, Serialize};
 /// The times up to which every member has all writes. Zero means that nothing is known yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StableTimes {
-    /// All mutations stamped at or below it are visible everywhere.
+    /// All mutations stamped at or below this time are visible everywhere.
     pub meta: Timestamp,
-    /// All mutations stamped at or below it also have their bytes durable, wherever their replica code places a copy.
+    /// For all mutations stamped at or below this time, the bytes are also durable in every copy that the replica code
+    /// requires.
     pub data: Timestamp,
-    /// Every mutation that is concurrent with a mutation stamped at or below it has arrived everywhere.
+    /// If a mutation is stamped at or below this time, all mutations that are concurrent with it have arrived
+    /// everywhere.
     pub settled: Timestamp,
 }
 
@@ -53,7 +58,7 @@ impl StableTimes {
     }
 }
 
-/// How far a member has received another one's history: its committed watermarks.
+/// The committed watermarks of a member. They show how far the member has received the writes of `source`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SourceReport {
     pub source: DatacenterId,
@@ -66,8 +71,8 @@ pub struct SourceReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {
     pub member: DatacenterId,
-    /// All writes that this member has committed so far are stamped at or below this. The member must read this value
-    /// after `sources`.
+    /// All writes that this member has committed so far are stamped at or below this time. To build a report, the
+    /// member must first read `sources`, and then this value.
     pub stamped_through: Timestamp,
     pub sources: Vec<SourceReport>,
 }
@@ -79,8 +84,9 @@ pub struct StableView<P: Plant = Sound> {
     members: BTreeSet<DatacenterId>,
     reports: BTreeMap<DatacenterId, MemberReport>,
     times: StableTimes,
-    /// The pending value of `settled`, as (value, condition). `settled` advances to the value once stable-meta has
-    /// reached the condition, which is the newest stamp that the members had reported when the value was chosen.
+    /// The pending value of `settled`, as (value, threshold). `settled` advances to the value once stable-meta has
+    /// reached the threshold. The threshold is the newest stamp that the members had reported when the value was
+    /// chosen.
     settling: Option<(Timestamp, Timestamp)>,
 }
 
@@ -98,7 +104,7 @@ impl<P: Plant> StableView<P> {
         Self { plant, members, reports: BTreeMap::new(), times: committed, settling: None }
     }
 
-    /// Adds a member. It has nothing yet, so the times do not advance until it has reported
+    /// Adds a member. The new member has no data yet, so the stable times do not advance until the member has reported
     /// (silent-member-counts-zero).
     pub fn add_member(&mut self, member: DatacenterId) {
         if self.members.insert(member) {
@@ -114,8 +120,9 @@ impl<P: Plant> StableView<P> {
         self.members.contains(&member)
     }
 
-    /// Removes a member: from now on nothing waits for it. A forgotten datacenter leaves last, when every survivor has
-    /// applied the consequences of its loss (`forgotten-leaves-last`).
+    /// Removes a member: the stable times no longer wait for it. This is the last step of forgetting a datacenter. By
+    /// then, every surviving datacenter must have reverted the keys whose newest versions were lost
+    /// (`forgotten-leaves-last`).
     pub fn remove_member(&mut self, member: DatacenterId) {
         if self.members.remove(&member) {
             self.reports.remove(&member);
@@ -124,8 +131,9 @@ impl<P: Plant> StableView<P> {
     }
 
     /// Records the reports of one round. `members` is the committed member list of this datacenter, read after all
-    /// reports were made. A member that joins later copies a state that is at least as new as these reports. So it does
-    /// not need the tombstones and bytes that these reports allow to be deleted (silent-member-counts-zero).
+    /// reports were made. A member that joins later copies a state that is at least as new as these reports. So that
+    /// member does not need any tombstones or bytes that are deleted because of these reports
+    /// (silent-member-counts-zero).
     pub fn round(
         &mut self,
         members: impl IntoIterator<Item = DatacenterId>,
@@ -149,8 +157,9 @@ impl<P: Plant> StableView<P> {
         self.times
     }
 
-    /// The pair that holds stable-meta back, as (source, destination): the reason why the oldest tombstone is kept. In
-    /// a tie, the smallest destination id is chosen. `None` in a cluster of one datacenter.
+    /// The (source, destination) pair with the smallest W_meta. This pair keeps stable-meta from advancing, and so
+    /// prevents the deletion of the oldest tombstone. In a tie, the smallest destination id is chosen. `None` in a
+    /// cluster of one datacenter.
     pub fn held_by(&self) -> Option<(DatacenterId, DatacenterId)> {
         self.pairs().min_by_key(|(source, destination)| (self.pair(*source, *destination).0, *destination, *source))
     }
@@ -167,7 +176,7 @@ impl<P: Plant> StableView<P> {
             .flat_map(|to| self.members.iter().copied().filter(move |from| *from != to).map(move |from| (from, to)))
     }
 
-    /// W_meta and W_data of a pair, zero while its destination has not reported (silent-member-counts-zero).
+    /// W_meta and W_data of a pair, or zero if the destination has not reported (silent-member-counts-zero).
     fn pair(&self, source: DatacenterId, destination: DatacenterId) -> (Timestamp, Timestamp) {
         let reported = self.reports.get(&destination);
         let known = reported.and_then(|report| report.sources.iter().find(|known| known.source == source));
@@ -185,7 +194,8 @@ impl<P: Plant> StableView<P> {
             (meta, data) = (meta.min(pair.0), data.min(pair.1));
         }
         let stamped = self.reports.values().map(|report| report.stamped_through).max().unwrap_or(Timestamp::ZERO);
-        // Cap both times at the newest stamp. A cluster of one member has no pairs, so they would otherwise be `MAX`.
+        // Cap both times at the newest stamp. A cluster of one member has no pairs, so both times would otherwise be
+        // `MAX`.
         (meta, data) = (meta.min(stamped), data.min(stamped));
         self.times.meta = self.times.meta.max(meta);
         self.times.data = self.times.data.max(data);
@@ -284,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_joined_during_a_round_counts_in_it() {
+    fn a_member_that_joined_during_a_round_delays_stable_times_in_that_round() {
         let mut view = StableView::new([dc(1), dc(2)], StableTimes::default());
         let reports = |through| [report(1, 90, &[(2, through, through)]), report(2, 90, &[(1, through, through)])];
         view.round([], reports(50));

@@ -1,15 +1,15 @@
 //! One metadata stream as a state machine: it pulls the log of one datacenter and applies it to one partition. The
-//! datacenter that wrote the log is the origin. The datacenter that serves it is the source: the origin itself, or a
-//! datacenter that relays its log.
+//! datacenter that wrote the log is the origin. The datacenter from which the stream pulls is the source. The source is
+//! either the origin itself, or another datacenter that relays the origin's log.
 //!
 //! The shell (the code that does the I/O) feeds events to `step` and performs the effects: it pulls, proposes, sets
-//! timers and shows the state. It gives every call a deadline, so each `Pull` and each `Propose` ends in exactly one
-//! event. The source paces idle pulls: it delays its response while it has nothing new. This module reads no clock and
-//! applies nothing.
+//! timers and shows the state. The shell gives every call a deadline, so each `Pull` and each `Propose` ends in exactly
+//! one event. When the source has no new entries, it delays its response, so an idle stream does not pull in a tight
+//! loop. This module reads no clock and applies nothing.
 //!
 //! The stream pulls new batches while earlier batches are still being proposed. The next pull starts after the last
-//! entry that was *received*, even if that entry is not applied yet. So a write does not wait for the commit of the one
-//! before it.
+//! entry that was *received*, even if that entry is not applied yet. So a replicated write does not wait for the commit
+//! of the previous write.
 //!
 //! ```text
 //!   Stopped ─ Started ─▶ Running: one pull, and up to BATCHES_IN_FLIGHT_MAX proposals, oldest first
@@ -19,12 +19,12 @@
 //! ```
 //!
 //! Invariants:
-//! - At most one pull and a bounded number of proposals are in flight. Each proposal has a number that is never reused,
-//!   so a late response from before a failure or an election is recognized. Such a response can only advance the
-//!   committed cursor.
-//! - A batch is proposed only if it follows everything proposed before it (`check_batch`); the partition's `apply`
-//!   accepts it only if it starts at the applied cursor (entry-never-skipped). After any failure the stream falls back
-//!   to the committed cursor.
+//! - At most one pull and a bounded number of proposals are in flight. Each proposal has a number that is never reused.
+//!   By this number, the stream recognizes a late response to a proposal that was made before a failure or an election.
+//!   Such a response may advance the committed cursor, but has no other effect.
+//! - A batch is proposed only if it follows everything proposed before it (`check_batch`). The partition's `apply`
+//!   accepts a batch only if the batch starts at the applied cursor (entry-never-skipped). After any failure the stream
+//!   falls back to the committed cursor.
 //! - After a failure the stream does not pull ahead. It tries one batch at a time until it makes progress. This also
 //!   applies to a held stream, which has stopped at an entry that can't be applied.
 //! - A failure stays visible, with its reason, until the stream has made progress: a retry alone does not clear it.
@@ -35,9 +35,9 @@ use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 
 use crate::{Batch, BatchError, Cursor, OriginCursor, check_batch};
 
-/// The first wait after a failure; each further one doubles it.
+/// The wait after the first failure. Each further failure doubles the wait.
 const BACKOFF_MS_MIN: u64 = 100;
-/// The longest wait between retries, and so the longest time until a restored link is used again.
+/// The longest wait between retries. A restored link is therefore used again within this time.
 const BACKOFF_MS_MAX: u64 = 2_000;
 /// How often a held stream is retried. The interval is long because such a stream usually needs an operator or a full
 /// sync.
@@ -49,10 +49,11 @@ pub const BATCHES_IN_FLIGHT_MAX: usize = 6;
 /// Nothing more is pulled while this many bytes of entries are proposed and not yet applied.
 pub const BYTES_IN_FLIGHT_MAX: usize = 2 * LOG_BATCH_SIZE_MAX;
 
-/// An input to a stream. `number` is that of the `Effect::Propose` that the event completes.
+/// An input to a stream. If an event completes a proposal, `number` is the number from the corresponding
+/// `Effect::Propose`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// This node became leader of the partition; `cursor` is its committed cursor for the origin.
+    /// This node became leader of the partition; `cursor` is the partition's committed cursor in the origin's log.
     Started {
         cursor: Cursor,
     },
@@ -62,13 +63,14 @@ pub enum Event {
     Refused {
         reason: String,
     },
-    /// The source no longer keeps what follows the cursor.
+    /// The source no longer has the log entries after the cursor.
     NeedsFullSync,
     /// The pull failed or its deadline passed.
     PullFailed {
         reason: String,
     },
-    /// The proposed batch is applied, or was ignored because it is not the next; `cursor` is the current one.
+    /// The proposed batch was applied, or was ignored because it does not start at the partition's cursor. `cursor` is
+    /// the partition's current cursor.
     Applied {
         number: u64,
         cursor: Cursor,
@@ -78,7 +80,8 @@ pub enum Event {
         number: u64,
         reason: String,
     },
-    /// A stamp of the batch is too far ahead of this clock, so the batch was not proposed (stamps-below-durable-bound).
+    /// A stamp of the batch is too far ahead of the local clock, so the batch was not proposed
+    /// (stamps-below-durable-bound).
     Skewed {
         number: u64,
         ahead_ms: u64,
@@ -106,7 +109,7 @@ pub enum Effect {
     Report(StreamState),
 }
 
-/// The state of a stream, as status shows it. Times are of the monotonic clock that `step` is given.
+/// The state of a stream, as status shows it. Times use the same monotonic clock as the `now_ms` argument of `step`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StreamState {
     /// This node is not the partition's leader.
@@ -151,9 +154,11 @@ pub struct Stream {
     shown: StreamState,
     /// The number of the next proposal.
     next_number: u64,
-    /// The number of the first proposal since the last start: results of older ones belong to an earlier term.
+    /// The number of the first proposal since the last `Event::Started`. Results of older proposals belong to an
+    /// earlier term.
     first_number: u64,
-    /// The furthest position ever received. A batch that starts at or before it is a late response, not a gap.
+    /// The furthest position ever received. A batch that starts at or before this position is a late response, not a
+    /// gap.
     furthest: OriginCursor,
 }
 
@@ -162,7 +167,7 @@ pub struct Stream {
 enum Phase {
     Stopped,
     Running(Pipeline),
-    /// `cursor` is the one known to be committed.
+    /// The stream waits for a retry. `cursor` is the last cursor known to be committed.
     Waiting {
         cursor: Cursor,
         until_ms: u64,
@@ -174,9 +179,9 @@ enum Phase {
 struct Pipeline {
     /// The cursor known to be applied.
     committed: Cursor,
-    /// The cursor after everything received: the next batch has to follow it.
+    /// The cursor at the end of the last received batch. The next batch must start there.
     received: Cursor,
-    /// A pull from `received` on is in flight.
+    /// Whether a pull for the entries after `received` is in flight.
     pulling: bool,
     /// Oldest first.
     in_flight: VecDeque<Flight>,
@@ -186,7 +191,7 @@ struct Pipeline {
 #[derive(Debug)]
 struct Flight {
     number: u64,
-    /// The cursor once it is applied.
+    /// The cursor that the partition has after applying this batch.
     reached: Cursor,
     bytes: usize,
 }
@@ -210,8 +215,9 @@ impl Stream {
         }
     }
 
-    /// Processes one event; `now_ms` is a monotonic clock's reading. Effects are appended in the order in which to
-    /// perform them. A late response, whose request is no longer in flight, can only advance the committed cursor.
+    /// Processes one event; `now_ms` is a monotonic clock's reading. Effects are appended in the order in which they
+    /// must be performed. A response is late if its request is no longer in flight. A late response may advance the
+    /// committed cursor, but has no other effect.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Started { cursor } => {
@@ -252,7 +258,7 @@ impl Stream {
                     // This tick belongs to an earlier wait, or the timer fired early. Set a timer for the remaining
                     // time, otherwise the stream would never resume.
                     Event::Tick => effects.push(Effect::Retry { after_ms: *until_ms - now_ms }),
-                    // A batch that was in flight when the stream fell back may have been applied nevertheless.
+                    // The stream stopped tracking its proposals when it began to wait, but they may still be applied.
                     Event::Applied { number, cursor: now_at } if number >= self.first_number => {
                         raise(cursor, now_at);
                     }
@@ -304,7 +310,8 @@ impl Stream {
                 effects.push(Effect::Propose { number, batch });
                 self.pull_ahead(effects);
             }
-            // The response to an older pull, from before the stream was stopped or fell back. Pull again.
+            // The response to an older pull, sent before the stream was stopped or fell back to the committed cursor.
+            // Pull again.
             Err(error @ BatchError::NotNext { expected, found, .. }) if found < expected || found <= self.furthest => {
                 self.back_off(now_ms, error.to_string(), effects);
             }
@@ -342,7 +349,7 @@ impl Stream {
         self.pull_ahead(effects);
     }
 
-    /// Pulls from `received` on, if no pull is in flight and the limits on batches in flight allow it.
+    /// Pulls the entries after `received`, if no pull is in flight and the limits on batches in flight allow it.
     fn pull_ahead(&mut self, effects: &mut Vec<Effect>) {
         let Phase::Running(pipeline) = &mut self.phase else { return };
         let bytes: usize = pipeline.in_flight.iter().map(|flight| flight.bytes).sum();
@@ -432,7 +439,7 @@ fn covers(cursor: &Cursor, other: &Cursor) -> bool {
     here > there || (here == there && cursor.applied_through >= other.applied_through)
 }
 
-/// Moves `cursor` to `to` unless it is already there or after it; returns whether it moved.
+/// Sets `cursor` to the value of `to`, if `to` is further ahead. Returns whether `cursor` changed.
 fn raise(cursor: &mut Cursor, to: Cursor) -> bool {
     let moves = !covers(cursor, &to);
     if moves {

@@ -1,11 +1,13 @@
-//! What the survivors of a lost datacenter have of it: where its logs end, and how much of each volume is left.
+//! Determines how much data of a lost datacenter remains in the surviving datacenters (the survivors): where each log
+//! ends, and how much of each volume is left.
 //!
-//! A log ends at the last entry that any survivor has, and a volume at the longest verified mirror (`one-adopter`). The
-//! end is final once no survivor accepts anything more from the lost datacenter itself, and all survivors have the same
-//! entries. They pull missing entries from each other (`any-member-relays`). This module performs no I/O; the caller
-//! fetches the reports.
+//! A log ends at the last entry that any survivor has, and a volume has the length of its longest verified mirror
+//! (`one-adopter`). The end is final when two conditions hold: no survivor accepts data directly from the lost
+//! datacenter any more, and all survivors have the same entries. The survivors pull missing entries from each other
+//! (`any-member-relays`). This module performs no I/O; the caller fetches the reports.
 //!
-//! Invariants: there is no agreement until every survivor has reported; the end of a log or volume never moves back.
+//! Invariants: the survivors do not agree on the ends until every survivor has reported; the end of a log or volume
+//! never moves back.
 
 use std::collections::BTreeMap;
 
@@ -22,11 +24,11 @@ const MIRRORS_MIN: usize = 2;
 pub struct Remains {
     /// Whether the survivor has stopped accepting data directly from the lost datacenter itself.
     pub is_given_up: bool,
-    /// How far it has applied the lost logs.
+    /// How far the survivor has applied the logs of the lost datacenter.
     pub applied: BTreeMap<PartitionId, LogPosition>,
-    /// The survivor has applied every write that the lost datacenter stamped at or below this.
+    /// The survivor has applied every write that the lost datacenter stamped at or below this timestamp.
     pub through: Timestamp,
-    /// The verified lengths of its mirrors, in bytes.
+    /// The verified lengths of the survivor's mirrors, in bytes.
     pub mirrors: BTreeMap<VolumeId, u64>,
 }
 
@@ -41,7 +43,7 @@ pub enum Difference {
     Behind { datacenter: DatacenterId, partition: PartitionId, entries: u64 },
 }
 
-/// The reports of all survivors; `None` for one that has not reported.
+/// The reports of all survivors; `None` for a survivor that has not reported.
 #[derive(Debug, Clone, Default)]
 pub struct Survivors(pub BTreeMap<DatacenterId, Option<Remains>>);
 
@@ -129,8 +131,8 @@ impl Survivors {
         lengths.map(|(volume, _)| volume).filter(is_due).collect()
     }
 
-    /// Every write that the lost datacenter stamped at or below this has reached at least one survivor. Later ones may
-    /// have been lost without a trace.
+    /// Returns the timestamp up to which the writes of the lost datacenter are known. Every write stamped at or below
+    /// this timestamp has reached at least one survivor. Later writes may have been lost without a trace.
     pub fn known_through(&self) -> Timestamp {
         self.reported().map(|remains| remains.through).max().unwrap_or(Timestamp::ZERO)
     }
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_survivors_and_those_that_still_receive_prevent_an_agreement() {
+    fn no_agreement_while_a_survivor_has_not_reported_or_still_accepts_data() {
         let receiving = Remains { is_given_up: false, ..remains(&[(0, 7)], &[]) };
         let found = survivors(&[(2, Some(receiving)), (3, None)]).differences();
         assert_eq!(found, [Difference::NotGivenUp(dc(2)), Difference::Silent(dc(3))]);

@@ -1,16 +1,17 @@
-//! The watermarks of a source datacenter (closed-before-watermark). W_meta is the time up to which its metadata is
-//! applied here. W_data is the time up to which its bytes are durable here too.
+//! The watermarks of a source datacenter (closed-before-watermark). W_meta is the time up to which the source's
+//! metadata is applied here. W_data is the time up to which the source's bytes are durable here too.
 //!
-//! W_data of a source is the minimum of three values. The first is its W_meta. The second is the closed timestamp of
-//! its volume registry: the registry lists every volume that holds anything stamped up to that time. The third is the
-//! time up to which all of its volumes that are mirrored here are complete. This module fetches and stores nothing: the
-//! shell passes in the source's reports and the local progress.
+//! W_data of a source is the minimum of three values. The first is the source's W_meta. The second is the closed
+//! timestamp of the source's volume registry: the registry lists every volume that holds anything stamped up to that
+//! time. The third is the time up to which all local mirrors of the source's volumes are complete. This module fetches
+//! and stores nothing: the shell passes in the source's reports and the local progress.
 //!
 //! Invariants:
-//! - The value only moves forward, except in `restart`; anything unknown, unreported or missing holds it back. So does
-//!   a *parked* range, which is a range of a mirror that could not be fetched.
-//! - A volume counts as complete through T only when a report stated that everything stamped at or below T lies below
-//!   the offset `committed`, and all bytes below that `committed` are durable here, with no parked range among them.
+//! - W_data only moves forward, except in `restart`. Anything unknown, unreported or missing holds W_data back. A byte
+//!   range of a mirror is *parked* if the range could not be fetched. A parked range also holds W_data back.
+//! - A volume counts as complete up to a time T only if two conditions hold. First, a report has stated that all data
+//!   stamped at or below T is stored before the offset `committed`. Second, all bytes before that offset are durable
+//!   here, and none of them is parked.
 //! - A volume that is missing from a later report still counts. Its absence is never taken for a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ pub fn meta_watermark(cursors: impl Iterator<Item = Timestamp>) -> Timestamp {
 /// What a source's registry reports about its volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryReport {
-    /// The list names every volume that holds anything stamped at or below this.
+    /// `volumes` includes every volume that holds data stamped at or below this time.
     pub registry_closed: Timestamp,
     pub volumes: Vec<VolumeReport>,
 }
@@ -42,7 +43,7 @@ pub struct VolumeReport {
     pub generation: FileGeneration,
     /// Bytes that are acknowledged on every replica (committed-bytes-only).
     pub committed: u64,
-    /// Everything in the volume stamped at or below this lies below `committed`.
+    /// All data of the volume that is stamped at or below this time is stored before the offset `committed`.
     pub closed: Timestamp,
     /// No append will follow. Once all bytes below `committed` are durable here, the volume no longer bounds the
     /// watermark.
@@ -72,8 +73,8 @@ pub struct DataWatermark<P: Plant = Sound> {
     meta: Timestamp,
     registry_closed: Timestamp,
     volumes: BTreeMap<VolumeId, MirrorProgress>,
-    /// The bound that each counted volume puts on the watermark. Sorted, because the least bound is needed whenever one
-    /// changes.
+    /// The bound that each counted volume puts on the watermark. The set is sorted, because the smallest bound is
+    /// needed after every change.
     bounds: BTreeSet<(Timestamp, VolumeId)>,
 }
 
@@ -97,9 +98,9 @@ impl<P: Plant> DataWatermark<P> {
         self.advance();
     }
 
-    /// Records a report of the source. A volume that it does not name stays counted as last reported. If a volume is
-    /// newly mirrored here, none of its bytes count as stored yet (closed-before-watermark). Call `have` afterwards to
-    /// record how much of it is stored here.
+    /// Records a report of the source. If the report omits a known volume, the volume still counts, with the values of
+    /// its last report. If a volume is newly mirrored here, none of its bytes count as stored yet
+    /// (closed-before-watermark). Call `have` afterwards to record how much of the volume is stored here.
     pub fn report(&mut self, report: &RegistryReport) {
         for volume in &report.volumes {
             if self.plant.has(Planted::UnknownVolumeIgnored) && !self.volumes.contains_key(&volume.volume) {
@@ -113,7 +114,7 @@ impl<P: Plant> DataWatermark<P> {
         self.advance();
     }
 
-    /// Whether the report assigns this node a mirror of a known volume that another node held until now.
+    /// Whether the report makes this node mirror a known volume that it did not mirror before.
     pub fn begins_mirrors(&self, report: &RegistryReport) -> bool {
         let begins = |volume: &VolumeReport| {
             volume.mirrored_here && self.volumes.get(&volume.volume).is_some_and(MirrorProgress::is_elsewhere)
@@ -121,9 +122,9 @@ impl<P: Plant> DataWatermark<P> {
         report.volumes.iter().any(begins)
     }
 
-    /// Lowers this node's watermark to the timestamp `committed`. Call this when this node takes over mirrors that its
-    /// watermark did not cover so far (closed-before-watermark). The committed watermark of the whole datacenter stays
-    /// valid, because the nodes that held these mirrors before included them in their watermarks.
+    /// Lowers this node's watermark to the timestamp `committed`. Call this when this node takes over mirrors, because
+    /// its watermark has not covered these mirrors so far (closed-before-watermark). The committed watermark of the
+    /// whole datacenter stays valid, because the watermarks of the previous holders covered these mirrors.
     pub fn restart(&mut self, committed: Timestamp) {
         self.value = self.value.min(committed);
     }

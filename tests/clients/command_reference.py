@@ -16,8 +16,8 @@ This page is generated from the program's help texts. `meridian COMMAND --help` 
 
 Exit codes: 0 done, 1 failed or a warning, 2 wrong input, wrong configuration or a timeout.
 """
-# Matches a help line that names an argument, option or command. The second group is the first line of its description.
-# That group is missing if the description begins on the next line.
+# Matches a help line that names an argument, option or command. The second capture group is the first line of the
+# description. That group is missing if the description begins on the next line.
 ENTRY = re.compile(r"^ {2,6}((?:-\w, )?(?:--|<|\[|[a-z]).*?)(?: {2,}(\S.*))?$")
 
 
@@ -62,7 +62,7 @@ def describe(program, words, lines):
     commands = [name for name, _ in help_text.get("Commands", []) if name != "help"]
     if words:
         lines += ["", f"{'##' if len(words) == 1 else '###'} {' '.join(words)}", "", sentence(about)]
-        # If the subcommand is optional, the help has a second usage line for it. Drop that line.
+        # If the subcommand is optional, the help has a second usage line for the subcommand. Drop that line.
         usage = re.sub(r" meridian [a-z ]+<COMMAND>$", "", usage)
         if not usage.endswith("<COMMAND>"):
             lines += ["", "```text", usage, "```"]

@@ -1,4 +1,4 @@
-"""The cluster of three datacenters for the whole run, its two users, and the fixtures of all tests.
+"""Shared fixtures. All tests of a run use one cluster, which has three datacenters and two users.
 
 Nothing is cleaned up between tests: each one creates its own buckets, and the cluster is deleted with its directory.
 The expected results follow the S3 API reference or, where it is incomplete, the responses of S3.
@@ -254,7 +254,7 @@ def body(response):
 
 
 class Signer(botocore.auth.S3SigV4Auth):
-    """Keeps the payload hash of a request that already has one."""
+    """A signer that does not recompute the payload hash if the request already has `x-amz-content-sha256`."""
 
     def add_auth(self, request):
         self.given = request.headers.get("x-amz-content-sha256")

@@ -71,7 +71,7 @@ class TestLists:
         s3.put_bucket_acl(Bucket=bucket, GrantWrite="id=bob", GrantFullControl="id=ann")
         assert grants(s3.get_bucket_acl(Bucket=bucket)) == [("ann", "FULL_CONTROL"), ("bob", "WRITE")]
 
-    def test_a_canned_acl_excludes_grants(self, s3, bucket):
+    def test_a_canned_acl_cannot_be_combined_with_grants(self, s3, bucket):
         with refused(400, "InvalidRequest"):
             s3.put_bucket_acl(Bucket=bucket, ACL="private", GrantRead="id=bob")
 
@@ -112,7 +112,7 @@ class TestLists:
         with refused(400, "InvalidArgument"):
             s3.put_bucket_acl(Bucket=bucket, AccessControlPolicy=policy)
 
-    def test_an_acl_document_needs_an_owner_and_excludes_headers(self, s3, raw, bucket):
+    def test_an_acl_document_needs_an_owner_and_cannot_be_combined_with_acl_headers(self, s3, raw, bucket):
         grants_of_bob = [{"Grantee": {"Type": "CanonicalUser", "ID": "bob"}, "Permission": "READ"}]
         with refused(400, "MalformedACLError"):
             s3.put_bucket_acl(Bucket=bucket, AccessControlPolicy={"Grants": grants_of_bob})
@@ -390,7 +390,7 @@ class TestPolicies:
             [(400, "MalformedPolicy"), (400, "MissingRequestBodyError")] if not document else [(400, "MalformedPolicy")]
         )
 
-    def test_the_policy_status_says_whether_it_is_public(self, s3, bucket):
+    def test_the_policy_status_says_whether_the_policy_is_public(self, s3, bucket):
         s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"Action": "s3:GetObject"}))
         assert s3.get_bucket_policy_status(Bucket=bucket)["PolicyStatus"]["IsPublic"] is True
         s3.put_bucket_policy(
@@ -539,7 +539,7 @@ class TestOwnership:
             s3.create_bucket(Bucket=fresh_name(), ObjectOwnership="BucketOwnerEnforced", ACL="public-read")
         s3.create_bucket(Bucket=fresh_name(), ObjectOwnership="BucketOwnerEnforced", GrantRead="id=ann")
 
-    def test_bucket_owner_preferred_accepts_objects_that_are_given_to_it(self, s3, bob, bucket):
+    def test_bucket_owner_preferred_transfers_only_objects_with_the_full_control_acl(self, s3, bob, bucket):
         s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
         s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls=self.controls("BucketOwnerPreferred"))
         bob.put_object(Bucket=bucket, Key="k", ACL="bucket-owner-full-control")

@@ -95,7 +95,7 @@ def test_log_keys_can_be_partitioned_by_day(s3, logged):
     assert re.fullmatch(rf"logs/ann/dc-a/{bucket}/\d{{4}}/\d\d/\d\d/\d{{4}}-\d\d-\d\d-00-00-00-[0-9A-F]{{16}}", keys[0])
 
 
-def test_logs_have_the_grants_of_their_target(s3, bob, logged):
+def test_target_grants_apply_to_log_objects(s3, bob, logged):
     bucket, target = logged
     log(
         s3,

@@ -64,14 +64,14 @@ class TestRequesterPays:
         assert body(response) == b"x" and response["RequestCharged"] == "requester"
         assert "RequestCharged" not in s3.get_object(Bucket=paid, Key="k")
 
-    def test_a_copy_from_the_bucket_must_agree_to_pay(self, bob, paid):
+    def test_copying_from_the_bucket_needs_the_request_payer_header(self, bob, paid):
         bob.create_bucket(Bucket=(own := fresh_name()))
         copy = dict(Bucket=own, Key="k", CopySource={"Bucket": paid, "Key": "k"})
         with refused(403, "AccessDenied"):
             bob.copy_object(**copy)
         assert status(bob.copy_object(**copy, RequestPayer="requester")) == 200
 
-    def test_a_presigned_url_agrees_in_its_query(self, raw, paid):
+    def test_a_presigned_url_needs_the_request_payer_parameter(self, raw, paid):
         assert raw("GET", f"/{paid}/k?x-amz-request-payer=requester", user="bob", presign=60).status == 200
         assert raw("GET", f"/{paid}/k", user="bob", presign=60).status == 403
 
@@ -197,7 +197,7 @@ class TestPolicyStatus:
             (["2001::/16"], True),
         ],
     )
-    def test_policies_for_all_addresses_are_public(self, s3, bucket, blocks, public):
+    def test_policies_for_wide_address_ranges_are_public(self, s3, bucket, blocks, public):
         statement = {
             "Effect": "Allow",
             "Principal": "*",
@@ -274,7 +274,7 @@ def test_documents_have_their_namespace(s3, raw, locked, query, root):
     assert raw("GET", f"/{locked}?policy").headers["content-type"] == "application/json"
 
 
-def test_an_acl_without_the_owner_takes_no_right_from_him(s3, bob, bucket):
+def test_the_owner_keeps_access_when_an_acl_omits_the_owner(s3, bob, bucket):
     """The AWS guides set an ACL that names only the log delivery group. The bucket owner still keeps full control."""
     logs = 'uri="http://acs.amazonaws.com/groups/s3/LogDelivery"'
     s3.put_bucket_acl(Bucket=bucket, GrantWrite=logs, GrantReadACP=logs)

@@ -40,12 +40,12 @@ def test_valid_names_are_accepted(s3, name):
     assert status(s3.head_bucket(Bucket=name)) == 200
 
 
-def test_creating_an_own_bucket_again_conflicts(s3, bucket):
+def test_creating_a_bucket_twice_conflicts(s3, bucket):
     with refused(409, "BucketAlreadyOwnedByYou"):
         s3.create_bucket(Bucket=bucket)
 
 
-def test_creating_an_own_bucket_again_succeeds_in_us_east_1(clients, s3, bucket):
+def test_the_owner_can_create_a_bucket_twice_in_us_east_1(clients, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k")
     old, of_bob = (clients(user, region="us-east-1") for user in ("ann", "bob"))
     assert status(old.create_bucket(Bucket=bucket)) == 200 and s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 1
@@ -133,7 +133,7 @@ def test_an_error_names_its_resource_and_request(raw):
     assert response.text("RequestId") == response.headers["x-amz-request-id"] and response.text("HostId")
 
 
-def test_an_error_of_a_key_names_the_key(raw, bucket):
+def test_the_error_for_a_missing_key_names_the_key(raw, bucket):
     response = raw("GET", f"/{bucket}/nothing")
     assert (response.status, response.code, response.text("Key")) == (404, "NoSuchKey", "nothing")
 
@@ -190,7 +190,7 @@ class TestListBuckets:
         assert [entry["Name"] for entry in response["Buckets"]] == [f"{prefix}-{suffix}" for suffix in "abc"]
         assert response["Prefix"] == prefix and "ContinuationToken" not in response
 
-    def test_pages_continue(self, s3):
+    def test_a_continuation_token_returns_the_next_page(self, s3):
         prefix = fresh_name()
         for suffix in "abc":
             s3.create_bucket(Bucket=f"{prefix}-{suffix}")
@@ -217,7 +217,7 @@ class TestListBuckets:
 
 
 class TestConfigurations:
-    """Bucket configurations, including those that were never set. Tools read all of them to refresh their state."""
+    """Bucket configurations, including those that were never set. Tools such as Terraform read all configurations."""
 
     @pytest.mark.parametrize(
         "operation, code",
@@ -285,7 +285,7 @@ class TestConfigurations:
     @pytest.mark.parametrize(
         "document", [b"", b"<VersioningConfiguration><Status>Maybe</Status></VersioningConfiguration>", b"<Versioning"]
     )
-    def test_bad_versioning_is_malformed(self, raw, bucket, document):
+    def test_a_malformed_versioning_configuration_is_refused(self, raw, bucket, document):
         response = raw("PUT", f"/{bucket}?versioning", body=document)
         assert (response.status, response.code) in [(400, "MalformedXML"), (400, "MissingRequestBodyError")]
 
@@ -338,7 +338,7 @@ class TestConfigurations:
 
 
 def test_terraform_refresh_reads_every_configuration(s3, versioned):
-    """Infrastructure tools send these requests for every bucket: none may return 501 or 500."""
+    """Infrastructure tools send these requests for every bucket. No request may return 501 or 500."""
     operations = [
         name
         for name in dir(s3)

@@ -80,7 +80,7 @@ def test_a_wrong_checksum_header_is_refused(s3, bucket, algorithm):
 
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 @pytest.mark.parametrize("value", ["bad", "!!!!", "AAAA"])
-def test_an_unknown_checksum_header_is_refused(raw, bucket, algorithm, value):
+def test_a_malformed_checksum_header_is_refused(raw, bucket, algorithm, value):
     response = raw("PUT", f"/{bucket}/k", {f"x-amz-checksum-{algorithm.lower()}": value}, b"123456789")
     assert (response.status, response.code) == (400, "InvalidRequest")
 
@@ -171,7 +171,7 @@ def test_objects_without_a_checksum_get_a_default_one(clients, bucket):
     assert copied["ChecksumCRC64NVME"] == base64_of("CRC64NVME")
 
 
-def test_parts_get_the_checksum_of_their_upload(clients, bucket):
+def test_a_multipart_upload_gets_the_default_checksum(clients, bucket):
     plain = clients(request_checksum_calculation="when_required", response_checksum_validation="when_required")
     named = {"Bucket": bucket, "Key": "k"}
     named["UploadId"] = plain.create_multipart_upload(**named)["UploadId"]
@@ -179,7 +179,7 @@ def test_parts_get_the_checksum_of_their_upload(clients, bucket):
     for number, part in enumerate(data, 1):
         sent = plain.upload_part(**named, PartNumber=number, Body=part)
         parts.append({"PartNumber": number, "ETag": sent["ETag"]})
-    # The default checksum covers only the whole object, so a part's response has none.
+    # The default checksum covers only the whole object, so the response to UploadPart has no such checksum.
     assert "ChecksumCRC64NVME" not in sent
     done = plain.complete_multipart_upload(**named, MultipartUpload={"Parts": parts})
     whole = plain.put_object(Bucket=bucket, Key="whole", Body=b"".join(data))
@@ -272,7 +272,7 @@ class TestPayloadHash:
             s3.head_object(Bucket=bucket, Key="k")
 
     @pytest.mark.parametrize("path", ["", "?acl", "?tagging", "/k", "/k?tagging"])
-    def test_the_hash_of_a_missing_body_is_compared(self, raw, bucket, path):
+    def test_a_wrong_hash_is_refused_for_a_put_without_a_body(self, raw, bucket, path):
         response = raw("PUT", f"/{bucket}{path}", {"x-amz-content-sha256": hashlib.sha256(b"other").hexdigest()})
         assert (response.status, response.code) == (400, "XAmzContentSHA256Mismatch")
 
@@ -294,7 +294,7 @@ class TestPayloadHash:
         assert (response.status, response.code) == (400, "InvalidArgument")
 
     @pytest.mark.parametrize("method", ["GET", "HEAD", "DELETE"])
-    def test_the_hash_of_a_request_without_a_body_is_compared(self, raw, s3, bucket, method):
+    def test_a_wrong_hash_is_refused_for_get_head_and_delete(self, raw, s3, bucket, method):
         s3.put_object(Bucket=bucket, Key="k", Body=b"bar")
         assert raw(method, f"/{bucket}/k", {"x-amz-content-sha256": hashlib.sha256(b"other").hexdigest()}).status == 400
 

@@ -98,7 +98,7 @@ def test_a_policy_can_limit_retention(s3, bob, locked):
                 bob.put_object_retention(**retention)
 
 
-def test_a_version_is_compared_in_query_and_document(s3, bob, versioned):
+def test_a_version_id_condition_applies_to_copy_sources_and_batch_deletes(s3, bob, versioned):
     kept, other = (s3.put_object(Bucket=versioned, Key="k", Body=text)["VersionId"] for text in (b"1", b"2"))
     actions = ["s3:GetObjectVersion", "s3:DeleteObjectVersion"]
     s3.put_bucket_policy(

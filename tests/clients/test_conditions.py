@@ -32,7 +32,7 @@ READS = [
     (dict(IfUnmodifiedSince=PAST), 412),
     (dict(IfUnmodifiedSince=LATER), 200),
     (dict(IfModifiedSince=LATER), 200),  # a date in the future is ignored
-    # A condition on the ETag takes precedence over one on the date.
+    # A condition on the ETag takes precedence over a condition on the date.
     (dict(IfMatch="same", IfUnmodifiedSince=PAST), 200),
     (dict(IfMatch=OTHER, IfUnmodifiedSince=LATER), 412),
     (dict(IfNoneMatch="same", IfModifiedSince=PAST), 304),

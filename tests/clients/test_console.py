@@ -124,7 +124,7 @@ def client(datacenter, keys):
     )
 
 
-def test_every_datacenter_shows_what_the_others_have(console, cluster):
+def test_every_datacenter_shows_the_replication_state_of_the_cluster(console, cluster):
     for name in DATACENTERS:
         one = console(rest=cluster.datacenters[name]["rest"])
         one.heading(re.compile("Every datacenter has everything up to"))
@@ -139,7 +139,7 @@ def test_every_datacenter_shows_what_the_others_have(console, cluster):
         expect(one.page.get_by_role("img", name=re.compile("How far"))).to_be_visible()
 
 
-def test_a_wrong_key_is_refused_with_advice_and_a_session_ends(console, cluster):
+def test_a_wrong_key_is_refused_and_signing_out_clears_the_session(console, cluster):
     one = console(keys=None)
     one.sign_in(cluster.admin[0], "wrong")
     expect(one.page.get_by_role("alert")).to_contain_text("The access key or the secret key is wrong.")
@@ -198,7 +198,7 @@ def test_objects_are_uploaded_found_shared_and_restored(console, cluster, client
     expect(one.page.get_by_text("It is deleted.")).to_be_visible()
 
 
-def test_files_are_dropped_and_a_legal_hold_is_shown(console, s3):
+def test_drag_and_drop_uploads_a_file_and_a_legal_hold_is_shown(console, s3):
     bucket = fresh_name()
     s3.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
     one = console(keys=KEYS["ann"])
@@ -214,7 +214,7 @@ def test_files_are_dropped_and_a_legal_hold_is_shown(console, s3):
     expect(one.page.locator("dt:text('Legal hold') + dd")).to_have_text("ON")
 
 
-def test_large_folders_have_pages(console, s3, bucket):
+def test_large_folders_are_paginated(console, s3, bucket):
     for number in range(130):
         s3.put_object(Bucket=bucket, Key=f"logs/{number:03}", Body=b"")
     one = console(keys=KEYS["ann"])
@@ -306,7 +306,7 @@ def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     console(keys=(access_key, secret_key)).heading("Buckets")
 
 
-def test_stored_pages_cannot_use_the_keys_of_the_console(console, cluster, clients):
+def test_html_objects_cannot_read_the_credentials_of_the_console(console, cluster, clients):
     s3, bucket = clients("admin"), fresh_name()
     s3.create_bucket(Bucket=bucket)
     script = (
@@ -353,7 +353,7 @@ def test_pages_fit_a_phone_and_are_used_by_keyboard(console, scheme):
         assert one.page.evaluate("document.documentElement.scrollWidth") <= NARROW["width"], page
 
 
-def test_a_cut_and_its_healing_are_shown(browser, console, tmp_path):
+def test_a_network_failure_and_the_recovery_are_shown(browser, console, tmp_path):
     """Pauses dc-c with SIGSTOP to simulate a network failure, and then resumes it."""
     separate = Separate(tmp_path / "cluster")
     with contextlib.ExitStack() as stack:
@@ -377,7 +377,7 @@ def test_a_cut_and_its_healing_are_shown(browser, console, tmp_path):
         one.heading(re.compile("Every datacenter has everything up to"))
 
 
-def test_a_write_that_lost_during_a_cut_is_restored(browser, console, tmp_path):
+def test_the_losing_write_of_a_conflict_can_be_restored(browser, console, tmp_path):
     separate = Separate(tmp_path / "cluster")
     with contextlib.ExitStack() as stack:
         for name in DATACENTERS:

@@ -68,12 +68,12 @@ def test_a_preflight_without_a_matching_rule_is_refused(raw, cors, origin, metho
     assert "access-control-allow-origin" not in response.headers
 
 
-def test_a_preflight_without_rules_is_refused(raw, bucket):
+def test_a_preflight_to_a_bucket_without_rules_is_refused(raw, bucket):
     response = preflight(raw, bucket)
     assert (response.status, response.code) == (403, "AccessForbidden")
 
 
-def test_a_preflight_without_its_headers_is_refused(raw, cors):
+def test_a_preflight_without_the_required_headers_is_refused(raw, cors):
     response = raw("OPTIONS", f"/{cors}/k", user=None)
     assert (response.status, response.code) == (400, "BadRequest")
     response = raw("OPTIONS", f"/{cors}/k", {"Origin": "https://a.example.com"}, user=None)
@@ -96,7 +96,7 @@ def test_an_error_has_the_cross_origin_headers_too(raw, cors):
     assert response.status == 403 and response.headers["access-control-allow-origin"] == "https://a.example.com"
 
 
-def test_a_request_without_an_origin_gets_no_headers(raw, cors):
+def test_a_request_without_an_origin_gets_no_cors_headers(raw, cors):
     assert "access-control-allow-origin" not in raw("GET", f"/{cors}/k", user=None).headers
 
 

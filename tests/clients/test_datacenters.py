@@ -120,7 +120,7 @@ def test_a_default_retention(cluster, s3, far, locked):
     assert far.head_object(Bucket=locked, Key="k")["ObjectLockMode"] == "GOVERNANCE"
 
 
-def test_policies_lists_and_blocks(cluster, clients, s3, bucket):
+def test_policies_acls_and_public_access_blocks(cluster, clients, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.put_object(Bucket=bucket, Key="listed", Body=b"x", ACL="public-read")
     document = {
@@ -189,7 +189,7 @@ def test_an_upload_in_parts(cluster, s3, far, bucket):
     assert body(far.get_object(Bucket=bucket, Key="k", PartNumber=2)) == b"tail"
 
 
-def test_a_copy_of_what_came_from_afar(cluster, s3, far, bucket):
+def test_a_copy_of_an_object_from_another_datacenter(cluster, s3, far, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"bytes", Metadata={"a": "1"})
     cluster.settle()
     far.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
@@ -198,7 +198,7 @@ def test_a_copy_of_what_came_from_afar(cluster, s3, far, bucket):
     assert (body(got), got["Metadata"]) == (b"bytes", {"a": "1"})
 
 
-def test_a_bucket_is_made_here_and_deleted_there(cluster, s3, far):
+def test_a_bucket_is_deleted_in_another_datacenter(cluster, s3, far):
     name = fresh_name()
     s3.create_bucket(Bucket=name)
     cluster.settle()
@@ -210,7 +210,7 @@ def test_a_bucket_is_made_here_and_deleted_there(cluster, s3, far):
         s3.head_bucket(Bucket=name)
 
 
-def test_an_upload_lives_where_it_was_begun(cluster, s3, far, bucket):
+def test_an_upload_stays_in_the_datacenter_that_created_it(cluster, s3, far, bucket):
     upload = s3.create_multipart_upload(Bucket=bucket, Key="k")["UploadId"]
     named = {"Bucket": bucket, "Key": "k", "UploadId": upload}
     first = s3.upload_part(**named, PartNumber=1, Body=b"a" * 5 * MIB)["ETag"]
@@ -229,7 +229,7 @@ def test_an_upload_lives_where_it_was_begun(cluster, s3, far, bucket):
         s3.list_parts(Bucket=bucket, Key="k", UploadId=other)
 
 
-def test_a_condition_holds_against_what_has_arrived(cluster, s3, far, bucket):
+def test_conditions_are_checked_against_replicated_writes(cluster, s3, far, bucket):
     etag = s3.put_object(Bucket=bucket, Key="k", Body=b"one")["ETag"]
     cluster.settle()
     with refused(412, "PreconditionFailed"):

@@ -32,7 +32,7 @@ PORT = re.compile(r"\b9([0-2][0-9]{2})\b")
 
 
 def blocks(page):
-    """The language, marks, code and first line number of each block that can be run."""
+    """Yields the language, marks, code and first line number of each sh or python block."""
     text = (ROOT / "docs" / page).read_text()
     for found in BLOCK.finditer(text):
         yield found[1], found[2].split(), found[3], text.count("\n", 0, found.start()) + 1

@@ -20,7 +20,7 @@ def own_source(key=KEY):
 
 class TestOwnKeys:
     @pytest.mark.parametrize("size", [0, 1, 1000, 9 * MIB + 7])
-    def test_the_key_opens_the_object(self, s3, bucket, size):
+    def test_an_object_is_read_with_its_key(self, s3, bucket, size):
         data = bytes(range(256)) * (size // 256) + b"x" * (size % 256)
         put = s3.put_object(Bucket=bucket, Key="k", Body=data, **own())
         assert (
@@ -100,7 +100,7 @@ class TestOwnKeys:
             body(s3.get_object(Bucket=bucket, Key="k", Range=f"bytes={5 * MIB - 2}-{5 * MIB + 1}", **own())) == b"aata"
         )
 
-    def test_parts_refuse_headers_of_server_keys(self, raw, s3, bucket):
+    def test_upload_part_refuses_the_server_side_encryption_header(self, raw, s3, bucket):
         upload = s3.create_multipart_upload(Bucket=bucket, Key="k", ServerSideEncryption="AES256")["UploadId"]
         path = f"/{bucket}/k?partNumber=1&uploadId={upload}"
         response = raw("PUT", path, {"x-amz-server-side-encryption": "AES256"}, b"x")
@@ -153,7 +153,7 @@ class TestServerKeys:
         )
         assert response.status == 400
 
-    def test_own_and_server_keys_exclude_each_other(self, s3, bucket):
+    def test_client_keys_and_server_keys_exclude_each_other(self, s3, bucket):
         with pytest.raises(s3.exceptions.ClientError) as caught:
             s3.put_object(Bucket=bucket, Key="k", Body=b"x", ServerSideEncryption="AES256", **own())
         assert status(caught.value.response) == 400

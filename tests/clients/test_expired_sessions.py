@@ -96,7 +96,7 @@ def node(tmp_path):
         node.stop()
 
 
-def test_a_session_ends_with_its_time(node):
+def test_a_session_expires_after_its_duration(node):
     node.start()
     keys = (node.ready["access_key"], node.ready["secret_key"])
     name = fresh_name()
@@ -116,7 +116,7 @@ def test_a_session_ends_with_its_time(node):
         while time.monotonic() < deadline:
             session.get_object(Bucket=name, Key="k")
             time.sleep(0.1)
-    # The token must not expire early: by the node's clock, its `Expiration` (in whole seconds) has passed.
+    # The token must not expire early: the node's clock must have passed `Expiration`, which has whole seconds.
     assert time.time() + AHEAD_S >= given["Expiration"].timestamp()
     with refused(400, "ExpiredToken"):
         session.put_object(Bucket=name, Key="k", Body=b"y")

@@ -148,7 +148,8 @@ def test_fields_set_attributes_like_headers(s3, bucket, form):
     assert requests.get(f"{s3.meta.endpoint_url}/{bucket}/k", timeout=30).content == b"bytes"
 
 
-def test_the_first_of_two_metadata_fields_is_stored_because_policies_see_that_one(s3, bucket):
+def test_the_first_value_of_a_repeated_metadata_field_is_stored(s3, bucket):
+    """Policies are checked against the first value, so the first value must be stored."""
     signed = s3.generate_presigned_post(bucket, "k", Conditions=[["starts-with", "$x-amz-meta-colour", ""]])
     fields = [*signed["fields"].items(), ("x-amz-meta-colour", "blue"), ("x-amz-meta-colour", "red")]
     response = requests.post(signed["url"], data=fields, files={"file": ("f", b"bytes")}, timeout=30)
@@ -191,7 +192,7 @@ def test_the_policy_limits_the_size(form, content, expected):
     assert returned.get(len(content), "") in response.text
 
 
-def test_the_condition_starts_with(form):
+def test_a_starts_with_condition_is_enforced(form):
     conditions = [["starts-with", "$Content-Type", "image/"], ["starts-with", "$x-amz-meta-any", ""]]
     fields = {"Content-Type": "image/png", "x-amz-meta-any": "thing"}
     assert form(fields=fields, conditions=conditions).status_code == 204
@@ -201,7 +202,7 @@ def test_the_condition_starts_with(form):
 @pytest.mark.parametrize(
     "after", [{"acl": "public-read"}, {"x-amz-meta-a": "b"}, {"key": "other"}, {"Content-Type": "x/y"}]
 )
-def test_fields_missing_in_the_policy_are_refused(s3, bucket, form, after):
+def test_fields_that_the_policy_does_not_allow_are_refused(s3, bucket, form, after):
     assert code(form(after=after)) == (403, "AccessDenied")
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
@@ -212,11 +213,11 @@ def test_invalid_header_values_are_refused(s3, bucket, form, name):
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
 
-def test_fields_that_begin_with_ignore_are_ignored(form):
+def test_fields_with_the_prefix_x_ignore_are_ignored(form):
     assert form(after={"x-ignore-this": "anything"}).status_code == 204
 
 
-def test_the_policy_names_the_bucket(s3, bucket, form):
+def test_a_form_signed_for_another_bucket_is_refused(s3, bucket, form):
     signed = s3.generate_presigned_post(bucket, "k")
     other = fresh_name()
     s3.create_bucket(Bucket=other)
@@ -224,7 +225,7 @@ def test_the_policy_names_the_bucket(s3, bucket, form):
     assert code(requests.post(url, data=signed["fields"], files={"file": b"x"}, timeout=30)) == (403, "AccessDenied")
 
 
-def test_an_expired_policy(form):
+def test_an_expired_policy_is_refused(form):
     assert code(form(expires=-1)) == (403, "AccessDenied")
 
 
@@ -238,7 +239,7 @@ def test_an_expired_policy(form):
         (["x-amz-date"], (400, "InvalidArgument")),
     ],
 )
-def test_missing_fields_are_named(form, drop, expected):
+def test_a_form_without_a_required_field_is_refused(form, drop, expected):
     assert code(form(drop=drop)) == expected
 
 
@@ -315,7 +316,7 @@ def test_a_user_without_rights_is_refused(bob, bucket):
     assert code(Form(bob, bucket)()) == (403, "AccessDenied")
 
 
-def test_a_session_signs_forms(cluster, s3, bucket):
+def test_session_credentials_can_sign_forms(cluster, s3, bucket):
     endpoint = cluster.datacenters["dc-a"]["s3"]
     sts = boto3.client(
         "sts",
@@ -364,7 +365,7 @@ def test_fields_after_the_file_are_ignored(s3, bucket):
         ({"data": b"x"}, (412, "PreconditionFailed")),
     ],
 )
-def test_other_posts_are_refused(s3, bucket, given, expected):
+def test_posts_that_are_not_valid_forms_are_refused(s3, bucket, given, expected):
     assert code(requests.post(f"{s3.meta.endpoint_url}/{bucket}", timeout=30, **given)) == expected
 
 

@@ -96,7 +96,7 @@ def test_a_user_is_created_found_and_deleted(iam):
         iam.get_user(UserName=name)
 
 
-def test_a_user_may_what_its_policies_allow(cluster, s3, iam, user, bucket):
+def test_a_user_may_do_only_what_its_policies_allow(cluster, s3, iam, user, bucket):
     name, keys = user
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     client = client_of(cluster, "s3", keys)
@@ -140,7 +140,7 @@ def test_a_policy_applies_in_other_datacenters(cluster, s3, iam, user, bucket):
     assert status(far.delete_object(Bucket=bucket, Key="k")) == 204
 
 
-def test_a_group_gives_its_policies(cluster, s3, iam, user, bucket):
+def test_the_policies_of_a_group_apply_to_its_members(cluster, s3, iam, user, bucket):
     name, keys = user
     group = f"group-{fresh_name()}"
     iam.create_group(GroupName=group)
@@ -153,7 +153,7 @@ def test_a_group_gives_its_policies(cluster, s3, iam, user, bucket):
         client_of(cluster, "s3", keys).list_objects_v2(Bucket=bucket)
 
 
-def test_a_managed_policy(iam, user):
+def test_a_managed_policy_cannot_be_deleted_while_attached(iam, user):
     name, _ = user
     arn = iam.create_policy(PolicyName=f"policy-{fresh_name()}", PolicyDocument=policy("s3:*"))["Policy"]["Arn"]
     iam.attach_user_policy(UserName=name, PolicyArn=arn)
@@ -282,7 +282,7 @@ def test_a_managed_policy_has_versions(cluster, s3, iam, user, bucket):
         iam.create_policy_version(PolicyArn=arn, PolicyDocument=policy("s3:*"))
 
 
-def test_the_lists_that_tools_read_before_they_delete_a_user(iam, user):
+def test_listings_of_unsupported_credentials_and_providers_are_empty(iam, user):
     name, _ = user
     for call, members in (
         ("list_mfa_devices", "MFADevices"),
@@ -399,7 +399,7 @@ def test_a_policy_can_end_sessions_by_their_issue_time(cluster, s3, iam, user, b
                 client.list_objects_v2(Bucket=bucket)
 
 
-def test_a_deny_for_all_others_does_not_apply_to_the_named_user(cluster, s3, iam, user, bucket):
+def test_a_deny_with_notprincipal_does_not_apply_to_the_named_user(cluster, s3, iam, user, bucket):
     other = f"user-{fresh_name()}"
     iam.create_user(UserName=other)
     key = iam.create_access_key(UserName=other)["AccessKey"]
@@ -427,7 +427,7 @@ def test_a_permissions_boundary_is_refused(iam):
         iam.get_user(UserName=name)
 
 
-def test_no_policy_of_an_account_reaches_its_root_or_its_administrators(cluster):
+def test_iam_full_access_gives_no_control_over_the_root_user_or_administrators(cluster):
     root, helper = f"root-{fresh_name()}", f"helper-{fresh_name()}"
     keys = {name: (f"{name.upper().replace('-', '')}KEY", "secret") for name in (root, helper)}
     for name, more in ((root, ()), (helper, ("--account", root))):
@@ -484,7 +484,7 @@ def test_no_policy_of_an_account_reaches_its_root_or_its_administrators(cluster)
     assert len(clerk.list_access_keys()["AccessKeyMetadata"]) == 1
 
 
-def test_an_account_gets_no_key_for_an_administrator_that_belongs_to_it(cluster, iam):
+def test_an_account_cannot_create_an_access_key_for_its_own_administrator(cluster, iam):
     name = f"helper-{fresh_name()}"
     cluster.cli("user", "create", name, "--account", "ann", "--admin")
     with refused(404, "NoSuchEntity"):
@@ -514,7 +514,7 @@ def test_a_session_cannot_renew_itself(cluster, iam, user, bucket):
 
 
 @pytest.mark.parametrize("ending", ["disabled", "deleted"])
-def test_sessions_end_with_their_key_in_every_datacenter(cluster, iam, user, bucket, ending):
+def test_revoking_an_access_key_ends_its_sessions_in_every_datacenter(cluster, iam, user, bucket, ending):
     name, keys = user
     iam.put_user_policy(UserName=name, PolicyName="all", PolicyDocument=policy("*"))
     role = role_of(iam, name)
@@ -581,7 +581,7 @@ def test_a_recreated_user_inherits_nothing(cluster, s3, iam, bucket):
         second.list_objects_v2(Bucket=bucket)
 
 
-def test_encrypted_objects_need_rights_to_their_key(cluster, s3, iam, user, bucket):
+def test_access_to_kms_objects_needs_permission_for_the_kms_key(cluster, s3, iam, user, bucket):
     name, keys = user
     client = client_of(cluster, "s3", keys)
 
@@ -630,7 +630,7 @@ def test_encrypted_objects_need_rights_to_their_key(cluster, s3, iam, user, buck
             call()
     with refused(403):
         client.head_object(Bucket=bucket, Key="kms", ChecksumMode="ENABLED")
-    # A write that is encrypted by the bucket's default needs the same KMS permission as one that requests encryption.
+    # The KMS permission is also needed if a write is encrypted only because of the bucket's default encryption.
     rule = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}]}
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=rule)
     with refused(403, "AccessDenied"):

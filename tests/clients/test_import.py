@@ -148,7 +148,7 @@ def all_versions(client, bucket):
 
 
 def all_objects(client, bucket):
-    """Date, ETag and size of each object, by key."""
+    """Maps the key of each object to its date, ETag and size."""
     pages = client.get_paginator("list_objects_v2").paginate(Bucket=bucket)
     return {one["Key"]: (date(one), one["ETag"], one["Size"]) for page in pages for one in page["Contents"]}
 
@@ -229,7 +229,7 @@ class Clients:
 
 @contextlib.contextmanager
 def working_clients(s3, bucket, objects):
-    """Runs `Clients` during the `with` block, then until each has finished another round. Fails if a request failed."""
+    """Runs `Clients` during the `with` block and for one more round after it. Fails if any request failed."""
     clients = Clients(s3, bucket, objects)
     [thread.start() for thread in clients.threads]
     try:
@@ -263,7 +263,7 @@ def minio(tmp_path):
         store.stop()
 
 
-def test_clients_of_minio_move_with_their_keys_and_all_versions(cluster, minio, tmp_path):
+def test_an_import_from_minio_keeps_access_keys_and_all_versions(cluster, minio, tmp_path):
     root, plain, versioned, locked = minio.client(), fresh_name(), fresh_name(), fresh_name()
     for name in (plain, versioned):
         root.create_bucket(Bucket=name)
@@ -426,7 +426,7 @@ def test_an_import_is_nearly_as_fast_as_rclone(cluster, minio):
 
 
 def move(cluster, store, bucket):
-    """Imports a bucket without versions while clients switch to Meridian, and compares every object."""
+    """Imports an unversioned bucket while clients switch to Meridian, and compares every object."""
     source = store.client()
     objects = {f"d/{number:05}": f"{number}".encode() * 50 for number in range(OBJECTS)}
     objects["sp ace+ü%41"], objects["large"] = b"x", os.urandom(20 * MIB)
@@ -463,7 +463,7 @@ def move(cluster, store, bucket):
         assert_moved(client_of(cluster, cluster.admin, datacenter), bucket, listed, objects, clients.written)
 
 
-def test_a_bucket_of_seaweedfs_moves(cluster, tmp_path):
+def test_a_bucket_is_imported_from_seaweedfs(cluster, tmp_path):
     port = free_ports()
     identity = {
         "name": "admin",
@@ -500,7 +500,7 @@ def test_a_bucket_of_seaweedfs_moves(cluster, tmp_path):
         store.stop()
 
 
-def test_a_bucket_of_garage_moves(cluster, tmp_path):
+def test_a_bucket_is_imported_from_garage(cluster, tmp_path):
     port, garage = free_ports(), program("garage")
     config = tmp_path / "garage.toml"
     config.write_text(f"""

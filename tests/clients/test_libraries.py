@@ -200,7 +200,7 @@ class TestObjectStore:
         obstore.put(store, "large", io.BytesIO(data), chunk_size=PART, max_concurrency=3)
         assert bytes(obstore.get(store, "large").bytes()) == data
 
-    def test_signed_addresses(self, store):
+    def test_presigned_urls(self, store):
         from datetime import timedelta
         import obstore
 

@@ -214,7 +214,7 @@ class TestV2:
         )
         assert (keys(second), prefixes(second), second["IsTruncated"]) == ([], ["cquux/"], False)
 
-    def test_owners_on_request(self, s3, filled):
+    def test_owners_are_listed_only_on_request(self, s3, filled):
         name = filled(*KEYS)
         assert "Owner" not in s3.list_objects_v2(Bucket=name)["Contents"][0]
         assert s3.list_objects_v2(Bucket=name, FetchOwner=True)["Contents"][0]["Owner"]["ID"] == "ann"
@@ -250,7 +250,7 @@ class TestEncoding:
         response = raw("GET", f"/{filled(*KEYS)}?{form}encoding-type=base64")
         assert (response.status, response.code) == (400, "InvalidArgument")
 
-    def test_control_characters_are_written_as_references(self, raw, filled):
+    def test_control_characters_in_keys_are_preserved_in_xml(self, raw, filled):
         response = raw("GET", f"/{filled('plain', 'tab' + chr(9), 'nl' + chr(10))}")
         assert response.status == 200 and keys_of(response) == ["nl\n", "plain", "tab\t"]
 

@@ -90,7 +90,7 @@ class TestRetention:
         assert body(s3.get_object(Bucket=locked, Key="k", VersionId=version)) == b"x"
         assert status(s3.delete_object(Bucket=locked, Key="k", VersionId=marker["VersionId"])) == 204
 
-    def test_governance_is_bypassed(self, s3, locked):
+    def test_governance_can_be_bypassed(self, s3, locked):
         version = put(s3, locked, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1))
         assert (
             status(s3.delete_object(Bucket=locked, Key="k", VersionId=version, BypassGovernanceRetention=True)) == 204
@@ -101,7 +101,7 @@ class TestRetention:
         with refused(403, "AccessDenied"):
             s3.delete_object(Bucket=locked, Key="k", VersionId=version, BypassGovernanceRetention=True)
 
-    def test_a_bypass_requires_its_own_right(self, s3, bob, locked):
+    def test_a_bypass_requires_a_separate_permission(self, s3, bob, locked):
         import json
 
         version = put(s3, locked, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=later(hours=1))
@@ -134,7 +134,7 @@ class TestRetention:
             ("GOVERNANCE", {"Mode": "GOVERNANCE", "RetainUntilDate": later(minutes=30)}),
         ],
     )
-    def test_a_retention_is_not_shortened(self, s3, locked, mode, changed):
+    def test_a_retention_cannot_be_weakened_without_a_governance_bypass(self, s3, locked, mode, changed):
         put(s3, locked, ObjectLockMode=mode, ObjectLockRetainUntilDate=later(hours=1))
         with refused(403, "AccessDenied"):
             s3.put_object_retention(Bucket=locked, Key="k", Retention=changed)

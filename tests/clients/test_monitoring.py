@@ -49,7 +49,7 @@ def expressions():
 
 
 class Separate:
-    """A cluster with one process for each datacenter, so that one of them can be stopped."""
+    """A cluster with one process for each datacenter, so that a single datacenter can be stopped."""
 
     def __init__(self, directory, disks=None):
         """`disks` maps datacenter names to mount points. Each of these datacenters stores its data there."""
@@ -149,7 +149,7 @@ class Separate:
 
 @pytest.fixture(scope="module")
 def separate(tmp_path_factory):
-    """A `Separate` cluster. If this machine allows mounting a tmpfs, dc-b stores its data on a small one."""
+    """A `Separate` cluster. If this machine allows mounting a tmpfs, dc-b stores its data on a small tmpfs."""
     disk = tmp_path_factory.mktemp("disk")
     with contextlib.ExitStack() as stack:
         has_disk = (
@@ -253,7 +253,7 @@ def test_a_healthy_cluster_raises_no_alert(healthy, tmp_path):
     evaluate(tmp_path, healthy, [("ALERTS", [])])
 
 
-def test_cut_links_raise_alerts_until_they_heal(separate, healthy, tmp_path):
+def test_alerts_fire_while_links_are_cut(separate, healthy, tmp_path):
     with separate.cut("dc-c") as series:
         assert_firing(tmp_path, series, {"MeridianLinkDown": 4})
     assert_firing(tmp_path, separate.scrape_with_links_down(0), {})

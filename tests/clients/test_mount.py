@@ -1,7 +1,7 @@
 """Runs common programs on a mounted bucket: git, make, rsync, SQLite, tar, vim and fio.
 
 The files that they write are read back through S3 and through a mount in another datacenter. A test is skipped if its
-program is not installed. All tests are skipped if FUSE is missing. Single operations and failures are tested in
+program is not installed. All tests are skipped if FUSE is missing. Individual operations and failures are tested in
 tests/tests/mount.rs.
 
 With FULL=1, the tests also compare the speed of a mount with rclone, and measure how long it takes to list many files.
@@ -190,7 +190,7 @@ def test_sqlite_is_written_through_two_mounts(cluster, bucket, disk, tmp_path):
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
-def test_a_rename_moves_no_bytes_where_the_file_was_written(disk, elsewhere, s3, bucket, is_encrypted):
+def test_a_rename_copies_no_bytes_in_the_datacenter_that_wrote_the_file(disk, elsewhere, s3, bucket, is_encrypted):
     if is_encrypted:
         rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
         s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [rule]})
@@ -222,7 +222,7 @@ def test_attributes_follow_posix(disk):
         assert os.fstat(opened.fileno()).st_nlink == 0
 
 
-def test_the_helper_of_fstab_returns_when_the_bucket_is_mounted(cluster, bucket, s3, tmp_path):
+def test_the_fstab_mount_helper_exits_once_the_bucket_is_mounted(cluster, bucket, s3, tmp_path):
     s3.put_object(Bucket=bucket, Key="a", Body=b"bytes")
     cluster.settle()
     helper, directory = tmp_path / "mount.meridian", tmp_path / "disk"
@@ -259,7 +259,7 @@ def test_vim_replaces_a_file(disk, elsewhere, s3, bucket):
     assert (elsewhere() / "letter.txt").read_text() == "Dear Bob\n" * 1000
 
 
-def test_fio_finds_what_it_wrote_in_random_order(disk, elsewhere):
+def test_fio_verifies_its_random_writes(disk, elsewhere):
     size = 1024 if os.environ.get("FULL") == "1" else 48
     write = ["--rw=randwrite", "--bs=4k-64k", f"--size={size}m", "--ioengine=psync", "--end_fsync=1", "--randseed=7"]
     verify = ["--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0"]
@@ -268,7 +268,7 @@ def test_fio_finds_what_it_wrote_in_random_order(disk, elsewhere):
 
 
 @pytest.mark.slow
-def test_the_speed_of_a_large_file_beside_rclone(cluster, bucket, tmp_path):
+def test_a_large_file_is_transferred_about_as_fast_as_with_rclone(cluster, bucket, tmp_path):
     """rclone and the mount take turns at writing and reading 1 GiB. Each mount begins with an empty cache."""
     keys = KEYS["ann"]
     remote = {

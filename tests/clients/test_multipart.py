@@ -68,7 +68,7 @@ def test_a_single_part_may_be_small(upload):
     assert upload.complete()["ETag"] == etag_of(b"x")
 
 
-def test_an_object_may_have_the_type_of_a_form(s3, bucket):
+def test_an_object_may_have_the_content_type_multipart_form_data(s3, bucket):
     upload = Upload(s3, bucket, "k", ContentType="multipart/form-data; boundary=x")
     upload.part(1, b"x")
     upload.complete()
@@ -180,7 +180,7 @@ def test_an_upload_belongs_to_its_key(s3, bucket, upload):
         s3.upload_part(Bucket=bucket, Key="other", UploadId=upload.id, PartNumber=1, Body=b"x")
 
 
-def test_anonymous_clients_create_no_uploads(s3, anonymous, bucket):
+def test_anonymous_clients_cannot_create_uploads(s3, anonymous, bucket):
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
     anonymous.put_object(Bucket=bucket, Key="k", Body=b"x")
     with refused(403, "AccessDenied"):
@@ -267,7 +267,7 @@ class TestReads:
         response = raw("GET", f"/{parted}/k?partNumber={number}")
         assert (response.status, response.code) == (400, "InvalidArgument")
 
-    def test_part_number_excludes_a_range(self, s3, parted):
+    def test_a_part_number_together_with_a_range_is_refused(self, s3, parted):
         with refused(400, "InvalidRequest"):
             s3.get_object(Bucket=parted, Key="k", PartNumber=1, Range="bytes=0-1")
 
@@ -423,7 +423,7 @@ class TestLists:
         page = s3.list_parts(**upload.named, MaxParts=2, PartNumberMarker=2)
         assert [part["PartNumber"] for part in page["Parts"]] == [3, 7] and not page["IsTruncated"]
 
-    def test_a_page_past_the_last_part_has_no_next(self, s3, upload):
+    def test_a_page_past_the_last_part_has_no_next_marker(self, s3, upload):
         """Some clients, such as the AWS SDK for JavaScript, request further pages until a response has no marker."""
         assert "NextPartNumberMarker" not in s3.list_parts(**upload.named)
         upload.part(1, b"x")
@@ -556,7 +556,7 @@ class TestChecksums:
             upload.complete([{**upload.parts[0], "ChecksumSHA256": "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="}])
 
     @pytest.mark.parametrize("algorithm", [None, "CRC32"])
-    def test_complete_with_a_checksum_missing_in_the_part_is_refused(self, s3, bucket, algorithm):
+    def test_complete_is_refused_if_it_names_a_checksum_that_the_part_does_not_have(self, s3, bucket, algorithm):
         upload = Upload(s3, bucket, "k", **({"ChecksumAlgorithm": algorithm} if algorithm else {}))
         crc32, part = upload.part(1, b"x", ChecksumAlgorithm="CRC32")["ChecksumCRC32"], upload.parts[0]
         for digest in (hashlib.sha256(b"x").digest(), bytes(32)):
@@ -573,7 +573,7 @@ class TestChecksums:
             ("CRC64NVME", "FULL_OBJECT", False),
         ],
     )
-    def test_complete_requires_the_checksums_of_its_parts(self, s3, bucket, algorithm, kind, refusal):
+    def test_complete_requires_part_checksums_only_for_the_composite_type(self, s3, bucket, algorithm, kind, refusal):
         upload = Upload(s3, bucket, "k", ChecksumAlgorithm=algorithm, ChecksumType=kind)
         upload.part(1, b"x", ChecksumAlgorithm=algorithm)
         bare = [{"PartNumber": 1, "ETag": upload.parts[0]["ETag"]}]

@@ -1,4 +1,4 @@
-"""Single objects: reads return the written data, whole and in ranges, with its headers, for any key."""
+"""Tests single objects. For any key, a read returns the written data and headers. Ranges can be read too."""
 
 import datetime
 import hashlib
@@ -148,7 +148,7 @@ def test_system_headers_are_returned(s3, bucket):
         assert {name: got[name] for name in system} == system
 
 
-def test_aws_chunked_is_not_stored(s3, bucket):
+def test_aws_chunked_is_removed_from_content_encoding(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentEncoding="aws-chunked")
     assert not s3.head_object(Bucket=bucket, Key="k").get("ContentEncoding")
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", ContentEncoding="gzip,aws-chunked")
@@ -348,7 +348,7 @@ class TestDeleteObjects:
         response = raw("POST", f"/{bucket}?delete", {"Content-MD5": digest}, document)
         assert (response.status, response.code) == (400, "MalformedXML")
 
-    def test_a_key_that_is_too_long_fails_alone(self, s3, bucket):
+    def test_a_key_that_is_too_long_does_not_fail_the_other_keys(self, s3, bucket):
         response = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "k" * 1025}, {"Key": "b"}]})
         assert [entry["Key"] for entry in response["Deleted"]] == ["b"]
         assert response["Errors"][0]["Code"] == "KeyTooLongError"
@@ -362,7 +362,7 @@ class TestDeleteObjects:
         assert [entry["Key"] for entry in response["Deleted"]] == ["a"]
         assert (response["Errors"][0]["Key"], response["Errors"][0]["Code"]) == ("b", "PreconditionFailed")
 
-    def test_objects_of_another_account_fail_one_by_one(self, s3, bob, bucket):
+    def test_access_denied_is_reported_per_key(self, s3, bob, bucket):
         s3.put_object(Bucket=bucket, Key="a")
         response = bob.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a"}]})
         assert response["Errors"][0]["Code"] == "AccessDenied"

@@ -128,7 +128,7 @@ def test_an_endpoint_of_the_default_development_cluster_needs_no_keys(cluster, t
     assert other.returncode == 2 and "MERIDIAN_ACCESS_KEY" in other.stderr, other.stderr
 
 
-def test_keys_are_read_beside_the_ready_file(cluster):
+def test_kms_key_files_are_found_in_the_directory_of_the_ready_file(cluster):
     directory = cluster.directory / "dev"
     line = [cluster.program, "kms", "create", "beside", "--ready-file", str(directory / "ready.json")]
     done = subprocess.run(line, capture_output=True, text=True, timeout=60)
@@ -159,7 +159,7 @@ def test_an_error_is_one_line_that_names_its_cause(cluster, words, named):
     assert done.stderr.startswith("error: ") and done.stderr.count("\n") == 1 and named in done.stderr, done.stderr
 
 
-def test_a_buckets_owner_has_a_name(cluster):
+def test_bucket_show_prints_the_name_of_the_owner(cluster):
     run(cluster, "user", "create", "cleo")
     run(cluster, "bucket", "create", "of-cleo", "--owner", "cleo")
     shown = run(cluster, "bucket", "show", "of-cleo")

@@ -49,7 +49,7 @@ def test_tags_that_an_object_has(s3, bob, bucket):
             call(Bucket=bucket, Key="closed")
 
 
-def test_tags_keep_objects_from_every_kind_of_delete(s3, bob, bucket):
+def test_a_tag_condition_denies_single_and_batch_deletes(s3, bob, bucket):
     s3.put_object(Bucket=bucket, Key="kept", Tagging="keep=yes")
     s3.put_object(Bucket=bucket, Key="free")
     allow(
@@ -87,7 +87,7 @@ def test_the_source_of_a_copy(s3, bob, bucket):
         bob.put_object(Bucket=bucket, Key="k")
 
 
-def test_the_directive_of_a_copy(s3, bob, bucket):
+def test_the_metadata_directive_of_a_copy(s3, bob, bucket):
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     allow(
         s3,
@@ -141,7 +141,7 @@ def test_conditions_on_the_request(s3, bob, bucket, condition, passes):
 
 
 @pytest.mark.parametrize("keys, passes", [(5, True), (10, True), (11, False), (None, False)])
-def test_the_size_of_a_page(s3, bob, bucket, keys, passes):
+def test_a_policy_can_limit_max_keys_of_a_listing(s3, bob, bucket, keys, passes):
     allow(s3, bucket, "s3:ListBucket", {"NumericLessThanEquals": {"s3:max-keys": "10"}})
     options = {} if keys is None else {"MaxKeys": keys}
     if passes:
@@ -160,7 +160,7 @@ def test_the_requested_version(s3, bob, versioned):
         bob.get_object(Bucket=versioned, Key="k", VersionId=second)
 
 
-def test_acls_required_by_grant(s3, bob, bucket):
+def test_a_policy_can_require_a_grant_header(s3, bob, bucket):
     allow(s3, bucket, ["s3:PutObject", "s3:PutObjectAcl"], {"StringEquals": {"s3:x-amz-grant-full-control": "id=ann"}})
     bob.put_object(Bucket=bucket, Key="k", GrantFullControl="id=ann")
     with refused(403, "AccessDenied"):

@@ -77,7 +77,7 @@ def test_usage_counts_objects_versions_and_parts(cluster, s3, versioned):
     assert row[2:6] == ["1", "9", "B", "none"]
 
 
-def test_a_bucket_quota_of_bytes(cluster, s3, bucket):
+def test_a_bucket_quota_limits_the_number_of_bytes(cluster, s3, bucket):
     s3.put_object(Bucket=bucket, Key="a", Body=b"x" * 600)
     cluster.cli("bucket", "set", bucket, "--quota", "1KiB")
     with refused(403, "QuotaExceeded") as caught:
@@ -100,7 +100,7 @@ def test_a_bucket_quota_of_bytes(cluster, s3, bucket):
     s3.put_object(Bucket=bucket, Key="large", Body=b"x" * MIB)
 
 
-def test_a_quota_of_objects(cluster, s3, bucket):
+def test_a_bucket_quota_limits_the_number_of_objects(cluster, s3, bucket):
     cluster.cli("bucket", "set", bucket, "--quota-objects", "2", "--quota", "1MiB")
     assert info(cluster, bucket)["quota"] == {"bytes": MIB, "objects": 2}
     for key in ("a", "b", "a"):

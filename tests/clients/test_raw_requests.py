@@ -65,7 +65,7 @@ def test_a_short_body_is_refused(cluster, s3, bucket):
 
 
 @pytest.mark.parametrize("value", ["", "200", "nonsense"])
-def test_an_unknown_expectation(raw, bucket, value):
+def test_an_unknown_expect_header_is_ignored_or_refused(raw, bucket, value):
     assert raw("PUT", f"/{bucket}/k", after={"Expect": value}, body=b"x").status in (200, 417)
 
 
@@ -157,7 +157,7 @@ def test_unknown_methods_are_refused(raw, bucket, method, path):
     ), response.body
 
 
-def test_without_a_domain_hosts_do_not_name_buckets(raw, bucket):
+def test_the_host_header_selects_no_bucket_if_no_domain_is_configured(raw, bucket):
     assert raw("GET", f"/{bucket}", {"Host": "example.com"}).status == 200
 
 

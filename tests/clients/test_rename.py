@@ -37,7 +37,7 @@ def test_a_renamed_object_keeps_its_attributes(cluster, clients, s3, bucket, dat
     assert {name: got[name] for name in ATTRIBUTES} == ATTRIBUTES
 
 
-def test_a_bucket_with_versions_keeps_the_old_one(s3, versioned):
+def test_a_rename_in_a_versioned_bucket_keeps_the_source_version(s3, versioned):
     s3.put_object(Bucket=versioned, Key="old", Body=b"bytes")
     s3.rename_object(Bucket=versioned, Key="new", RenameSource="old")
     listed = s3.list_object_versions(Bucket=versioned)

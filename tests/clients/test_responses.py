@@ -83,7 +83,7 @@ class TestErrors:
         )
         assert elements(refusal((3, etags[1]), (2, etags[0])), "Code", "UploadId") == ("InvalidPartOrder", upload)
 
-    def test_restore_is_refused_outside_of_archives(self, s3, known):
+    def test_restore_is_refused_for_objects_that_are_not_archived(self, s3, known):
         with refused(403, "InvalidObjectState"):
             s3.restore_object(Bucket=known, Key="k", RestoreRequest={"Days": 1})
         with refused(404, "NoSuchKey"):
@@ -162,7 +162,7 @@ def test_contradictory_requests_are_refused(raw, bucket, method, path, named, co
     assert (response.status, response.code, response.text("Message")) == (400, code, message)
 
 
-def test_versions_and_markers_are_listed_in_one_order(raw, s3, versioned):
+def test_versions_and_delete_markers_are_interleaved_in_a_listing(raw, s3, versioned):
     for key in "ab":
         s3.put_object(Bucket=versioned, Key=key)
         s3.delete_object(Bucket=versioned, Key=key)
@@ -202,7 +202,7 @@ class TestWhatIsNotOffered:
                 call(Bucket=bucket, **more)
 
     @pytest.mark.parametrize("method", ["PUT", "DELETE"])
-    def test_possible_subresources_are_refused_in_writes(self, raw, s3, bucket, method):
+    def test_writes_with_an_unknown_subresource_are_refused(self, raw, s3, bucket, method):
         s3.put_object(Bucket=bucket, Key="k", Body=b"object")
         assert raw(method, f"/{bucket}/k?brandNew", body=b"x" if method == "PUT" else b"").status == 501
         assert body(s3.get_object(Bucket=bucket, Key="k")) == b"object"
@@ -212,13 +212,13 @@ class TestWhatIsNotOffered:
         assert (response.status, response.code) == (501, "NotImplemented")
 
 
-def test_a_copy_has_no_body(raw, s3, bucket):
+def test_a_copy_request_with_a_body_is_refused(raw, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"object")
     response = raw("PUT", f"/{bucket}/copy", {"x-amz-copy-source": f"{bucket}/k"}, b"bytes that nobody would store")
     assert (response.status, response.code) == (400, "InvalidRequest")
 
 
-def test_a_bypass_without_object_lock_is_refused(s3, bucket):
+def test_a_governance_bypass_without_object_lock_is_refused(s3, bucket):
     with refused(400, "InvalidArgument"):
         s3.delete_object(Bucket=bucket, Key="k", BypassGovernanceRetention=True)
 

@@ -181,7 +181,7 @@ class TestPresigned:
     def test_headers_in_the_query_apply(self, raw, s3, bucket):
         """When the AWS SDK for JavaScript presigns a URL, it moves the headers into the query string.
 
-        It also adds the checksum of an empty body. That checksum must not cause the upload to fail.
+        The SDK also adds the checksum of an empty body. That checksum must not cause the upload to fail.
         """
         said = "x-amz-acl=public-read&x-amz-meta-colour=dark%20blue&x-amz-storage-class=GLACIER_IR&x-amz-tagging=a%3D1%26b%3D2"
         nothing = "x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32"
@@ -308,7 +308,7 @@ def test_an_invalid_signature_does_not_reveal_what_exists(raw, thing, bucket):
     assert seen == {(403, "SignatureDoesNotMatch")}
 
 
-def test_missing_objects_are_hidden_from_callers_who_may_not_list(bob, anonymous, thing, bucket):
+def test_callers_without_list_permission_cannot_tell_whether_an_object_exists(bob, anonymous, thing, bucket):
     for client in (bob, anonymous):
         for key in ("k", "nothing"):
             with refused(403, "AccessDenied"):
@@ -333,7 +333,8 @@ def test_a_signature_may_use_the_date_header(raw, thing):
 class TestVersion2:
     """Signature Version 2.
 
-    boto3 uses it by default for presigned URLs in the oldest AWS regions. It can be configured for other requests too.
+    By default, boto3 uses version 2 for presigned URLs in the oldest AWS regions.
+    boto3 can also be configured to use version 2 for other requests.
     """
 
     @pytest.fixture(scope="class")

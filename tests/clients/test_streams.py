@@ -258,7 +258,7 @@ def test_a_changed_anonymous_stream_is_refused(raw, s3, bucket, change, code):
         s3.head_object(Bucket=bucket, Key="k")
 
 
-def test_signed_chunks_need_a_signature(raw, s3, bucket):
+def test_an_anonymous_request_that_announces_signed_chunks_is_refused(raw, s3, bucket):
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read-write")
     headers = {**UNSIGNED, "x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"}
     assert raw.send("PUT", f"/{bucket}/k", headers, UNSIGNED_BODY).status in (400, 403, 501)

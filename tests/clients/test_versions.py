@@ -111,7 +111,7 @@ class TestNull:
         s3.delete_object(Bucket=bucket, Key="k", VersionId="null")
         assert versions(s3.list_object_versions(Bucket=bucket)) == [("k", version, True)]
 
-    def test_suspended_writes_replace_the_null_version(self, s3, versioned):
+    def test_writes_replace_the_null_version_while_versioning_is_suspended(self, s3, versioned):
         version = put(s3, versioned, b"1")
         suspend(s3, versioned)
         assert "VersionId" not in s3.put_object(Bucket=versioned, Key="k", Body=b"2")
@@ -120,7 +120,7 @@ class TestNull:
         assert body(s3.get_object(Bucket=versioned, Key="k", VersionId="null")) == b"3"
         assert s3.get_object(Bucket=versioned, Key="k")["VersionId"] == "null"
 
-    def test_a_suspended_complete_names_no_version(self, s3, versioned):
+    def test_a_completed_upload_returns_no_version_id_while_versioning_is_suspended(self, s3, versioned):
         suspend(s3, versioned)
         upload = s3.create_multipart_upload(Bucket=versioned, Key="k")["UploadId"]
         etag = s3.upload_part(Bucket=versioned, Key="k", UploadId=upload, PartNumber=1, Body=b"1")["ETag"]
@@ -130,7 +130,7 @@ class TestNull:
         )
         assert s3.head_object(Bucket=versioned, Key="k")["VersionId"] == "null"
 
-    def test_a_suspended_delete_leaves_a_null_marker(self, s3, versioned):
+    def test_a_delete_leaves_a_null_marker_while_versioning_is_suspended(self, s3, versioned):
         version = put(s3, versioned, b"1")
         suspend(s3, versioned)
         s3.put_object(Bucket=versioned, Key="k", Body=b"2")
@@ -141,7 +141,7 @@ class TestNull:
         s3.delete_object(Bucket=versioned, Key="k", VersionId="null")
         assert body(s3.get_object(Bucket=versioned, Key="k")) == b"1"
 
-    def test_null_of_an_unversioned_bucket(self, s3, bucket):
+    def test_the_version_id_null_works_in_an_unversioned_bucket(self, s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=b"1")
         assert body(s3.get_object(Bucket=bucket, Key="k", VersionId="null")) == b"1"
         assert versions(s3.list_object_versions(Bucket=bucket)) == [("k", "null", True)]
@@ -202,7 +202,7 @@ class Model:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_any_order_of_writes_deletes_and_switches(s3, bucket, seed):
+def test_any_order_of_writes_deletes_and_versioning_changes(s3, bucket, seed):
     chance, model = random.Random(seed), Model(s3, bucket)
     for step in range(30):
         act = chance.choice([model.put, model.put, model.delete, model.remove, model.remove, model.switch])

@@ -66,7 +66,7 @@ def test_a_move_that_fails_or_is_repeated_keeps_its_destination(cluster, s3, buc
     assert [item["Key"] for item in s3.list_objects_v2(Bucket=folder)["Contents"]] == ["new/left", "new/moved"]
 
 
-def test_users_have_their_permissions(cluster, folder):
+def test_user_permissions_are_enforced(cluster, folder):
     assert dav(cluster, "PUT", f"/dav/{folder}/f", b"x")[0] == 201
     assert dav(cluster, "GET", f"/dav/{folder}/f", user="bob")[0] in (403, 404)
     assert dav(cluster, "PUT", f"/dav/{folder}/g", b"x", user="bob")[0] == 403

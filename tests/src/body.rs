@@ -1,5 +1,5 @@
-//! Generates object bodies that identify the write that stored them. Each body contains the write's number and a hash
-//! of its key. A body can therefore be checked without a copy of what was written.
+//! Generates self-describing object bodies. Each body contains the number of the write that stored it, and a hash of
+//! the object key. A body can therefore be checked without a copy of what was written.
 //!
 //! ```text
 //! magic 8 | number u64 LE | size u64 LE | FNV-1a of the key u64 LE | pseudo-random bytes of number and key
@@ -14,7 +14,7 @@ const MAGIC: &[u8; 8] = b"MDSELF\x00\x01";
 /// The minimum size of a body in bytes: the size of its header.
 pub const BODY_SIZE_MIN: usize = 32;
 
-/// The body of write `number` of `key`, `size` bytes long.
+/// Generates a body of `size` bytes for the write to `key` that has this `number`.
 pub fn describing_body(key: &str, number: u64, size: usize) -> Bytes {
     assert!(size >= BODY_SIZE_MIN, "a body of {size} bytes is too small for its header");
     let mut body = Vec::with_capacity(size + 8);
@@ -26,14 +26,14 @@ pub fn describing_body(key: &str, number: u64, size: usize) -> Bytes {
     while body.len() < size {
         word = word.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
         // The low bits of a linear congruential generator repeat quickly, which would make neighbouring sections of the
-        // body similar. So mix the high bits into them.
+        // body similar. So mix the high bits into the low bits.
         body.extend_from_slice(&(word ^ (word >> 29)).to_le_bytes());
     }
     body.truncate(size);
     body.into()
 }
 
-/// Returns the number of the write of `key` that a body belongs to.
+/// Checks a body that was read from `key`, and returns the number of the write that stored the body.
 ///
 /// # Errors
 /// The body differs from what `describing_body` generates for `key`. The error describes the difference.

@@ -43,7 +43,8 @@ pub struct ClusterOptions {
     /// The binary that creates the cluster and runs its nodes. `None` selects the binary under test. `set_program`
     /// overrides it for one process.
     pub program: Option<PathBuf>,
-    /// The name of a process, and a command such as `strace` under which it runs. Only for `Shape::Nodes`.
+    /// Runs one process under a wrapper command such as `strace`. Contains the name of the process and the command.
+    /// Only for `Shape::Nodes`.
     pub wrapper: Option<(String, Vec<String>)>,
     /// The length of a day in lifecycle rules. Only for `Shape::Dev`.
     pub lifecycle_day_seconds: Option<u64>,
@@ -112,7 +113,8 @@ impl Process {
         children.split_whitespace().next().map_or(Some(pid), |child| child.parse().ok())
     }
 
-    /// Sends a signal to the node, not to its wrapper. A signalled wrapper would exit and leave the node running.
+    /// Sends a signal to the node, not to its wrapper. If the wrapper received the signal, it would exit and leave the
+    /// node running.
     fn signal(&self, signal: Signal) -> Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
         let pid = Pid::from_raw(i32::try_from(pid)?).context("a process id is above 0")?;
@@ -178,7 +180,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Creates the files of a cluster without starting it, so that they can be changed before `run`.
+    /// Creates the files of a cluster without starting it, so that the files can be changed before `run`.
     ///
     /// # Errors
     /// `meridian init` failed.
@@ -273,7 +275,8 @@ impl Cluster {
     }
 
     /// Looks up a node in the ready file (`ready.json`, which lists the cluster's nodes, addresses and access key).
-    /// Returns the name of the node's datacenter and the node's entry. The name of a datacenter selects its first node.
+    /// Returns the name of the node's datacenter and the node's entry. If `name` is a datacenter, its first node is
+    /// used.
     fn entry(&self, name: &str) -> (&str, &Value) {
         let entries = self.ready["datacenters"].as_array().expect("a ready file lists datacenters");
         let mut found = entries.iter().flat_map(|dc| {

@@ -15,19 +15,19 @@ use crate::traffic::{Journal, Traffic};
 
 /// The datacenters of a cluster of three.
 pub const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
-/// Maximum time until the status shows a broken link. It covers the timeout of a long poll (15 s) and of a status
-/// request (5 s).
+/// Maximum time until the status shows a broken link. The deadline allows for the timeouts of a long poll (15 s) and of
+/// a status request (5 s).
 pub const NOTICE_DEADLINE: Duration = Duration::from_secs(30);
-/// Maximum time from healing a link until everything is fully replicated. It covers retry pauses of at most 5 s, and
-/// the timeout of a request that was pending when the link healed.
+/// Maximum time from healing a link until everything is fully replicated. The deadline allows for retry pauses of at
+/// most 5 s, and the timeout of a request that was pending when the link healed.
 pub const CONVERGE_DEADLINE: Duration = Duration::from_secs(30);
 /// Timeout of one `replication wait`.
 const WAIT_TIMEOUT: &str = "5s";
 /// Interval between two polls.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits until every write that `origins` have acknowledged has reached `destinations`, and returns how long that took.
-/// `via` is the datacenter that runs the wait.
+/// Waits until `destinations` have received all writes that were acknowledged by `origins`, and returns how long that
+/// took. The `replication wait` command is sent to the datacenter `via`.
 ///
 /// # Errors
 /// The writes did not arrive within `CONVERGE_DEADLINE`.
@@ -37,7 +37,7 @@ pub async fn replicate(cluster: &Cluster, via: &str, origins: &[&str], destinati
     let words = [&words[..], &["--timeout", WAIT_TIMEOUT]].concat();
     let began = Instant::now();
     loop {
-        // The command fails while a link that was just healed is still marked as down, so retry it.
+        // A link may still be marked as down just after it was healed. The command fails in that case, so retry it.
         let output = command_at(cluster, via, &words).await?;
         if output.status.success() {
             return Ok(began.elapsed());
@@ -94,7 +94,7 @@ pub fn is_relayed(screen: &ReplicationScreen, from: &str, to: &str) -> Result<bo
 }
 
 /// Waits until everything is fully replicated. Then checks that all datacenters have the same listing and content, that
-/// each key has the value of its last writer, and that every datacenter reports a healthy status.
+/// each key has the value of its last write, and that every datacenter reports a healthy status.
 ///
 /// # Errors
 /// A check failed. The error names the keys that differ.

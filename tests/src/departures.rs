@@ -11,11 +11,12 @@ use crate::{Cluster, command_at};
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Runs `dc forget` in the datacenter `via`, and returns its JSON output for the last of the `lost` datacenters. The
-/// command refuses while a lost datacenter still counts as reachable, so it is retried. For each lost datacenter, the
-/// command lists the lost writes in `NAME-lost.jsonl` in the cluster's directory.
+/// command fails while a lost datacenter still counts as reachable, so this function retries the command. For each lost
+/// datacenter, the command saves a list of the lost writes as `NAME-lost.jsonl` in the cluster's directory.
 ///
 /// # Errors
-/// The command fails for a reason other than a reachable datacenter, or does not succeed within `DEADLINE`.
+/// If the command does not succeed within `DEADLINE`. Any failure other than "the datacenter is still reachable" is
+/// returned at once.
 pub async fn forget(cluster: &Cluster, via: &str, lost: &[&str]) -> Result<Value> {
     let report = match lost {
         [only] => cluster.directory().join(format!("{only}-lost.jsonl")),

@@ -3,9 +3,9 @@
 //!
 //! Each key is modelled as a register. A mutation lasts from its request to its response, measured on a logical clock.
 //! A mutation with an unknown outcome may take effect at any moment until `settle` is called. Mutation B is *later*
-//! than mutation A if both were sent to the same datacenter, and B began after A had ended. A value that a reader finds
-//! is *too old* if a later mutation was acknowledged and must be visible to that reader. Inside a datacenter, this is
-//! linearizability. The order of writes in different datacenters is not checked here.
+//! than mutation A if both were sent to the same datacenter, and B began after A had ended. A read returns a value that
+//! is *too old* if a later mutation was acknowledged and must be visible to that read. Inside a datacenter, forbidding
+//! such reads amounts to linearizability. The order of writes in different datacenters is not checked here.
 //!
 //! The ledger does no I/O and is independent of the protocol.
 //!
@@ -44,8 +44,8 @@ pub struct Reader<'a> {
     pub datacenter: &'a str,
     /// When the read was sent.
     pub began: Moment,
-    /// Every write that another datacenter acknowledged before this moment is known to have arrived here, because the
-    /// test has waited for its replication.
+    /// The test has waited for replication up to this moment. So every write that another datacenter acknowledged
+    /// before this moment has arrived in `datacenter`.
     pub replicated: Moment,
 }
 
@@ -57,8 +57,9 @@ struct Mutation {
     begun: Moment,
     ended: Option<Moment>,
     outcome: Outcome,
-    /// The end of the first read in `datacenter` that began after this mutation had ended, but returned another value.
-    /// Reads that begin after this moment must not return this mutation's value.
+    /// A read in `datacenter` overtakes this mutation if the read begins after the mutation has ended and returns
+    /// another value. This field is the moment at which the first such read ended. Reads that begin after this moment
+    /// must not return this mutation's value.
     overtaken: Option<Moment>,
 }
 
@@ -154,8 +155,8 @@ impl Ledger {
         self.state().keys.keys().cloned().collect()
     }
 
-    /// Whether the newest value of a key may have been written in another datacenter, by a mutation that is not known
-    /// to be replicated to the reader's datacenter.
+    /// Whether the newest value of a key may come from another datacenter. Mutations are ignored if they are known to
+    /// have reached the reader's datacenter.
     pub fn may_have_come_from_elsewhere(&self, key: &str, reader: Reader<'_>) -> bool {
         let state = self.state();
         state.keys.get(key).into_iter().flatten().any(|mutation| {

@@ -1,8 +1,9 @@
 //! The end-to-end harness: starts real clusters of real processes on free loopback ports, sends requests as clients do,
 //! kills processes, and cleans up. All end-to-end tests use it.
 //!
-//! It uses only the external interfaces of the binary: the command line, the configuration files and the ports. The
-//! exceptions are `row_fault`, which writes into the store of a stopped node, and `replicas`, which reads volume files.
+//! The harness uses only the external interfaces of the binary: the command line, the configuration files and the
+//! ports. The exceptions are `row_fault`, which writes into the store of a stopped node, and `replicas`, which reads
+//! volume files.
 //!
 //! Invariants: ports come from a locked range below the kernel's ephemeral ports, so that tests in several processes
 //! never conflict; every wait has a timeout and polls a condition; processes end with the test.

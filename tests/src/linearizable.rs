@@ -3,8 +3,8 @@
 //! caches states like Lowe (2017).
 //!
 //! The key is a register: a write sets it, a delete clears it, a read returns its value. Each operation takes effect at
-//! one moment between its start and its end. If its response was lost, it takes effect at any moment after its start,
-//! or never.
+//! one moment between its start and its end. If the response was lost, the operation takes effect at any moment after
+//! its start, or never.
 //!
 //! Invariants: the result is exact, without false positives or negatives; a search that exceeds `STATES_MAX` is an
 //! error, not a pass.
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn once_a_new_value_was_read_the_old_one_is_not() {
+    fn the_old_value_cannot_be_read_after_the_new_value() {
         // The write is in progress: both values are possible, but not the new one followed by the old one.
         let history = |first, second| [write(1, 2, 1), write(3, 20, 2), read(4, 5, first), read(6, 7, second)];
         assert!(holds(&history(Some(1), Some(2))));
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_without_a_response_take_effect_late_once_or_never() {
+    fn an_operation_without_a_response_may_take_effect_late_but_at_most_once() {
         assert!(holds(&[write(1, 2, 1), maybe(3, Some(2)), read(5, 6, Some(1)), read(7, 8, Some(2))]));
         assert!(holds(&[write(1, 2, 1), maybe(3, Some(2)), read(5, 6, Some(1))]));
         assert!(!holds(&[write(1, 2, 1), maybe(3, Some(2)), read(5, 6, Some(2)), read(7, 8, Some(1)),]));

@@ -15,7 +15,7 @@ use meridian_chaos::link_proxy::{Direction, Flow, LinkControl, LinkProxy};
 
 use crate::cluster::{Cluster, ClusterOptions};
 
-/// The fields of a node's configuration entry that hold the addresses to which other nodes connect.
+/// The names of two address fields in a node's configuration entry. Other nodes connect to these addresses.
 const CROSSING: [&str; 2] = ["grpc", "bulk"];
 
 /// A running cluster and the links between its datacenters.

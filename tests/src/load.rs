@@ -45,13 +45,13 @@ pub fn outcome_of(response: &Result<HttpResponse>) -> Outcome {
     }
 }
 
-/// Whether no connection was made, so that no server can have received the request.
+/// Whether the client failed to connect. In that case no server can have received the request.
 fn was_never_sent(error: &anyhow::Error) -> bool {
     error.downcast_ref::<hyper_util::client::legacy::Error>().is_some_and(|error| error.is_connect())
 }
 
-/// The number of the write in a response to GET. Returns `Some(None)` if the key does not exist, and `None` if the
-/// response is inconclusive, such as a 503.
+/// Returns the number that identifies the write whose body a GET returned. Returns `Some(None)` if the key does not
+/// exist, and `None` if the response is inconclusive, such as a 503.
 ///
 /// # Errors
 /// The bytes do not belong to a write of that key, or the status is unexpected.
@@ -81,7 +81,7 @@ pub struct LoadClient {
     trouble: Trouble,
 }
 
-/// The last response that was not an acknowledgement. If a wait times out, the error includes this response to explain
+/// The last failed response or connection error. If `Load::until` times out, its error includes this failure to explain
 /// why the load made no progress.
 type Trouble = Arc<Mutex<Option<String>>>;
 
@@ -305,7 +305,7 @@ impl Load {
         waited.with_context(|| format!("the last failure was {:?}", self.trouble.lock().expect("nobody panics here")))
     }
 
-    /// Stops the clients after their pending requests, and returns the clients.
+    /// Lets the clients finish their pending requests, then stops and returns the clients.
     ///
     /// # Errors
     /// The first fault that a client found.

@@ -1,6 +1,6 @@
-//! An open-loop load: S3 requests at a fixed rate. Each request is sent when it is due, even if earlier ones are still
-//! pending, so a stalled server does not reduce its own load. Latencies are measured from the time when a request was
-//! due.
+//! An open-loop load: S3 requests at a fixed rate. Each request is sent when it is due, even if earlier requests are
+//! still pending. So the load stays the same when the server stalls. Latencies are measured from the time when a
+//! request was due.
 
 use std::sync::Arc;
 use std::time::Duration;

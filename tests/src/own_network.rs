@@ -1,9 +1,10 @@
 //! A private network for a test, in which one node can be partitioned from the others. TCP and gossip packets between
 //! this node and the others are dropped, while clients can still reach both sides.
 //!
-//! The test runs itself again inside a network namespace (unshare). There it may set packet filters (iptables), which
-//! do not affect other processes and end with the namespace. All nodes have the same IP address. So the node to be
-//! partitioned runs under its own Unix group id, and the filters recognise its packets by that id.
+//! The test runs itself again inside a network namespace (unshare). There the test may set packet filters (iptables).
+//! The filters do not affect processes outside the namespace, and are removed together with the namespace. All nodes
+//! have the same IP address. So the node to be partitioned runs under its own Unix group id, and the filters recognise
+//! its packets by that id.
 //!
 //! Invariant: no filter is set outside of such a namespace.
 
@@ -19,9 +20,9 @@ const INSIDE: &str = "MERIDIAN_OWN_NETWORK";
 /// The Unix group id of the partitioned node's process. No other process of the test has this id.
 const GROUP: &str = "47113";
 
-/// Returns whether the calling test should continue, which is true only inside the namespace. Outside, it runs the test
-/// again in a new namespace and returns false. If this machine does not support namespaces, it reports the
-/// test as skipped and returns false.
+/// Returns whether the calling test should continue. Inside the namespace, this function returns true. Outside, the
+/// function runs the test again in a new namespace and returns false. If this machine does not support namespaces, the
+/// function reports the test as skipped and returns false.
 ///
 /// # Errors
 /// The test failed inside the namespace.

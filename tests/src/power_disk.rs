@@ -4,8 +4,8 @@
 //! device, and unsynced data is lost, including file names and lengths. The loss of a device's own write cache is not
 //! simulated.
 //!
-//! Invariants: the disk is unmounted and detached when it is dropped, even by a panic, unless a process has a file open
-//! there.
+//! Invariants: dropping a `PowerDisk` unmounts and detaches the disk, even during a panic. The exception is a disk on
+//! which a process still has an open file.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

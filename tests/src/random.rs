@@ -14,7 +14,8 @@ impl Random {
         Self { state: AtomicU64::new(seed) }
     }
 
-    /// Uses the seed in `MERIDIAN_TEST_SEED`, or a new one; prints it with the test's name.
+    /// Uses the seed in `MERIDIAN_TEST_SEED`, or a new seed if the variable is not set. Prints the seed and the test's
+    /// name.
     pub fn of_test(name: &str) -> Self {
         let given = std::env::var("MERIDIAN_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
         let fresh = || std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_nanos() as u64 & 0xffff_ffff);

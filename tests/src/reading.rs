@@ -37,7 +37,8 @@ pub struct Found {
 pub enum Scope {
     /// Compare all keys. Use this when no more changes can arrive from other datacenters.
     Everything,
-    /// Compare the keys that only this datacenter's clients mutate. Other keys may change at any moment by replication.
+    /// Compare the keys that are changed only by the clients of this datacenter. Other keys may change at any moment by
+    /// replication.
     Own,
     /// Compare no keys, because the other datacenters are down. A GET is also allowed to fail, because an object's
     /// bytes may exist only in those datacenters.

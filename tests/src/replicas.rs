@@ -1,5 +1,5 @@
-//! Compares the volume files of a datacenter's replicas byte for byte. Gaps are ignored: these are the ranges of
-//! deleted needles (blobs) whose space was returned to the file system.
+//! Compares the volume files of a datacenter's replicas byte for byte. Gaps are ignored. A gap is a byte range that
+//! held deleted needles (blobs) and was returned to the file system.
 //!
 //! Invariants: the comparison fails if a volume is neither open nor sealed, if a file is missing, or if a sealed file
 //! is too short; the error names the difference.
@@ -43,9 +43,9 @@ pub fn data_file(cluster: &Cluster, node: &str, volume: &Value) -> Result<PathBu
     found.with_context(|| format!("{node} has no file of volume {volume}"))
 }
 
-/// Waits until every volume of the node's datacenter is open or sealed, and all its replicas have the same bytes.
-/// Sealed volumes are compared completely, and open ones up to the length of the shortest replica. No client may write
-/// during the wait. Returns the number of replicas that were compared with another one.
+/// Waits until every volume of the node's datacenter is open or sealed, and all replicas of each volume have the same
+/// bytes. Sealed volumes are compared completely, and open ones up to the length of the shortest replica. No client may
+/// write during the wait. Returns the number of pairs of replicas that were compared.
 ///
 /// # Errors
 /// Some replicas still differ after the timeout.

@@ -107,7 +107,7 @@ impl ReplicationScreen {
         })
     }
 
-    /// How far the clock of `datacenter` is ahead of the clock of the datacenter that returned this status.
+    /// How far the clock of `datacenter` is ahead. The reference is the datacenter that returned this status.
     pub fn clock_offset_ms(&self, datacenter: &str) -> Option<i64> {
         let rows = self.0["datacenters"].as_array()?;
         rows.iter().find(|row| row["name"] == datacenter)?["clock_offset_ms"].as_i64()

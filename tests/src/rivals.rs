@@ -1,9 +1,10 @@
 //! Writers that mutate the same keys on both sides of a network partition (a cut), and a model of the expected result.
 //!
-//! A mutation of a key begins at least `MARGIN` after the previous one has ended, in any datacenter. All writers share
-//! one process and one clock, so the order of their requests is also the order of the stamps (timestamps) that the
-//! cluster assigns. The model therefore knows which write of each key wins, and which conflicts each datacenter
-//! detects, without relying on anything that the cluster reports.
+//! A mutation of a key begins at least `MARGIN` after the previous mutation of that key has ended. This also holds if
+//! the two mutations are sent to different datacenters. All writers share one process and one clock, so the order of
+//! their requests is also the order of the stamps (timestamps) that the cluster assigns. The model therefore knows
+//! which write of each key wins, and which conflicts each datacenter detects, without relying on anything that the
+//! cluster reports.
 //!
 //! Each key has two writers: the datacenter that is cut off, and one of the others. Invariants: a request that is not
 //! served immediately is a fault; a read on one side returns exactly the last write of that side.
@@ -65,7 +66,7 @@ pub struct Loss {
 
 struct SharedKey {
     name: String,
-    /// The datacenter that competes for this key with the one that is cut off.
+    /// Two datacenters write this key: `rival`, and the datacenter that is cut off.
     rival: String,
     is_busy: bool,
     quiet_since: Instant,
@@ -73,7 +74,7 @@ struct SharedKey {
     mutations: Vec<Mutation>,
 }
 
-/// Keys that both sides of a cut write.
+/// The keys that are written on both sides of a cut.
 pub struct Rivalry {
     bucket: &'static str,
     /// The datacenter that is cut off.
@@ -134,7 +135,7 @@ impl Rivalry {
     }
 
     /// The conflicts that `datacenter` detects. The model assumes that the writes from the other side of the cut arrive
-    /// in order, and only after the last write on the side of `datacenter`.
+    /// in order. It also assumes that they arrive only after the last write on this side.
     pub fn losses_seen_in(&self, datacenter: &str) -> Vec<Loss> {
         let mut losses = Vec::new();
         for key in self.keys().iter() {
@@ -163,7 +164,7 @@ impl Rivalry {
     pub fn losses(&self, datacenters: &[&str]) -> Vec<Loss> {
         let mut greatest: BTreeMap<(String, u64), Loss> = BTreeMap::new();
         for loss in datacenters.iter().flat_map(|datacenter| self.losses_seen_in(datacenter)) {
-            // Mutations of one key are further apart than the error of a stamp, so their start times identify them.
+            // Mutations of one key are at least `MARGIN` apart, so the start time identifies a mutation.
             match greatest.entry((loss.key.clone(), loss.loser.began_ms)) {
                 Entry::Vacant(place) => drop(place.insert(loss)),
                 Entry::Occupied(mut known) if known.get().winner.began_ms < loss.winner.began_ms => {
@@ -207,8 +208,8 @@ impl Rivalry {
         Ok(response)
     }
 
-    /// Picks a random key and reserves it. Returns `None` if `datacenter` may not write it, if it is reserved, or if
-    /// its last use was less than `MARGIN` ago.
+    /// Picks a random key and reserves it. Returns `None` if `datacenter` may not write the key, if the key is already
+    /// reserved, or if the key was last used less than `MARGIN` ago.
     fn take(&self, datacenter: &str, random: &Random) -> Option<usize> {
         let mut keys = self.keys();
         let index = random.below(keys.len() as u64) as usize;
@@ -358,13 +359,13 @@ mod tests {
     }
 
     #[test]
-    fn lost_writes_are_those_unknown_to_the_winner() {
-        assert_eq!(losers("B", "dc-a") + &losers("BAA", "dc-b"), "", "writes of one side conflict");
+    fn a_write_loses_only_to_a_newer_write_from_the_other_side() {
+        assert_eq!(losers("B", "dc-a") + &losers("BAA", "dc-b"), "", "one side alone must cause no conflict");
         assert_eq!(losers("BAB", "dc-a"), "1<2 ");
         assert_eq!(losers("BAB", "dc-b"), "1<2 ");
         assert_eq!(losers("BABA", "dc-b"), "1<2 2<3 ");
         assert_eq!(losers("BABA", "dc-a"), "2<3 ");
-        assert_eq!(losers("BABB", "dc-a"), "1<2 ", "a side's own overwrite counts as a loss");
+        assert_eq!(losers("BABB", "dc-a"), "1<2 ", "an overwrite on the same side must not count as a loss");
     }
 
     #[test]

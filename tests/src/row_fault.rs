@@ -1,5 +1,6 @@
-//! Corrupts object rows in the metadata store of a stopped node, as a faulty disk or a bug would. Tests use it to check
-//! that the comparison between datacenters finds such rows. No other part of the harness knows the store's format.
+//! Corrupts object rows in the metadata store of a stopped node, as a faulty disk or a bug would. Tests use this module
+//! to check that the comparison between datacenters finds such rows. No other part of the harness knows the store's
+//! format.
 
 use std::path::Path;
 

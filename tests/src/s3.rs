@@ -103,8 +103,8 @@ impl S3 {
         tokio::time::timeout(DEADLINE, exchange).await.with_context(|| format!("{path}: no response in time"))?
     }
 
-    /// Returns the signed head of a request whose body has this length and hash. It is meant for tests that write to
-    /// the socket themselves.
+    /// Returns the request line and the signed headers for a body with this length and hash. This function is meant for
+    /// tests that write to the socket themselves.
     pub fn signed_head(
         &self,
         method: Method,

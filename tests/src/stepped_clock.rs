@@ -1,4 +1,4 @@
-//! Makes the wall clock of a single process jump, as it does when NTP corrects it. A preloaded library shifts the time
+//! Makes the wall clock of a single process jump, like a clock that NTP corrects. A preloaded library shifts the time
 //! that the process reads.
 //!
 //! Invariant: the machine's clock is never set.

@@ -1,7 +1,7 @@
 //! Injects faults into the syncs of a process, using strace. The selected fdatasync calls are skipped, and return
 //! either EIO or a false success.
 //!
-//! strace counts the calls of each thread separately, and only those on the selected files.
+//! strace counts the calls of each thread separately, and counts only calls on the selected files.
 //!
 //! Invariant: `injected` reads the faults from strace's output, so a test can prove that its fault really happened.
 
@@ -87,7 +87,7 @@ impl SyncFault {
 }
 
 /// Finds the injected calls in the output of strace. If another thread interrupts a call, strace prints the call in two
-/// lines. They are joined here, because only the first line contains the path.
+/// lines. The two lines are joined here, because only the first line contains the path.
 fn injected(trace: &str) -> Vec<String> {
     let mut unfinished = HashMap::new();
     let mut found = Vec::new();

@@ -2,13 +2,14 @@
 //! `TrafficClient::served` describes the only exception. The clients send at a steady rate, so that their own load does
 //! not distort the latencies that they measure.
 //!
-//! Each client has its own keys. It also shares some keys with the client of the same number in every other datacenter,
-//! so a key has at most one writer per datacenter. Outcomes are recorded in a `Ledger`, which checks what the clients
-//! read. The mutations are also recorded with their real times in a shared history, which predicts the final value of
-//! each key. This works because all clients share one clock: of two consecutive writes, the later one gets the greater
-//! stamp (timestamp), even if they go to different datacenters.
+//! The clients of each datacenter are numbered. Each client has its own keys. It also shares some keys with the clients
+//! that have the same number in the other datacenters, so a key has at most one writer per datacenter. Outcomes are
+//! recorded in a `Ledger`, which checks what the clients read. The mutations are also recorded with their real times in
+//! a shared history. The history predicts the final value of each key. This works because all clients share one clock:
+//! a later write gets a greater stamp (timestamp) than an earlier write, even if the two writes go to different
+//! datacenters.
 //!
-//! Invariants: a response that is not a success, or arrives later than `LATENCY_MAX`, is a fault; a mutation enters the
+//! Invariants: a response is a fault if it is not a success or takes longer than `LATENCY_MAX`; a mutation enters the
 //! history before its request is sent.
 
 use std::collections::BTreeMap;
@@ -234,8 +235,8 @@ impl TrafficClient {
         self.key_of(&self.datacenter)
     }
 
-    /// Picks a random datacenter, and returns one of the object keys that belong to the client with the same number in
-    /// that datacenter.
+    /// Picks a random datacenter, and in it the client that has this client's number. Returns one of that client's own
+    /// object keys.
     fn key_of_any(&self) -> String {
         self.key_of(&self.datacenters[self.random.below(self.datacenters.len() as u64) as usize])
     }

@@ -174,8 +174,8 @@ async fn access_control_is_enforced_and_its_configuration_is_returned() -> Resul
     Ok(())
 }
 
-/// The files and directories under `directory` that other users can access. The log is ignored, because the harness
-/// creates it.
+/// The files and directories under `directory` that other users can access. The log is ignored, because it is created
+/// by the test harness and not by the node.
 fn open_to_others(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory)? {

@@ -116,8 +116,8 @@ async fn check_burst_after_pause(options: ClusterOptions) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(pause_s)).await;
     let after_pause = upload_burst(&cluster, "after-pause").await?;
     println!("{after_pause:?} after {pause_s} s without writes, {warm:?} without a pause");
-    // With a short pause, the test may share the machine with other tests, so the limit is loose. It still detects a
-    // stalled burst, which takes 10 s or more.
+    // With a short pause, the test may share the machine with other tests, so the limit is loose. The loose limit still
+    // detects a stalled burst, which takes 10 s or more.
     let limit = if pause_s >= 60 { warm.mul_f64(1.5) } else { warm * 3 + Duration::from_secs(4) };
     ensure!(after_pause <= limit, "{after_pause:?} after a pause, {warm:?} without");
     Ok(())
@@ -141,7 +141,7 @@ async fn at_full_load_mirrors_stay_a_few_seconds_behind_and_catch_up() -> Result
     let cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     wait_everywhere(&cluster, NOTICE_DEADLINE).await?;
-    // The datacenters that started first may still reach the last one through a relay. Wait for direct links, because
+    // One datacenter started last, and the others may still reach it through a relay. Wait for direct links, because
     // the loop below requires the state "ok".
     let is_direct = async || ReplicationScreen::of(&cluster, "dc-b").await.is_ok_and(|screen| screen.verdict() == "ok");
     wait_until("all links being direct", NOTICE_DEADLINE, is_direct).await?;
@@ -176,7 +176,7 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
     const BYTES_PER_SECOND: u64 = 1 << 20;
     /// With this pause between writes, the clients offer three times as much data as the link can carry.
     const PAUSE: Duration = Duration::from_millis(300);
-    /// Maximum lag as the status shows it. It includes the age of the last report, which is sent every second.
+    /// Maximum lag as the status shows it. It includes the age of the last report. Reports are sent every second.
     const NARROW_LAG_MAX: Duration = Duration::from_secs(8);
     let _machine = MACHINE.lock().await;
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;

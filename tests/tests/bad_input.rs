@@ -1,5 +1,6 @@
-//! Checks the response to each kind of invalid input at the client ports of a real process: S3 errors and refused
-//! authentication. The table in docs/reference/s3.md lists the test for each input. Random input is tested in fuzz.rs.
+//! Sends each kind of invalid input to the client ports of a real process, and checks that the process responds with
+//! the right S3 error or refuses authentication. The table in docs/reference/s3.md lists the test for each input.
+//! Random input is tested in fuzz.rs.
 
 use std::time::Duration;
 
@@ -337,8 +338,8 @@ async fn invalid_expires_headers_are_returned_unchanged() -> Result<()> {
     let instead = "/bad/e?response-expires=Sun%2C%2030%20Aug%202015%2012%3A36%3A00%20GMT";
     assert_eq!(expiry(Method::GET, instead).await?.as_deref(), Some("Sun, 30 Aug 2015 12:36:00 GMT"));
     s3.call(Method::POST, "/bad/m?uploads", &[("expires", "0")], "").await?.ok()?;
-    // An `Expires` header that the signature does not cover is stored unchanged. If the signature covers it, a change
-    // of its value invalidates the signature.
+    // An `Expires` header that the signature does not cover is stored unchanged. If the header is signed, changing its
+    // value invalidates the signature.
     let bare = signer.head("PUT", "/bad/u", &[], 0, "hello")? + "Expires: later\r\nContent-Length: 5\r\n\r\nhello";
     assert_eq!(status_and_code_of_text(&send_raw(&signer.endpoint, bare).await?).0, 200);
     assert_eq!(expiry(Method::GET, "/bad/u").await?.as_deref(), Some("later"));
@@ -363,8 +364,8 @@ async fn invalid_expires_headers_are_returned_unchanged() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn ambiguous_http_framing_is_rejected_at_both_ports() -> Result<()> {
     let (cluster, _) = start().await?;
-    // The bytes after the body form a second request, which is invalid too. So the server must send exactly one 400,
-    // wherever it thinks that the first request ends.
+    // Each request has invalid framing. The bytes after the body form a second request, which is invalid too. The
+    // server must send exactly one 400, no matter where it assumes that the first request ends.
     let put = |length: &str| {
         let next = "GET /healthz HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 1\r\n\r\na";
         format!("PUT /bad/x HTTP/1.1\r\nHost: a\r\n{length}\r\n\r\nhello{next}")

@@ -1,6 +1,6 @@
-//! Tests bucket notifications (rule `events-wait-for-accept`) with real processes and an HTTP receiver in the test. The
-//! datacenter that accepted a change reports it to the webhook. No event is lost or reordered if the receiver or the
-//! datacenter is down, or if leaders change.
+//! Tests bucket notifications (rule `events-wait-for-accept`) with real processes and an HTTP receiver in the test. A
+//! change is reported to the webhook by the datacenter that accepted the change. No event is lost or reordered if the
+//! receiver or the datacenter is down, or if leaders change.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -91,7 +91,7 @@ impl Receiver {
         found
     }
 
-    /// The sizes of the versions of a key, in the order in which the receiver first saw them.
+    /// The sizes of the versions of a key, in the order in which the first event of each version arrived.
     async fn sizes_of_key(&self, key: &str) -> Result<Vec<u64>> {
         let (mut last, mut seen, mut sizes) = (String::new(), BTreeSet::new(), Vec::new());
         for record in self.records.lock().await.iter().filter(|record| record["s3"]["object"]["key"] == key) {
@@ -159,7 +159,7 @@ async fn status(cluster: &Cluster, datacenter: &str) -> Result<(Value, Option<i3
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_change_reaches_the_webhook_from_the_datacenter_that_took_it() -> Result<()> {
+async fn each_datacenter_reports_the_changes_that_it_accepted_to_the_webhook() -> Result<()> {
     let receiver = Receiver::start().await?;
     let mut cluster = start(&receiver).await?;
     let (a, b) = (cluster.s3("dc-a"), cluster.s3("dc-b"));
@@ -238,8 +238,8 @@ async fn rules_are_managed_by_commands() -> Result<()> {
     Ok(())
 }
 
-/// Each node is killed once while a client writes. The bucket has two webhooks. One of them never responds, and the
-/// other one must still receive every event in order.
+/// Each node is killed once while a client writes. The bucket has two webhooks. One webhook never responds, and the
+/// other webhook must still receive every event in order.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_stay_complete_and_in_order_while_leaders_change() -> Result<()> {
     const KEYS: u64 = 4;

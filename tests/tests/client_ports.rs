@@ -201,8 +201,8 @@ async fn requests_aborted_by_the_client_are_logged_as_such() -> Result<()> {
     Ok(())
 }
 
-/// Sends only the head of a request, signed with `secret_key`. The head announces a body of `length` bytes, and
-/// contains the payload hash of "hello".
+/// Sends only the head of a request, signed with `secret_key`. The head announces a body of `length` bytes. The payload
+/// hash in the head is the hash of "hello".
 async fn send_head(cluster: &Cluster, secret_key: &str, method: &str, path: &str, length: usize) -> Result<TcpStream> {
     send_head_with(cluster, secret_key, method, path, length, "").await
 }
@@ -237,8 +237,8 @@ async fn send_head_with(
 }
 
 /// Starts a PUT whose body is never complete, so that it occupies one of the access key's request slots. Returns after
-/// `100 Continue`, which proves that the slot is taken. Retries after a 503, because an earlier request may hold its
-/// slot for a moment after its response.
+/// `100 Continue`, which proves that the slot is taken. Retries after a 503, because an earlier request may still hold
+/// a slot for a moment after its response was sent.
 async fn hold(cluster: &Cluster, path: &str) -> Result<TcpStream> {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -265,13 +265,14 @@ async fn responded(mut stream: TcpStream) -> Result<String> {
         }
         Ok(())
     };
-    // The server aborts a stalled body after 20 s. Time out earlier, so that such an abort can't pass the test.
+    // The server aborts a stalled body after 20 s. Time out earlier, so that the error response to such an abort can't
+    // make the test pass.
     tokio::time::timeout(Duration::from_secs(15), read).await.context("the server waited for the body")??;
     Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
+async fn request_bodies_of_unauthorized_clients_are_not_read() -> Result<()> {
     const LENGTH: usize = 1 << 20;
     let cluster = cluster("", "").await?;
     let s3 = cluster.s3("dc-a");
@@ -300,8 +301,8 @@ async fn documents_of_unauthorized_clients_are_not_read() -> Result<()> {
         );
     }
     // If anonymous clients may delete, the server reads their request bodies. Anonymous bodies have a separate memory
-    // limit, which eight of these requests fill. The ninth request is refused, and authenticated clients are still
-    // served.
+    // limit. Eight of these requests use up that limit. The ninth request is refused, and authenticated clients are
+    // still served.
     let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":"*","Action":"s3:DeleteObject",
         "Resource":"arn:aws:s3:::papers/*"}]}"#;
     s3.call(Method::PUT, "/papers?policy", &[], policy).await?.ok()?;
@@ -418,7 +419,8 @@ async fn requests_over_the_limit_of_an_access_key_do_not_affect_other_keys() -> 
     let mut response = [0; 12];
     first.read_exact(&mut response).await?;
     ensure!(response == *b"HTTP/1.1 200", "{}", String::from_utf8_lossy(&response));
-    // Retry each of the following requests, because the previous one may hold its slot for a moment after its response.
+    // Retry each of the following requests, because the preceding request may still hold the slot for a moment after
+    // its response was sent.
     let shows =
         async |key: &str, body: &[u8]| s3.get("busy", key).await.is_ok_and(|found| found.as_deref() == Some(body));
     let url = presigned(&cluster, "/busy/open")?;
@@ -460,7 +462,8 @@ async fn slow_senders_are_disconnected_at_both_ports() -> Result<()> {
     Ok(())
 }
 
-/// Opens `STREAMS` HTTP/2 requests on each connection. Each sends its head and one byte of its body, then stalls.
+/// Opens `STREAMS` HTTP/2 requests on each connection. Each request sends its head and one byte of its body, then
+/// stalls.
 async fn flood(address: &str, connections: usize, head: http::request::Builder) -> Result<tokio::task::JoinSet<()>> {
     const STREAMS: usize = 128;
     let mut running = tokio::task::JoinSet::new();
@@ -533,7 +536,7 @@ async fn unauthenticated_clients_do_not_block_administrators_or_signed_clients()
     all_are_served(&cluster, "claims").await?;
     drop((forms, claims));
 
-    // Open more connections than either port accepts. None of them sends a complete request.
+    // At each port, open more connections than the port accepts. No connection sends a complete request.
     let begun = [
         String::new(),
         "GET /served/k HTTP/1.1\r\nHost: a\r\nX: ".to_owned(),

@@ -103,7 +103,8 @@ fn shown_to(address: &str, name: &str, ca_pem: &str) -> Result<Vec<u8>> {
     Ok(stream.conn.peer_certificates().and_then(|chain| chain.first()).context("a certificate")?.to_vec())
 }
 
-/// Creates a CA and a certificate for localhost. Returns the CA certificate, the certificate and its key, in PEM.
+/// Creates a CA and a certificate for localhost. Returns the CA certificate, the server certificate and the server's
+/// private key, in PEM.
 fn another_identity() -> Result<(String, String, String)> {
     identity_for(&["localhost", "127.0.0.1"])
 }
@@ -205,7 +206,7 @@ async fn new_certificates_are_loaded_without_a_restart_unless_invalid() -> Resul
     write_identity(&directory, &old_certificate, &old_key)?;
     wait_until("the good key being seen", DEADLINE, async || metric(&cluster, taken).await > before).await?;
 
-    // `s3` trusts only the old CA, so it works after the change only if its connection stays open.
+    // `s3` trusts only the old CA, so after the certificate changes, `s3` works only if its connection stays open.
     assert!(s3.get("safe", "a").await?.is_some());
     let (new_ca, new_certificate, new_key) = another_identity()?;
     write_identity(&directory, &new_certificate, &new_key)?;

@@ -46,7 +46,7 @@ async fn a_single_node_accepts_a_clock_step() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_step_without_confirmation_by_peers_is_reported_until_corrected() -> Result<()> {
+async fn a_clock_step_that_peers_do_not_confirm_is_reported_until_it_is_undone() -> Result<()> {
     let Some(clock) = stepped_clock() else { return Ok(()) };
     let (cluster, s3) = start(&clock, 2).await?;
     clock.set_ahead_ms(STEP_MS)?;
@@ -66,7 +66,7 @@ async fn a_node_with_a_fast_clock_does_not_stop_others() -> Result<()> {
     let mut cluster = Cluster::start(options).await?;
     let nodes = ["dc-a-1", "dc-a-2", "dc-a-3"];
     cluster.s3(nodes[1]).create_bucket(BUCKET).await?;
-    // Writes enough keys through each of `nodes` to reach every partition.
+    // Writes keys through each of `nodes`. There are enough keys to reach every partition.
     let write = async |cluster: &Cluster, nodes: &[&str], name: &str| -> Result<()> {
         for (node, number) in nodes.iter().flat_map(|node| (0..12).map(move |number| (node, number))) {
             let (s3, key) = (cluster.s3(node), format!("{name}-{node}-{number}"));

@@ -19,7 +19,7 @@ async fn start(datacenters: u16) -> Result<(Cluster, Rest)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_console_reaches_s3_with_the_same_checks() -> Result<()> {
+async fn s3_requests_of_the_console_need_a_signature_and_stored_pages_are_sandboxed() -> Result<()> {
     let (cluster, rest) = start(1).await?;
     for path in ["/ui", "/ui/", "/ui/app.js"] {
         let response = rest.get(path).await?.ok()?;

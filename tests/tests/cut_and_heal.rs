@@ -1,6 +1,6 @@
-//! Cuts, slows down and breaks the links between datacenters while clients use all of them. Every side must continue to
-//! serve, and the status must show the problem. After the links heal, all datacenters must have the same content, with
-//! the last write of each key.
+//! Cuts and resets the links between datacenters while clients use all datacenters. Every side must continue to serve,
+//! and the status must show the problem. After the links heal, all datacenters must have the same content, with the
+//! last write of each key.
 //!
 //! Uses real processes. Traffic between datacenters passes through proxies (`LinkedCluster`). Each test waits for the
 //! effects of its actions, with a timeout.
@@ -76,7 +76,7 @@ async fn a_one_way_partition_is_reported_and_recovers() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_of_two_datacenters_is_reported_by_the_third_and_recovers() -> Result<()> {
+async fn a_cut_between_two_datacenters_is_reported_by_the_third_and_they_converge_afterwards() -> Result<()> {
     let random = Random::of_test("between two");
     let linked = start().await?;
     let cluster = &linked.cluster;

@@ -1,7 +1,7 @@
 //! A datacenter is added to a cluster while clients work. The new datacenter receives all existing data, and accepts
 //! writes as soon as it is a member. No request fails in the other datacenters.
 //!
-//! With `MERIDIAN_TEST_FULL=1`, the cluster has 100,000 objects instead of 300 before the datacenter is added.
+//! With `MERIDIAN_TEST_FULL=1`, the test writes 100,000 objects before it adds the datacenter. The default is 300.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 const BUCKET: &str = "before";
 const VERSIONED: &str = "versions";
 const NEW: &str = "dc-d";
-/// Number of objects that are deleted again before the datacenter is added.
+/// Number of objects that are written and then deleted before the datacenter is added.
 const DELETED: usize = 40;
 /// Number of concurrent requests of the test itself.
 const REQUESTS_AT_ONCE: usize = 16;
@@ -274,7 +274,7 @@ async fn a_datacenter_joins_under_load_and_has_everything() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datacenter_is_added_only_when_every_other_one_knows_it() -> Result<()> {
+async fn adding_a_datacenter_requires_all_existing_datacenters_to_respond() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::start(options).await?;
     wait_for_level(&cluster).await?;

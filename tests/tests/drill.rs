@@ -1,6 +1,6 @@
-//! Tests `meridian drill` with real processes. The command cuts a datacenter off. Its report must name exactly the
-//! writes that would have been lost, and count the requests that were refused. If the command is killed, the datacenter
-//! reopens its links by itself.
+//! Tests `meridian drill` with real processes. The command cuts a datacenter off. The command's report must name
+//! exactly the writes that would have been lost, and count the requests that were refused. If the command is killed,
+//! the datacenter reopens its links by itself.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -25,8 +25,8 @@ const BUCKET: &str = "drilled";
 const HOMELY: &str = "homely";
 const WRITERS: u64 = 4;
 const WRITES_MIN: u64 = 300;
-/// Latency of the links of dc-a. It makes replication lag, so that some writes are not yet replicated when dc-a is cut
-/// off.
+/// Latency of the links of dc-a. The latency delays replication, so that some writes are not yet replicated when dc-a
+/// is cut off.
 const DELAY: Duration = Duration::from_millis(150);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(150_000).expect("it is not 0");
 /// Tolerance for comparing the time of a write with the time of the cut. Both come from the same clock, but have a
@@ -35,8 +35,8 @@ const MARGIN_MS: u64 = 5;
 /// Limit of concurrent reads. A node would refuse more, and a refused read would look like a lost write.
 const READS_AT_ONCE: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Pause between two passes that read all written keys from the surviving datacenters. The set of lost keys is final
-/// once two passes agree.
+/// Pause between two read passes. Each pass reads all written keys from the surviving datacenters. The set of lost keys
+/// is final when two consecutive passes agree.
 const PAUSE: Duration = Duration::from_secs(2);
 const SETTLED: Duration = Duration::from_secs(120);
 
@@ -162,7 +162,8 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
         put.is_ok_and(|status| status == StatusCode::SERVICE_UNAVAILABLE)
     };
     wait_until("the cut", DEADLINE, is_cut).await?;
-    // Reset the slow links. Otherwise they would deliver buffered bytes for seconds after the drill has closed them.
+    // Reset the slow links. Otherwise they would deliver buffered bytes for seconds after the drill has closed the
+    // links.
     linked.around("dc-a").for_each(|link| link.reset());
     // The drill closes only the links between datacenters, so dc-a still accepts writes from clients.
     let seen = counted.load(Ordering::Relaxed);
@@ -230,7 +231,7 @@ fn check_files(reports: &Path) -> Result<()> {
 
 /// Each datacenter has two nodes. The drill must close the links of both nodes of dc-a.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datacenter_heals_by_itself_when_the_command_dies() -> Result<()> {
+async fn a_datacenter_reopens_its_links_when_the_drill_command_is_killed() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, nodes: 2, ..ClusterOptions::new(Shape::Nodes) };
     let cluster = Cluster::start(options).await?;
     let (both, b) = (["dc-a", "dc-b"], cluster.s3("dc-b"));
@@ -243,8 +244,8 @@ async fn a_datacenter_heals_by_itself_when_the_command_dies() -> Result<()> {
         let put = b.call(Method::PUT, &path, &[], "x").await;
         put.is_ok_and(|response| response.status == wanted)
     };
-    // dc-b forwards the write to any node of dc-a that accepts a connection, so a 503 shows that both nodes have closed
-    // their links.
+    // dc-b forwards the write to any node of dc-a that accepts a connection. So a 503 shows that both nodes of dc-a
+    // have closed their links.
     wait_until("the cut", DEADLINE, async || is(StatusCode::SERVICE_UNAVAILABLE).await).await?;
     running.start_kill()?;
     running.wait().await?;

@@ -2,8 +2,8 @@
 //! present.
 //!
 //! Real processes run under a load of every kind of mutation. A `Ledger` records the clients' requests. After each
-//! fault, it determines which values a read may return. Some faults need special privileges (strace, a loop mount).
-//! Their tests are reported as skipped on machines without them.
+//! fault, the ledger determines which values a read may return. Some faults need special privileges (strace, a loop
+//! mount). On machines without these privileges, the affected tests are reported as skipped.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -58,8 +58,8 @@ fn clients(cluster: &Cluster, count: u64, random: &Random) -> Vec<LoadClient> {
         .collect()
 }
 
-/// Reads everything back in every datacenter. In each datacenter, the listing is checked only for the keys that its own
-/// clients write, because replication may still change the other keys.
+/// Reads everything back in every datacenter. A datacenter's listing is checked only for the keys that the clients of
+/// that datacenter write, because replication may still change the other keys.
 async fn read_back_locally(cluster: &Cluster, ledger: &Arc<Ledger>, replicated: Moment) -> Result<()> {
     for datacenter in cluster.datacenters() {
         read_back(&cluster.s3(&datacenter), BUCKET, &datacenter, ledger, replicated, Scope::Own).await?;
@@ -90,12 +90,12 @@ async fn agree(cluster: &Cluster, ledger: &Arc<Ledger>) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a starting node accepts connections. A node opens its ports before its stores, so it is then still
-/// recovering.
+/// Waits until a starting node accepts connections. A node opens its ports before it opens its stores, so the node is
+/// still recovering when this function returns.
 async fn is_starting(cluster: &Cluster, datacenter: &str) -> Result<()> {
     let rest = cluster.rest(datacenter);
     let address = rest.trim_start_matches("http://").to_owned();
-    wait_until("a node taking its ports", Duration::from_secs(30), async || TcpStream::connect(&address).await.is_ok())
+    wait_until("a node opening its port", Duration::from_secs(30), async || TcpStream::connect(&address).await.is_ok())
         .await
 }
 
@@ -136,13 +136,14 @@ const AT_ONCE: Duration = Duration::from_secs(4);
 /// Maximum number of rounds of mutations. The test stops at the first round that is refused within `AT_ONCE`.
 const ROUNDS_MAX: usize = 8;
 
-/// File name extensions of the kinds of files whose syncs fail.
+/// The file name extensions that select which syncs fail.
 const DATA_FILES: &str = ".data";
 const METADATA_LOGS: &str = ".log";
 
 /// Describes the sync failures that a test injects.
 struct FailedSync {
-    /// Which calls fail, in the notation of strace: `5` is the fifth call of a thread, `5+` also all later ones.
+    /// Which calls fail, in the notation of strace: `5` means the fifth call of a thread, and `5+` means the fifth and
+    /// all later calls.
     when: &'static str,
     /// A file name extension: `DATA_FILES` or `METADATA_LOGS`. The load runs until a sync of such a file has failed.
     kind: &'static str,
@@ -150,8 +151,8 @@ struct FailedSync {
     only: bool,
 }
 
-/// The files of dc-a whose syncs should fail: its volume data files, or the current and future write-ahead logs of its
-/// metadata store.
+/// Returns the files of dc-a whose syncs should fail. Depending on `kind`, these are the data files of the volumes, or
+/// the current and future write-ahead logs of the metadata store.
 fn files_of_kind(cluster: &Cluster, kind: &str) -> Result<Vec<PathBuf>> {
     const LOGS_AHEAD: u64 = 50;
     let data = cluster.node_directory("dc-a").join("data").canonicalize()?;
@@ -219,7 +220,7 @@ async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<
         let (key, number) = (format!("before/{index}"), ledger.number());
         let ticket = ledger.begin("dc-a", &key, Some(number));
         let body = describing_body(&key, number, 1000 * (index + 1));
-        // On a busy machine a write may be refused soon after the start; clients repeat it.
+        // On a busy machine a write may be refused shortly after the node starts. Retry it, as a client would.
         let is_written = async || s3.put(BUCKET, &key, body.clone()).await.is_ok();
         wait_until("a write before the failure", Duration::from_secs(60), is_written).await?;
         ledger.finish(&ticket, Outcome::Acknowledged);
@@ -268,7 +269,8 @@ async fn nothing_is_acknowledged_after(test: &str, fault: FailedSync) -> Result<
     }
     println!("{test}: {} mutations refused in {took:?}", responses.len());
     ensure!(!is_metadata || !fault.only || took < AT_ONCE, "refused after {took:?}");
-    // Reads may continue or fail, some later than others, but their results must be correct.
+    // Each read may succeed or fail, and some reads take longer than others. A read that succeeds must return the
+    // correct result.
     let mut reads = JoinSet::new();
     for key in ledger.keys() {
         let (s3, ledger) = (s3.clone(), Arc::clone(&ledger));
@@ -338,7 +340,7 @@ async fn acknowledged_writes_survive_a_power_cut_of_all_nodes() -> Result<()> {
         }
     };
     let random = Random::of_test("power cuts");
-    // Declare the cluster after the disk, so that it is dropped first and no process blocks the unmount.
+    // Declare the cluster after the disk, so that the cluster is dropped first and no process blocks the unmount.
     let mut cluster = start_small(on_disk(&disk, 2)).await?;
     let ledger = Arc::new(Ledger::default());
     let mut clients = clients(&cluster, CLIENTS, &random);

@@ -173,7 +173,7 @@ async fn parts_and_copies_use_the_requested_encryption() -> Result<()> {
         }
         if name == "customer" {
             let part_path = format!("{path}?partNumber=1&uploadId={upload}");
-            // Use the small part. The server refuses the request before it reads the body and closes the connection, so
+            // Use the small part. The server refuses the request and closes the connection without reading the body, so
             // sending a large body would fail.
             let without = s3.call(Method::PUT, &part_path, &[], parts[1].clone()).await?;
             assert_eq!(code(&without), (400, "InvalidRequest".to_owned()));
@@ -208,7 +208,7 @@ async fn parts_and_copies_use_the_requested_encryption() -> Result<()> {
             );
         }
     }
-    // This request may copy the object onto itself, because it changes the object's encryption.
+    // Copying the object onto itself is allowed here, because the request changes the object's encryption.
     let onto_itself = [("x-amz-copy-source", "/made/plain"), (SSE, "AES256")];
     s3.call(Method::PUT, "/made/plain", &onto_itself, Bytes::new()).await?.ok()?;
     assert_eq!(get(&s3, "/made/plain", &[]).await?.ok()?.header(SSE), Some("AES256"));

@@ -1,7 +1,7 @@
-//! Tests `meridian replication verify`, which compares datacenters with each other. It must find metadata rows that
-//! were changed, damaged or lost, and object bytes that were changed. It must report the affected keys and repair them.
-//! It does not matter which datacenter runs the comparison. Writes that have not arrived yet are listed as backlog, and
-//! do not count as differences.
+//! Tests `meridian replication verify`, which compares datacenters with each other. The command must find metadata rows
+//! that were changed, damaged or lost, and object bytes that were changed. It must report the affected keys and repair
+//! them. It does not matter which datacenter runs the comparison. Writes that have not arrived yet are listed as
+//! backlog, and do not count as differences.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -68,8 +68,8 @@ async fn filled() -> Result<Cluster> {
         levels.into_iter().all(|level| level >= Some(2))
     })
     .await?;
-    // Wait until the bucket's usage has been counted, because the test damages rows afterwards. The count reads all
-    // rows, and a damaged row would make it stop the partition.
+    // Wait until the bucket's usage has been counted, because the test damages rows afterwards. Counting reads all
+    // rows, and the partition would stop if the count reached a damaged row.
     wait_until("counted usage", SETTLED, async || {
         ["dc-a", "dc-b"].into_iter().all(|node| {
             let output = cluster.cli_at(node, &["bucket", "show", BUCKET, "--json"]);
@@ -96,7 +96,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
 
-    // Run the comparison in dc-b, which has the wrong rows. It must repair its own rows.
+    // Run the comparison in dc-b, which has the wrong rows. The comparison must repair these local rows.
     let (_, listing) = verify(&cluster, "dc-b", &["--now"])?;
     let found = differences(&listing);
     ensure!(keys(&found) == BTreeSet::from([key(3), key(7), key(11)]), "{listing:#}");
@@ -128,7 +128,7 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
     let damaged = damage["key"].as_str().with_context(|| format!("no damaged object is named: {listing:#}"))?;
     ensure!(damage["bucket"] == BUCKET && damaged.starts_with("object-"), "{damage:#}");
 
-    // Now run the comparison in dc-a, whose rows are intact. It must repair the row in dc-b.
+    // Now run the comparison in dc-a, whose rows are intact. The comparison must repair the row in dc-b.
     cluster.stop("dc-b")?;
     spoil_row(&data, PARTITIONS, &key(5), RowFault::Changed).await?;
     cluster.spawn("dc-b")?;
@@ -147,9 +147,10 @@ async fn changed_rows_and_bytes_are_found_named_and_repaired() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_not_arrived_is_listed_by_key_and_is_no_difference() -> Result<()> {
+async fn unreplicated_writes_are_listed_as_backlog_and_not_as_differences() -> Result<()> {
     let mut cluster = filled().await?;
-    // dc-a computes the backlog from the last report of dc-b. Wait until that report is up to date before dc-b stops.
+    // dc-a computes the backlog from the last report of dc-b. Before stopping dc-b, wait until that report is up to
+    // date.
     wait_until("a report of everything so far", SETTLED, async || {
         let output = cluster.cli_at("dc-a", &["replication", "backlog", "--to", "dc-b"]);
         output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("has everything"))

@@ -1,5 +1,5 @@
-//! An expired STS token is rejected. A token is valid for at least 15 minutes, so the test does not wait: it restarts
-//! the node with its clock moved forward.
+//! An expired STS token is rejected. A token is valid for at least 15 minutes, so the test does not wait: it moves the
+//! node's clock forward by restarting the node with a clock offset.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use meridian_tests::{Cluster, ClusterOptions, HttpResponse, S3, Shape, set_timin
 
 const BUCKET: &str = "sessions";
 /// The node's clock is first behind and then ahead by this much. Both offsets are within the 15 minutes of clock skew
-/// that signatures tolerate. The clock jumps by 28 minutes, so a token that is valid for 15 minutes expires.
+/// that signatures tolerate. The clock jumps by 28 minutes, which is longer than the token's lifetime of 15 minutes.
 const APART_MS: i64 = 14 * 60_000;
 
 async fn restarted(cluster: &mut Cluster, clock_offset_ms: i64) -> Result<()> {

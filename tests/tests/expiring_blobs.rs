@@ -1,5 +1,5 @@
-//! Blobs with a time to live (TTL), with real processes. When the TTL expires, a blob disappears in every datacenter,
-//! and its volume is dropped as a whole.
+//! Tests of blobs that have a time to live (TTL). The nodes run as real processes. When the TTL expires, a blob
+//! disappears in every datacenter, and its volume is dropped as a whole.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, volumes, wait_until};
 use serde_json::Value;
 
 const TTL: Duration = Duration::from_secs(8);
-/// Timeout until a volume is dropped, on a busy machine. The volume must be mirrored and expire, and the control groups
-/// of both datacenters must commit the change.
+/// How long to wait for a volume to be dropped, even on a busy machine. Within this time, the volume is mirrored, it
+/// expires, and the control groups of both datacenters commit the drop.
 const DROPPED: Duration = Duration::from_secs(180);
 
 async fn assign(rest: &Rest, query: &str) -> Result<String> {
@@ -59,7 +59,7 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
         put(&a, &first, "expires").await.is_ok_and(|status| status == StatusCode::CREATED)
             && has_ttl(&cluster, &first, 8000).unwrap_or(false)
     };
-    wait_until("a blob in a volume of its time to live", DROPPED, is_written).await?;
+    wait_until("a blob to be stored in a volume with the same TTL", DROPPED, is_written).await?;
     let volume = volume_of(&first)?;
     let read = b.get(&first).await?;
     ensure!(
@@ -68,7 +68,7 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
         read.text()
     );
     ensure!(volume != volume_of(&stays)?, "an expiring blob shares a volume with a permanent one");
-    ensure!(volume_of(&assign(&a, "?ttl=9s").await?)? != volume, "two times to live share a volume");
+    ensure!(volume_of(&assign(&a, "?ttl=9s").await?)? != volume, "blobs with different TTLs share a volume");
     ensure!(put(&a, &format!("{first}?ttl=9s"), "too long").await? == StatusCode::BAD_REQUEST);
     let is_gone = async || {
         let (here, there) = tokio::join!(a.get(&first), b.get(&first));

@@ -1,11 +1,11 @@
 //! A datacenter is destroyed under load, and removed with `meridian dc forget`. The command's list of lost writes must
-//! match the clients' records exactly. The command also reports the time up to which the list is complete. An
-//! acknowledged write from before that time must either exist or be listed. For each listed key, the list names the
-//! older version that remains, and a read must return that version. When the destroyed datacenter is started again, it
-//! refuses writes and reports the reason.
+//! match the clients' records exactly. The command also reports the time up to which the list is complete. Every write
+//! that was acknowledged before that time must have survived, or must be in the list. For each listed key, the list
+//! names the older version that remains, and a read must return that version. When the destroyed datacenter is started
+//! again, it refuses writes and reports the reason.
 //!
-//! The links of the datacenter that is destroyed are slow, so that log entries arrive before the objects' bytes. The
-//! expected result is computed only from the clients' records.
+//! Before the datacenter is destroyed, the test slows down its links, so that log entries arrive before the objects'
+//! bytes. The expected result is computed only from the clients' records.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -38,8 +38,8 @@ const DELAY: Duration = Duration::from_millis(60);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(400_000).expect("it is not 0");
 /// Minimum number of writes before the loss.
 const WRITES_MIN: u64 = 400;
-/// Tolerance for comparing the time of a write with a time that the cluster reports. Both come from the same clock, but
-/// have a resolution of a millisecond.
+/// Tolerance for comparing the time of a write with a time that the cluster reports. Both times come from the same
+/// clock, but their resolution is only one millisecond.
 const STAMP_MARGIN_MS: u64 = 2;
 /// How long a `meridian` command or the start of a node may take on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -57,7 +57,7 @@ fn unix_ms() -> u64 {
 }
 
 /// Writes until `stop` is set or its server is gone. Returns the acknowledged writes of each key. If the outcome of the
-/// last write is unknown, also returns its key and number.
+/// last write is unknown, also returns the key and number of that write.
 async fn write(
     s3: S3,
     writer: u64,
@@ -80,7 +80,7 @@ async fn write(
     (acknowledged, None)
 }
 
-/// Reads `key` in a surviving datacenter. Returns the number of the write that produced its body, or `None` if the key
+/// Reads `key` in a surviving datacenter. Returns the number of the write that stored the object, or `None` if the key
 /// does not exist. Any other result of the read is an error.
 async fn found(s3: &S3, key: &str) -> Result<Option<u64>> {
     let response = s3.call(Method::GET, &object_path(BUCKET, key), &[], Bytes::new()).await?;
@@ -102,7 +102,7 @@ fn read_list(path: &Path) -> Result<(BTreeMap<String, Value>, Value)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_list_of_lost_writes_is_what_the_clients_know() -> Result<()> {
+async fn the_list_of_lost_writes_matches_the_records_of_the_clients() -> Result<()> {
     let mut linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     linked.cluster.s3("dc-a").create_bucket(BUCKET).await?;
     replicate(&linked.cluster, "dc-b", &ALL, &ALL).await?;
@@ -153,7 +153,7 @@ async fn the_list_of_lost_writes_is_what_the_clients_know() -> Result<()> {
 /// Each object that dc-a writes is copied to only one other datacenter. After dc-a is lost, the surviving datacenters
 /// make a second copy.
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_that_one_survivor_has_are_copied_to_another() -> Result<()> {
+async fn objects_with_one_surviving_copy_are_copied_to_a_second_datacenter() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { code: Some("100"), ..ClusterOptions::new(Shape::Nodes) }).await?;
     let (a, keys) = (cluster.s3("dc-a"), 0..60);
     a.create_bucket(BUCKET).await?;
@@ -183,7 +183,7 @@ async fn objects_that_one_survivor_has_are_copied_to_another() -> Result<()> {
 
 /// dc-a is cut off from both other datacenters. It must refuse to forget dc-b, because dc-c may still reach dc-b.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datacenter_without_links_gives_up_no_single_one() -> Result<()> {
+async fn an_isolated_datacenter_cannot_forget_another_without_confirmation() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let cluster = &linked.cluster;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
@@ -202,8 +202,8 @@ async fn a_datacenter_without_links_gives_up_no_single_one() -> Result<()> {
     replicate(cluster, "dc-c", &ALL, &ALL).await.map(drop)
 }
 
-/// One of two datacenters is destroyed, and nodes of the surviving one are removed afterwards. The mirrors on these
-/// nodes are now the only copies of their volumes, so they must be moved before a node leaves.
+/// One of two datacenters is destroyed. Then two nodes of the surviving datacenter are removed. The mirrors on these
+/// nodes are now the only copies of their volumes, so each node must move its mirrors before it leaves.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_datacenter_loses_nothing_when_its_nodes_leave() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, nodes: 3, code: Some("100"), ..ClusterOptions::new(Shape::Nodes) };
@@ -254,7 +254,8 @@ async fn check(
         );
         let known = writes.iter().rfind(|write| write.ended_ms + STAMP_MARGIN_MS < known_until_ms);
         match listed.get(key) {
-            // The key is not listed. It must have its last write from before `known_until_ms`, or a later one.
+            // The key is not listed. A read must return the last write that ended before `known_until_ms`, or a newer
+            // write.
             None => {
                 let expected = known.map(|write| write.number);
                 ensure!(shown >= expected, "{key} is {shown:?}, and not in the list; {expected:?} is known");

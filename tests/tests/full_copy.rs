@@ -23,12 +23,13 @@ const BUCKET: &str = "absence";
 const RETAIN_BYTES: i64 = 96 << 10;
 /// Number of concurrent writes.
 const WRITERS: usize = 24;
-/// Timeout until the logs are truncated. They are truncated only after a datacenter has not responded for 30 s, and
-/// this is checked every 2 s.
+/// How long to wait for the logs to be truncated. They are truncated only when a datacenter has been unresponsive for
+/// 30 s. This condition is checked every 2 s.
 const CUT: Duration = Duration::from_secs(180);
-/// Timeout until the full copy is done and all logs are applied, on a busy machine.
+/// How long to wait until the full copy is done and all logs are applied. The value allows for a busy machine.
 const MERGED: Duration = Duration::from_secs(240);
-/// Bandwidth of the links during the full copy. It makes the copy take some seconds, so that the test can interrupt it.
+/// Bandwidth of the links during the full copy. At this rate, the copy takes several seconds, so the test can interrupt
+/// the copy.
 const SLOW_BYTES_PER_S: u64 = 40_000;
 const WAS_COPIED: &str = "a partition was copied from another datacenter";
 const IS_COPIED: &str = "the partition is copied";
@@ -60,7 +61,7 @@ async fn logged(cluster: &Cluster, nodes: &[&str], text: &str, timeout: Duration
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_absence_is_merged_both_ways_and_no_delete_returns() -> Result<()> {
+async fn full_copies_merge_both_sides_after_a_long_outage_and_deleted_objects_stay_deleted() -> Result<()> {
     let options = ClusterOptions { partitions: 2, ..ClusterOptions::new(Shape::Nodes) };
     let retain = |cluster: &Cluster| {
         ALL.iter().try_for_each(|datacenter| set_number(cluster, datacenter, "log", "retain_bytes", RETAIN_BYTES))

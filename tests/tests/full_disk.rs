@@ -1,5 +1,5 @@
 //! Tests with a full disk. The node refuses new object data, but serves everything else (rule
-//! `full-disk-keeps-metadata`). Deletes free space, and the node recovers without a manual restart.
+//! `full-disk-keeps-metadata`). Deleting objects frees space, and the node recovers without a manual restart.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,10 +13,11 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
 const BUCKET: &str = "full";
-/// Timeout until a node and the others notice that a disk is full, or has room again.
+/// How long a test waits for the nodes to notice that a disk is full or has room again.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(60);
-/// Timeout until the space of deleted objects is free again, on a busy machine. The node first waits for reads in
-/// progress, seals the volumes, and searches them for deleted data.
+/// How long a test waits for the space of deleted objects to become free. The value allows for a busy machine. Before
+/// the node frees the space, it waits for reads in progress, seals the volumes, and searches the volumes for deleted
+/// data.
 const RETURNED: Duration = Duration::from_secs(240);
 const WRITERS: usize = 8;
 const MIB: u64 = 1 << 20;
@@ -102,8 +103,8 @@ async fn a_nearly_full_disk_rejects_uploads_and_serves_everything_else() -> Resu
     holds(&s3, &["kept", "more"]).await
 }
 
-/// Another program fills the disk. The node then deletes its ballast, a file that only reserves space, to make room for
-/// deletes. When that room is used up too, deletes wait.
+/// Another program fills the disk. The node then removes its ballast, a file that only reserves space. The freed space
+/// lets the node process delete requests. When that space is used up too, delete requests wait.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_completely_full_disk_serves_reads_and_continues_by_itself() -> Result<()> {
     let Some(disk) = small_disk("a completely full disk") else { return Ok(()) };
@@ -161,7 +162,7 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
     let (directory, logs) = (Some(disk.path().join("cluster")), Some(disk.outside()));
     let options = ClusterOptions { datacenters: 1, directory, logs, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
-    // Only full volumes return their space, so use small volumes that fill up quickly.
+    // Only full volumes return the space of deleted objects, so use small volumes that fill up quickly.
     set_number(&cluster, "dc-a", "limits", "volume_size_mib", 16)?;
     cluster.run().await?;
     let s3 = cluster.s3("dc-a");
@@ -254,7 +255,8 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
     reports(&cluster, "dc-b", "its disk is full").await?;
     let body = vec![7; 4 * MIB as usize];
     here.put(BUCKET, "new", body.clone()).await?;
-    // dc-b receives the object's metadata but has no room for its bytes, so it serves the read from dc-a.
+    // dc-b receives the object's metadata but has no room for its bytes, so it fetches the bytes from dc-a to serve the
+    // read.
     let is_read = async || there.get(BUCKET, "new").await.is_ok_and(|found| found.is_some_and(|found| found == body));
     wait_until("a read of a missing copy", NOTICE_DEADLINE, is_read).await?;
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--timeout", "1s"];
@@ -266,7 +268,7 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
 /// A write to the metadata store's log fails for lack of space, although the disk has room. The store can't continue
 /// after this error, so the node must restart itself without exiting its process.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
+async fn a_node_restarts_in_place_after_its_metadata_store_runs_out_of_space() -> Result<()> {
     if let Err(why) = SyncFault::check() {
         skipped("a log without space", &why);
         return Ok(());
@@ -279,8 +281,8 @@ async fn a_store_that_found_no_space_is_opened_again_in_place() -> Result<()> {
     let metadata = cluster.node_directory("dc-a").join("data/meta").canonicalize()?;
     let inject = "inject=write:error=ENOSPC:when=200";
     let words = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", "trace=write", "-e", inject];
-    // Inject the fault only into the store's write-ahead log. The number of the next log file is unknown, so list all
-    // likely file names.
+    // Inject the fault only into the store's write-ahead log. The number of the next log file is unknown, so pass all
+    // likely file names to strace.
     let logs = (1..200).flat_map(|number| ["-P".to_owned(), format!("{}/{number:06}.log", metadata.display())]);
     let words: Vec<String> = words.map(str::to_owned).into_iter().chain(logs).collect();
     cluster.set_wrapper(Some(("dc-a".to_owned(), words)));

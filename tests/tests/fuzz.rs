@@ -206,7 +206,7 @@ impl Fuzz<'_> {
         self.random.below(count) == 0
     }
 
-    /// Generates a request. Returns its bytes, and whether it is for the S3 port or the REST port (true means S3).
+    /// Generates a request. Returns its bytes, and a flag that is true for the S3 port and false for the REST port.
     fn request(&self) -> Result<(Vec<u8>, bool)> {
         let is_s3 = !self.one_in(4);
         let method = self.pick(&METHODS[..if self.one_in(4) { METHODS.len() } else { 5 }]);
@@ -308,7 +308,8 @@ async fn send_raw(address: &str, request: &[u8]) -> Result<u16> {
         let mut response = Vec::new();
         let mut reading = (&mut reading).take(1 << 20);
         // If no response arrives in time, the server may be waiting for more input, so close the sending side. Do not
-        // close it earlier: a server that is still processing the request would treat that as a disconnect.
+        // close it earlier: a server that is still processing the request would conclude that the client has
+        // disconnected.
         if tokio::time::timeout(READ_TIMEOUT, reading.read_to_end(&mut response)).await.is_err() {
             let _ = writing.shutdown().await;
             let _ = reading.read_to_end(&mut response).await;

@@ -1,5 +1,5 @@
-//! Runs the fuzz checks on their seed files, without the fuzzer. This keeps every input that ever caused a crash as a
-//! regression test, even where `cargo fuzz` can't be installed.
+//! Runs the fuzz checks on their seed files, without the fuzzer. Every input that ever caused a crash is a seed file.
+//! These inputs therefore serve as regression tests, even where `cargo fuzz` can't be installed.
 
 use std::path::Path;
 

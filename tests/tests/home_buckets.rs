@@ -1,5 +1,6 @@
-//! Buckets with a home, which is the one datacenter that accepts their writes (rule `home-takes-all-writes`). This
-//! makes conditional writes atomic across the cluster. Uses real processes and links that can be cut.
+//! Tests of buckets with a home. The home is the only datacenter that accepts the bucket's writes (rule
+//! `home-takes-all-writes`). This makes conditional writes atomic across the cluster. The tests use real processes,
+//! connected by links that can be cut.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -124,7 +125,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     ensure!(deleted.elements("DeleteMarker").len() == 2, "{}", deleted.text());
     ensure!(b.get(BUCKET, "race 1").await?.is_none());
     // A client can begin a multipart upload in any datacenter, but the upload belongs to the home. The home evaluates
-    // the conditions of CompleteMultipartUpload like those of any other write.
+    // the conditions of CompleteMultipartUpload, as it does for any other write.
     let path = object_path(BUCKET, "parts");
     let began = a.call(Method::POST, &format!("{path}?uploads"), &[], "").await?.ok()?;
     let upload = began.elements("UploadId").pop().context("an upload")?;
@@ -137,8 +138,8 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     let late = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[ABSENT], complete.clone()).await?;
     ensure!(late.status == StatusCode::PRECONDITION_FAILED, "{} {}", late.status, late.text());
     let done = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[], complete).await?.ok()?;
-    // The write was forwarded to the home. With the token from the response, the client can read it in its own
-    // datacenter.
+    // The write was forwarded to the home. With the token from the response, the client can read the object in the
+    // client's own datacenter.
     let token = done.header("x-meridian-token").context("a token")?;
     let read = a.call(Method::GET, &path, &[("x-meridian-after", token)], "").await?.ok()?;
     ensure!(read.text() == "part", "{}", read.text());
@@ -153,7 +154,7 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unreachable_home_allows_reads_but_no_writes_or_moves() -> Result<()> {
+async fn while_the_home_is_unreachable_other_datacenters_can_read_but_not_write_or_move_the_home() -> Result<()> {
     let linked = start("dc-b").await?;
     let all = ALL.map(|datacenter| linked.cluster.s3(datacenter));
     let [a, b, c] = &all;
@@ -178,8 +179,8 @@ async fn an_unreachable_home_allows_reads_but_no_writes_or_moves() -> Result<()>
     b.put(BUCKET, "cut", "at home").await?;
 
     linked.heal();
-    // The failed move blocked writes to the bucket (a write freeze). After the heal, every datacenter must lift its
-    // freeze.
+    // The failed move blocked writes to the bucket (a write freeze). Now that the links work again, every datacenter
+    // must lift the freeze.
     let path = object_path(BUCKET, "healed");
     wait_until("a forwarded write", Duration::from_secs(60), async || {
         let put = a.call(Method::PUT, &path, &[], "x").await;
@@ -267,7 +268,7 @@ async fn append(s3: &S3, key: &str, word: &str) -> Result<usize> {
             _ => (("if-match", read.header("etag").context("an ETag")?), read.text()),
         };
         // A failed precondition proved that a newer version exists, so a read must not return the older one again.
-        ensure!(lost_to.as_deref() != Some(condition.1), "{word}: the version that was refused is read again");
+        ensure!(lost_to.as_deref() != Some(condition.1), "{word}: a read after a 412 returned the old version");
         let put = s3.call(Method::PUT, &path, &[condition], format!("{text}{word} ")).await?;
         match put.status {
             StatusCode::OK => return Ok(attempt),
@@ -298,7 +299,8 @@ async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> 
             s3.call(Method::DELETE, &object_path(BUCKET, &key), &[], "").await?.ok()?;
             ensure!(s3.get(BUCKET, &key).await?.is_none(), "{datacenter} still shows {key}");
         }
-        // The same holds for bucket settings, which are stored in the catalog, and for copies.
+        // A client also reads its own changes of bucket settings, which are stored in the catalog, and the objects that
+        // it has copied.
         let tagging = "<Tagging><TagSet><Tag><Key>by</Key><Value>VALUE</Value></Tag></TagSet></Tagging>";
         let path = format!("/{BUCKET}?tagging");
         s3.call(Method::PUT, &path, &[], tagging.replace("VALUE", datacenter)).await?.ok()?;
@@ -329,8 +331,8 @@ async fn clients_read_their_own_writes_through_every_datacenter() -> Result<()> 
     let wanted: Vec<String> = ALL.iter().flat_map(|at| (0..6).map(move |round| format!("{at}/{round}"))).collect();
     ensure!(words == wanted, "the journal has {text}");
 
-    // Cut only the link over which dc-a pulls the log of the home. A forwarded write must still succeed, because its
-    // response waits for replication only for a limited time.
+    // Cut only the link over which dc-a pulls the log of the home. A forwarded write must still succeed, because the
+    // wait for replication has a time limit.
     let log = linked.request_links("dc-a", "dc-b").next().context("a link for calls")?;
     log.cut();
     log.reset();

@@ -146,8 +146,8 @@ async fn groups_and_managed_policies_grant_permissions_within_their_account() ->
     assert_eq!(bobs.action("ListUsers", &[]).await?.ok()?.elements("UserName"), ["bob"]);
     assert_eq!(refused(&bobs, "GetUser", &[("UserName", "eve")]).await?, said(404, "NoSuchEntity"));
 
-    // The condition of a Deny statement can test the policy that is being attached, the tags in the request, and the
-    // tags of the affected user.
+    // The condition of a Deny statement can refer to the ARN of the policy being attached, to the tags in the request,
+    // and to the tags of the affected user.
     let deny = r#"{"Version":"2012-10-17","Statement":[
         {"Effect":"Deny","Action":"iam:AttachUserPolicy","Resource":"*",
          "Condition":{"ArnLike":{"iam:PolicyARN":"arn:aws:iam::aws:policy/Administrator*"}}},
@@ -251,8 +251,8 @@ async fn trusted_users_assume_a_role_whose_session_is_valid_everywhere() -> Resu
         assert_eq!(session.call(Method::PUT, "/anns-bucket/key").await?, said(403, "AccessDenied"));
     }
 
-    // A session's access key is refused without its token, and with the token of another session. A permanent access
-    // key is refused if the request has a token.
+    // The access key of a session is refused if the request has no token, or has the token of another session. A
+    // permanent access key is refused if the request has a token.
     let session = SessionClient::of(&cluster, "dc-a", &made)?;
     let bare = session.s3.call(Method::GET, "/anns-bucket/key", &[], Bytes::new()).await?;
     assert_eq!(refusal(&bare), said(403, "InvalidAccessKeyId"));

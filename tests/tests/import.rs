@@ -23,7 +23,7 @@ fn json(cluster: &Cluster, words: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// Appends the endpoint and credentials of the import's source to the arguments of a command.
+/// Returns the command arguments `words`, followed by the endpoint and credentials of the source store.
 fn source_words<'w>(words: &[&'w str], endpoint: &'w str, keys: (&'w str, &'w str)) -> Vec<&'w str> {
     let source = ["--from", endpoint, "--access-key", keys.0, "--secret-key", keys.1];
     [words, &source].concat()
@@ -39,7 +39,7 @@ async fn wait_for_state(cluster: &Cluster, states: &[&str]) -> Result<()> {
 }
 
 /// Waits until the cluster reaches the feature level that imports need. A new cluster raises its feature level only
-/// after it has learned which releases its nodes run.
+/// after it has learned the software version of every node.
 async fn wait_until_imports_are_known(cluster: &Cluster) -> Result<()> {
     let are_known = async || {
         let status = json(cluster, &["status"]).unwrap_or_default();
@@ -68,7 +68,7 @@ async fn versions(s3: &S3, bucket: &str) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_move_while_their_buckets_are_imported() -> Result<()> {
+async fn clients_use_the_new_cluster_while_their_buckets_are_imported() -> Result<()> {
     let mut old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let new = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Dev) }).await?;
     let (there, a, b) = (old.s3("dc-a"), new.s3("dc-a"), new.s3("dc-b"));
@@ -200,7 +200,7 @@ async fn changes_are_written_back_after_a_pause_and_emptied_folders_are_not_list
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()> {
+async fn an_import_survives_node_crashes_and_an_outage_of_the_source() -> Result<()> {
     const SIZE: usize = 256 << 10;
     let old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let options = ClusterOptions { datacenters: 1, nodes: 3, ..ClusterOptions::new(Shape::Nodes) };
@@ -242,7 +242,7 @@ async fn an_import_survives_its_node_and_an_outage_of_the_source() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_ends_without_a_lost_source() -> Result<()> {
+async fn an_import_can_be_finished_after_its_source_is_lost() -> Result<()> {
     let mut old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     let new = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     let (there, here) = (old.s3("dc-a"), new.s3("dc-a"));
@@ -265,7 +265,7 @@ async fn an_import_ends_without_a_lost_source() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_empty_source_removes_nothing_and_a_wrong_one_is_refused() -> Result<()> {
+async fn an_emptied_source_blocks_the_import_and_wrong_credentials_are_refused() -> Result<()> {
     let old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     let new = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     let (there, here) = (old.s3("dc-a"), new.s3("dc-a"));

@@ -1,5 +1,5 @@
-//! If a copy or a CompleteMultipartUpload takes long, the server starts its response before the result is known. It
-//! then sends spaces to keep the connection alive.
+//! If a copy or a CompleteMultipartUpload takes long, the server starts its response before the result is known. The
+//! server then sends spaces to keep the connection alive.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;

@@ -1,6 +1,6 @@
-//! Tests that measure time. They check how fast clients are served and writes are replicated while other datacenters
-//! are far away or frozen. They also check that a starting node compares its clock with its peers before it accepts
-//! writes.
+//! Tests that measure time. They check the latency of requests and of replication while other datacenters are far away
+//! or frozen. They also check that a starting node accepts writes only after comparing its clock with the clocks of its
+//! peers.
 //! Runs alone, because other load would distort the results.
 //!
 //! The tests use real processes, and traffic between datacenters passes through proxies (`LinkedCluster`).
@@ -77,8 +77,8 @@ async fn a_frozen_datacenter_does_not_slow_others_and_catches_up() -> Result<()>
 /// One-way delay of each link while the replication latency is measured.
 const DELAY: Duration = Duration::from_millis(10);
 
-/// Measures the time from the acknowledgement of a write by `a` until `b` can read it. Returns the median and the 99th
-/// percentile.
+/// Measures the time from the acknowledgement of a write by `a` until the object can be read from `b`. Returns the
+/// median and the 99th percentile.
 async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Duration)> {
     const PUTS: u64 = 2000;
     const PAUSE: Duration = Duration::from_millis(5);
@@ -136,7 +136,7 @@ async fn writes_are_visible_in_other_datacenters_soon_at_20_ms_rtt() -> Result<(
     }
     let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
     let mut measured = Vec::new();
-    // Try several rounds. A stalled machine spoils only one of them, but a real delay in replication spoils all.
+    // Try several rounds. A stalled machine spoils only one round, but a real delay in replication spoils every round.
     for round in 0..if is_long_form() { 1 } else { 3 } {
         let (p50, p99) = visible_after(&a, &b, round).await?;
         if p50 < p50_max && p99 < P99_MAX {

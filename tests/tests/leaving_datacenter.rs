@@ -1,5 +1,6 @@
-//! Tests `meridian dc remove`. The command returns when the remaining datacenters store all data of the datacenter that
-//! leaves. This includes data that had no other copy, and the mirrors that it kept for other datacenters.
+//! Tests `meridian dc remove`. The command returns when the remaining datacenters store all data of the leaving
+//! datacenter. This includes data that had no other copy, and the mirrors that the leaving datacenter kept for the
+//! others.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use serde_json::Value;
 
 const BUCKET: &str = "moving";
 const OBJECTS: usize = 60;
-/// Pause between two writes of the client that keeps writing until dc-a refuses.
+/// One client keeps writing until dc-a refuses a write. This is the pause between its writes.
 const PAUSE: Duration = Duration::from_millis(20);
 
 fn body(datacenter: &str, index: usize) -> Bytes {
@@ -31,7 +32,7 @@ async fn everything_is_stored_elsewhere_when_a_datacenter_has_left() -> Result<(
             s3.put(BUCKET, &format!("{datacenter}/{index}"), body(datacenter, index)).await?;
         }
     }
-    // A client writes to dc-a until it is refused. Even its last acknowledged write must survive.
+    // A client writes to dc-a until a write is refused. Even the last acknowledged write must survive.
     let s3 = cluster.s3("dc-a");
     let writer = tokio::spawn(async move {
         let mut acknowledged = 0;
@@ -51,7 +52,7 @@ async fn everything_is_stored_elsewhere_when_a_datacenter_has_left() -> Result<(
     ensure!(refused.is_ok_and(|response| response.status == StatusCode::SERVICE_UNAVAILABLE), "dc-a gave no 503");
 
     let acknowledged = writer.await?;
-    ensure!(acknowledged > 0, "dc-a has taken no write before it left");
+    ensure!(acknowledged > 0, "dc-a accepted no write before it left");
 
     cluster.kill("dc-a")?;
     for survivor in ["dc-b", "dc-c"] {

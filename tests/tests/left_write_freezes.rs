@@ -1,7 +1,7 @@
-//! To delete a bucket or set its home, one datacenter (the coordinator) first blocks writes to the bucket everywhere: a
-//! write freeze. These tests use real processes, and kill the coordinator while the freeze is in place. If it had not
-//! committed the change yet, all datacenters lift their freezes by themselves. Otherwise they apply the change (rules
-//! `freeze-bucket-everywhere` and `home-takes-all-writes`).
+//! To delete a bucket or set its home, one datacenter (the coordinator) first blocks writes to the bucket everywhere.
+//! This block is called a write freeze. These tests use real processes, and kill the coordinator while the freeze is in
+//! place. If the coordinator had not committed the change yet, all datacenters lift their freezes by themselves.
+//! Otherwise they apply the change (rules `freeze-bucket-everywhere` and `home-takes-all-writes`).
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ const COORDINATOR: &str = "dc-a";
 /// Long enough for a restart and a few requests on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Starts a cluster with a bucket. The coordinator will pause when it reaches the stop point `place` in its code. It
-/// creates a file when it pauses. Returns the cluster and the path of that file.
+/// Starts a cluster with a bucket. The coordinator will pause when it reaches the stop point `place` in its code. The
+/// coordinator creates a file when it pauses. Returns the cluster and the path of that file.
 async fn start(place: &str) -> Result<(Cluster, std::path::PathBuf)> {
     let mut cluster = Cluster::create(ClusterOptions::new(Shape::Nodes))?;
     let held = cluster.node_directory(COORDINATOR).join("held");
@@ -89,7 +89,7 @@ async fn a_committed_bucket_deletion_is_enforced_in_all_datacenters() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_committed_home_reaches_all_datacenters_without_its_coordinator() -> Result<()> {
+async fn a_committed_home_reaches_all_datacenters_after_a_coordinator_crash() -> Result<()> {
     let (mut cluster, held) = start("bucket-decided").await?;
     let client = cluster.s3(COORDINATOR);
     let home = [("x-meridian-home", "dc-b")];
@@ -99,7 +99,8 @@ async fn a_committed_home_reaches_all_datacenters_without_its_coordinator() -> R
     ensure!(creating.await?.is_err());
     cluster.spawn(COORDINATOR)?;
     cluster.wait_ready().await?;
-    // Writes must succeed in every datacenter. The home, dc-b, accepts them itself, and the others forward them to it.
+    // Writes must succeed in every datacenter. dc-b is the home and accepts writes itself. The other datacenters
+    // forward writes to dc-b.
     for datacenter in ["dc-b", "dc-c", COORDINATOR] {
         let (s3, path) = (cluster.s3(datacenter), object_path("homely", datacenter));
         wait_until("writes being taken", TIMEOUT, async || {

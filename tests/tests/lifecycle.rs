@@ -8,7 +8,8 @@ use bytes::Bytes;
 use http::Method;
 use meridian_tests::{Cluster, ClusterOptions, S3, Shape, wait_until};
 
-/// Timeout of an expiration, on a busy machine. An object is due after at most two of the shortened days.
+/// How long a test waits for an expiration. The value allows for a busy machine. An object is due after at most two of
+/// the shortened days.
 const SOON: Duration = Duration::from_secs(40);
 
 async fn cluster(datacenters: u16) -> Result<Cluster> {
@@ -67,7 +68,7 @@ async fn objects_expire_by_prefix_tag_and_size() -> Result<()> {
     s3.call(Method::POST, "/expiring/unfinished?uploads", &[], Bytes::new()).await?.ok()?;
 
     let left = async || keys(&s3, "expiring").await == ["kept/1", "small"];
-    wait_until("what is due to expire", SOON, async || left().await).await?;
+    wait_until("the due objects to expire", SOON, async || left().await).await?;
     let uploads = async || {
         let listed = s3.call(Method::GET, "/expiring?uploads", &[], Bytes::new()).await;
         listed.is_ok_and(|listed| listed.status.is_success() && listed.elements("UploadId").is_empty())

@@ -1,6 +1,6 @@
 //! Tests the limits and timeouts of links between datacenters. One test covers the rate limit in the `[replication]`
-//! section of `node.toml`. Others run `replication wait` while a link is interrupted, or while a datacenter accepts
-//! connections but never responds. The last one stops a node while other datacenters have long polls pending.
+//! section of `node.toml`. Other tests run `replication wait` while a link is interrupted, or while a datacenter
+//! accepts connections but never responds. The last test stops a node while other datacenters have long polls pending.
 //!
 //! The tests use real processes. In tests that break links, traffic between datacenters passes through proxies.
 
@@ -53,12 +53,12 @@ async fn a_rate_limited_link_respects_its_limit_and_does_not_slow_others() -> Re
     let free = began.elapsed();
     reaches(&cluster, "dc-b").await?;
     let capped = began.elapsed();
-    // The transfer may take up to one second less than its size divided by the rate. The limit permits a burst of a
-    // quarter of a second. Also, the bytes of a response delay only the next request, so the last response adds no
-    // delay.
+    // The expected duration is the size divided by the rate. The transfer may be up to one second faster, for two
+    // reasons. First, the limit permits a burst of a quarter of a second. Second, the limit is enforced by delaying the
+    // request that follows a response, so the last response adds no delay.
     let least = (OBJECT_BYTES * OBJECTS) as f64 / BYTES_PER_SECOND_MAX as f64 - 1.0;
     println!("{OBJECTS} objects of {OBJECT_BYTES} bytes: {free:?} without a cap, {capped:?} with one");
-    ensure!(capped.as_secs_f64() > least, "{capped:?} is less than the cap allows");
+    ensure!(capped.as_secs_f64() > least, "{capped:?} is faster than the rate limit allows");
     ensure!(free < capped, "the cap of dc-b has slowed dc-c: {free:?}");
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! Buckets with a loss budget, which limits the time span of writes that may be lost with a datacenter (rule
-//! `loss-within-budget`). The tests stall links and kill a datacenter, with real processes. The time between the oldest
-//! and the newest acknowledged write that is lost must not exceed the budget.
+//! Tests buckets with a loss budget. The budget limits the time span of the writes that may be lost when a datacenter
+//! is destroyed (rule `loss-within-budget`). The tests run real processes, stall links and kill a datacenter. Some
+//! acknowledged writes are then lost. The time between the oldest and the newest lost write must not exceed the budget.
 //!
 //! `MERIDIAN_TEST_FULL=1` kills the datacenter 20 times.
 
@@ -24,8 +24,8 @@ const GUARDED: &str = "guarded";
 const PLAIN: &str = "plain";
 const WRITERS: u64 = 3;
 const BUDGET_MS: u64 = 2_000;
-/// Tolerance for comparing the times of the test with the cluster's timestamps. Both come from the same clock, but have
-/// a resolution of a millisecond.
+/// Tolerance for comparing the times of the test with the cluster's timestamps. Both come from the same clock, but
+/// their resolution is only one millisecond.
 const MARGIN_MS: u64 = 5;
 /// Limit of concurrent reads. A node would refuse more, and a refused read would look like a lost write.
 const READS_AT_ONCE: usize = 100;
@@ -64,7 +64,8 @@ async fn set(linked: &LinkedCluster, words: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&set.stdout)?)
 }
 
-/// Writes its own keys until `stop` is set or its server is gone. Refused writes are repeated under other keys.
+/// Writes new keys under `prefix` until `stop` is set or the server is gone. After a refused write, continues with the
+/// next key. Returns the acknowledged writes.
 async fn write(s3: S3, bucket: &'static str, prefix: String, stop: Arc<AtomicBool>) -> Vec<Write> {
     let mut acknowledged = Vec::new();
     for round in 0.. {
@@ -117,7 +118,7 @@ fn span_ms(writes: &[Write], bucket: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_datacenter_takes_no_more_than_the_budget_with_it() -> Result<()> {
+async fn killing_a_datacenter_loses_no_more_writes_than_the_budget_allows() -> Result<()> {
     let kills = if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { 20 } else { 3 };
     let random = Random::of_test("loss budget");
     let mut linked = start().await?;
@@ -222,10 +223,10 @@ async fn a_budget_decides_what_happens_when_no_other_datacenter_is_reachable() -
     Ok(())
 }
 
-/// The parts are uploaded under replica code 000, so they are never mirrored. The other datacenter can be fully caught
-/// up without having them. Completing the upload under a loss budget must therefore fail.
+/// The parts are uploaded under replica code 000, so they are never mirrored. The other datacenter does not have the
+/// parts, even when it has fully caught up. Completing the upload under a loss budget must therefore fail.
 #[tokio::test(flavor = "multi_thread")]
-async fn parts_that_only_this_datacenter_stores_are_not_within_a_budget() -> Result<()> {
+async fn a_budget_refuses_to_complete_an_upload_whose_parts_have_no_remote_copy() -> Result<()> {
     let linked = start().await?;
     set(&linked, &["--replication", "000"]).await?;
     let (a, path) = (linked.cluster.s3("dc-a"), object_path(GUARDED, "parts"));

@@ -1,8 +1,10 @@
 //! A datacenter is permanently lost under load. Some acknowledged writes are then missing in the surviving datacenters.
-//! The last status before the loss must have reported each of them as not yet replicated (promise 6 in docs/rules.md).
+//! The last status before the loss must have reported each of these writes as not yet replicated (promise 6 in
+//! docs/rules.md).
 //!
 //! The links of the lost datacenter are slow, so that there are writes to lose. The test never inspects that
-//! datacenter's disks. It records what was acknowledged and when, and checks what each survivor has on its own.
+//! datacenter's disks. It records which writes were acknowledged and when. Then it isolates each survivor and checks
+//! which writes that survivor has.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -65,7 +67,8 @@ fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// Writes its own keys until `stop` is set or its server is gone; returns the acknowledged writes.
+/// Runs one writer, which uses keys of its own. The writer ends when `stop` is set or the server is gone. Returns the
+/// acknowledged writes.
 async fn write(s3: S3, number: u64, random: Random, stop: Arc<AtomicBool>, counted: Arc<AtomicU64>) -> Vec<Write> {
     let mut acknowledged = Vec::new();
     for round in 0.. {
@@ -73,7 +76,7 @@ async fn write(s3: S3, number: u64, random: Random, stop: Arc<AtomicBool>, count
         let size = if random.below(8) == 0 { 20_000 + random.below(60_000) } else { 100 + random.below(3000) };
         let response = s3.put(BUCKET, &key, describing_body(&key, round, size as usize)).await;
         if response.is_err() || stop.load(Ordering::Relaxed) {
-            break; // requests in progress at the loss are neither acknowledged nor lost
+            break; // a request that is in progress during the kill counts neither as acknowledged nor as lost
         }
         acknowledged.push(Write { key, number: round, size, ended_ms: unix_ms() });
         counted.fetch_add(1, Ordering::Relaxed);
@@ -187,9 +190,10 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
     Ok(())
 }
 
-/// Checks a status against what the survivors have. A survivor must have every write that is older than its watermarks
-/// in the status. Unless the report of dc-a is stale, the status must also count at least the writes and bytes that
-/// were acknowledged before it and then lost.
+/// Checks a status against what the survivors have. The status shows watermarks for each survivor, and the survivor
+/// must have every write that is older than these watermarks. The status also counts the writes and bytes that have no
+/// remote copy. These counts must cover all lost writes that were acknowledged before the status was requested. The
+/// counts are not checked if the report of dc-a is stale.
 fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> Result<()> {
     let mut durable_anywhere_ms = 0;
     for (survivor, found) in survivors {
@@ -207,8 +211,8 @@ fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> R
     ensure!(!lost.is_empty(), "nothing was lost: the links were not slow enough to show anything");
     let known: Vec<&&Write> = lost.iter().filter(|write| write.ended_ms < shown.at_ms).collect();
     let (count, bytes) = (known.len(), known.iter().map(|write| write.size).sum::<u64>());
-    // After the loss, the status shows the last report of dc-a and marks it as stale. The row is missing if no report
-    // got through the slow link.
+    // After the loss, the status shows the last report of dc-a and marks it as stale. The exposure row of dc-a is
+    // missing if no report got through the slow link.
     let exposure = shown.screen.exposure("dc-a").ok();
     ensure!(exposure.is_some() || shown.via == "dc-c", "the status has no exposure row for dc-a");
     if let Some(exposure) = exposure.as_ref().filter(|exposure| !exposure.stale) {

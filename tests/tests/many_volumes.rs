@@ -17,7 +17,8 @@ const BUCKET: &str = "many";
 const DATACENTERS: [&str; 2] = ["dc-a", "dc-b"];
 /// The default limit of file descriptors in a shell.
 const DESCRIPTORS: usize = 1024;
-/// More than half of a 1 MiB volume. A second object does not fit, so each object gets a volume of its own.
+/// An object fills more than half of a 1 MiB volume. A second object does not fit, so each object gets a volume of its
+/// own.
 const OBJECT_SIZE: usize = 530 << 10;
 const WRITES_AT_ONCE: usize = 2;
 /// Timeout of a write, including its retries.
@@ -32,7 +33,7 @@ const SMALL: usize = 10;
 const SMALL_WRITES_AT_ONCE: usize = 64;
 const SMALL_IN_FOLDER: usize = 1000;
 
-/// The requests of the console's pages, by page name.
+/// The requests that the web console makes, each with the name of the page that makes it.
 const CONSOLE: [(&str, &str); 14] = [
     ("Replication", "/admin/v1/replication/status"),
     ("Replication", "/admin/v1/replication/history"),
@@ -58,9 +59,9 @@ fn console_size() -> (usize, Duration) {
     if is_full { (1_000_000, Duration::from_millis(200)) } else { (2_000, Duration::from_secs(2)) }
 }
 
-/// Returns the number of volumes, and the percentage of a core that an idle node may use. The design promises 3 %. A
-/// short run (without `MERIDIAN_TEST_FULL`) has a higher limit, because a test build is slower and uses much CPU time
-/// even on an empty node.
+/// Returns the number of volumes, and the percentage of a core that an idle node may use. The design target is at most
+/// 3 %. A short run (without `MERIDIAN_TEST_FULL`) has a higher limit, because a test build is slower and uses much CPU
+/// time even on an empty node.
 fn size() -> (usize, f64) {
     if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { (10_000, 3.0) } else { (560, 25.0) }
 }
@@ -124,7 +125,7 @@ async fn use_console(cluster: &Cluster, allowed: Duration) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_volumes_than_descriptors_are_written_mirrored_and_cheap_at_rest() -> Result<()> {
+async fn nodes_with_more_volume_files_than_descriptors_work_and_use_little_cpu_when_idle() -> Result<()> {
     let (count, percent_max) = size();
     let directory = tempfile::tempdir()?;
     let program = Some(limited(directory.path())?);

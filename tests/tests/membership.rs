@@ -33,7 +33,8 @@ fn body(index: usize, round: usize) -> Bytes {
     format!("object {index} round {round} ").repeat(5_000).into()
 }
 
-/// Clients that write and read while nodes change. Each has its own keys, and knows what it wrote last.
+/// Clients that write and read while nodes change. Each client has its own keys, and remembers the last value of each
+/// key.
 struct Clients {
     stop: Arc<AtomicBool>,
     counts: Arc<Counts>,
@@ -45,7 +46,7 @@ struct Counts {
     writes: AtomicUsize,
     failed_puts: AtomicUsize,
     failed_gets: AtomicUsize,
-    /// Retries of reads that failed too. One read can be counted several times.
+    /// The number of read retries that also failed. One read can be counted several times.
     failed_get_retries: AtomicUsize,
 }
 
@@ -196,7 +197,8 @@ struct Size {
     /// Number of 4 MiB objects that are written before the clients start.
     large_objects: usize,
     clients: usize,
-    /// Whether failed attempts of clients count as errors. On a busy machine any request can time out.
+    /// Whether failed client requests fail the test even if a later retry succeeds. This is off by default, because any
+    /// request can time out on a busy machine.
     is_strict: bool,
 }
 
@@ -310,14 +312,14 @@ async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
 /// Counts are balanced if they are within this percentage of their mean.
 const PERCENT: u64 = 15;
 
-/// Whether all counts are within 15 % of their mean, or less than one away from it.
+/// Whether all counts are within 15 % of their mean, or differ from the mean by less than 1.
 fn are_even(counts: &[u64]) -> bool {
     let (sum, nodes) = (counts.iter().sum::<u64>(), counts.len() as u64);
     counts.iter().all(|count| (count * nodes).abs_diff(sum) <= (sum * PERCENT / 100).max(nodes - 1))
 }
 
-/// Returns two counts for each node: its partition replicas, and the partitions that it leads. Both come from the
-/// node's own status.
+/// Returns two counts for each node: its partition replicas, and the partitions that it leads. Both counts come from
+/// the node's own status.
 fn partitions(cluster: &Cluster, names: &[&str]) -> Result<(Vec<u64>, Vec<u64>)> {
     let (mut held, mut led) = (Vec::new(), Vec::new());
     for name in names {
@@ -351,7 +353,8 @@ async fn write_large_objects(cluster: &Cluster, size: &Size) -> Result<()> {
     Ok(())
 }
 
-/// Whether the bytes of each node are within 15 % of the mean, or within one and a half volumes of it.
+/// Whether the bytes of each node are within 15 % of the mean, or differ from the mean by at most 1.5 times the volume
+/// size.
 fn is_balanced(cluster: &Cluster, names: &[&str], size: &Size) -> Result<bool> {
     let volume = (size.volume_mib << 20) * 3 / 2;
     let held = |name: &&str| -> Result<u64> { node_entry(cluster, "dc-a-1", name)?["bytes"].as_u64().context("bytes") };

@@ -2,8 +2,8 @@
 //! kept, and locks work across mounts. A mount fails over when its datacenter is down, and its memory stays bounded
 //! when nothing can be stored.
 //!
-//! The tests are skipped on machines without FUSE. `MERIDIAN_TEST_FULL=1` writes six files of 1 GiB while the store is
-//! down for 30 s.
+//! The tests are skipped on machines without FUSE. With `MERIDIAN_TEST_FULL=1`, the outage test writes six files of
+//! 1 GiB and stops the store for 30 s.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -55,7 +55,7 @@ impl Mount {
         Ok(mount)
     }
 
-    /// Sends SIGTERM to the mount, as `systemctl stop` does. Waits until it has stored everything and exited.
+    /// Sends SIGTERM to the mount, as `systemctl stop` does. Waits until the mount has stored everything and exited.
     async fn stop(mut self) -> Result<()> {
         let pid = self.process.id().to_string();
         ensure!(Command::new("kill").args(["-TERM", &pid]).status()?.success());
@@ -108,7 +108,8 @@ async fn programs_use_a_bucket_like_a_disk() -> Result<()> {
         assert_eq!((known.mode() & 0o777, known.modified()?), (0o750, time));
         assert!(fs::create_dir(at.join("d")).is_err() && fs::remove_dir(at.join("d")).is_err());
 
-        // Write a file that is larger than the write buffer. Then overwrite parts of it, truncate it and append to it.
+        // Write a file that is larger than the write buffer. Then overwrite parts of the file, truncate it and append
+        // to it.
         let mut expected = vec![0; 40 * MIB + 7];
         expected.iter_mut().enumerate().for_each(|(place, byte)| *byte = (place / 251) as u8);
         fs::write(at.join("large"), &expected)?;
@@ -171,9 +172,9 @@ async fn programs_use_a_bucket_like_a_disk() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mounts_see_each_other_and_survive_their_datacenter() -> Result<()> {
+async fn mounts_share_changes_and_fail_over_to_another_datacenter() -> Result<()> {
     if let Some(why) = lacking() {
-        skipped("mounts_see_each_other_and_survive_their_datacenter", &why);
+        skipped("mounts_share_changes_and_fail_over_to_another_datacenter", &why);
         return Ok(());
     }
     let mut cluster = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
@@ -183,7 +184,7 @@ async fn mounts_see_each_other_and_survive_their_datacenter() -> Result<()> {
     let other = Mount::start(&cluster, "shared/sub", "other", &["--datacenter", "dc-a"]).await?;
     let (first, second) = (one.directory.clone(), other.directory.clone());
     tokio::task::spawn_blocking(move || -> Result<()> {
-        // Close-to-open: after one mount has closed a file, the other sees the changes when it opens it.
+        // Close-to-open: after one mount has closed a file, the other mount sees the changes on opening the file.
         fs::create_dir(first.join("sub"))?;
         for text in ["a", "longer", ""] {
             fs::write(first.join("sub/f"), text)?;
@@ -238,8 +239,8 @@ fn memory(process: u32) -> Result<usize> {
 }
 
 /// A Python program that writes pieces of one MiB, and prints a line for each. The writers must be separate processes.
-/// If the test process had their files open, a restarted Meridian process would inherit the descriptors and close them.
-/// Each close waits until the file is stored, so the restart would hang.
+/// If the test process had the files open, it would pass their descriptors to the Meridian process that it restarts.
+/// That process would close the descriptors. Each close waits until the file is stored, so the restart would hang.
 const WRITER: &str = "\
 import os, sys
 path, first, count = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
@@ -355,9 +356,9 @@ async fn check_whole_budget(cluster: &Cluster, mount: &Mount) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_budget_is_whole_after_a_kill_a_truncation_and_an_unmount_in_the_middle() -> Result<()> {
+async fn the_write_buffer_does_not_leak_after_a_kill_a_truncation_or_an_unmount() -> Result<()> {
     if let Some(why) = lacking() {
-        skipped("the_budget_is_whole_after_a_kill_a_truncation_and_an_unmount_in_the_middle", &why);
+        skipped("the_write_buffer_does_not_leak_after_a_kill_a_truncation_or_an_unmount", &why);
         return Ok(());
     }
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;

@@ -1,5 +1,5 @@
-//! A multipart upload belongs to the datacenter in which it began, but can be used from any other one (rule
-//! `upload-has-one-datacenter`). Uses real processes and links that can be cut.
+//! A multipart upload belongs to the datacenter in which it began, but can be used from any other datacenter (rule
+//! `upload-has-one-datacenter`). The tests use real processes, and can cut the links between datacenters.
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
@@ -22,7 +22,7 @@ fn complete(parts: &[(u16, &str)]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable() -> Result<()> {
+async fn uploads_are_usable_from_every_datacenter_while_the_owning_datacenter_is_reachable() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let [a, b, c] = ["dc-a", "dc-b", "dc-c"].map(|datacenter| linked.cluster.s3(datacenter));
     a.create_bucket(BUCKET).await?;
@@ -90,7 +90,7 @@ async fn uploads_are_usable_from_every_datacenter_while_their_own_is_reachable()
 }
 
 /// With SSE-C, each part carries the customer's encryption key. If the client used TLS, the key is forwarded to the
-/// upload's datacenter, which must accept it.
+/// upload's datacenter, and that datacenter must accept the key.
 #[tokio::test(flavor = "multi_thread")]
 async fn customer_keys_of_parts_are_forwarded_only_for_tls_clients() -> Result<()> {
     let key = STANDARD.encode([7u8; 32]);

@@ -1,4 +1,4 @@
-//! A write in one datacenter can be read, with the same bytes, in the others.
+//! An object that is written in one datacenter can be read in the other datacenters, and has the same bytes there.
 
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ async fn replicated_objects_are_readable_while_their_origin_is_down() -> Result<
     }
     assert_eq!(b.get("mirror", "large").await?, Some(content(7777, 20 << 20)));
 
-    // The survivors continue, and their writes reach the third datacenter.
+    // The two remaining datacenters continue: a write in dc-b reaches dc-c.
     b.put("mirror", "meanwhile", content(8888, 1000)).await?;
     let c = cluster.s3("dc-c");
     let reads = async || c.get("mirror", "meanwhile").await.is_ok_and(|got| got == Some(content(8888, 1000)));

@@ -1,6 +1,6 @@
 //! Tests what an operator sees. The status is the same in every datacenter. Its text, JSON and exit code show which
-//! link lags and by how much. If a mirror can't fetch some bytes from its source, it is listed as "parked". It
-//! continues after a retry.
+//! link lags and by how much. A mirror that can't fetch some bytes from its source is listed as "parked". The mirror
+//! resumes after a retry.
 //!
 //! The tests use real processes, and slow down or cut the links between them.
 
@@ -107,7 +107,8 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
     let waited = wait_until("a status with all expected lines", CONVERGE_DEADLINE, all_said).await;
     waited.with_context(|| format!("{words:?} in\n{shown}"))?;
 
-    // Slow down the link from dc-a to dc-b, so that these writes need 20 s. Only dc-b must fall behind.
+    // Slow down the link from dc-a to dc-b, so that replicating the next writes takes 20 s. dc-b must fall behind, and
+    // dc-c must not.
     for link in linked.request_links("dc-b", "dc-a") {
         link.set_rate(Direction::Backward, NonZeroU64::new(150_000));
     }
@@ -155,7 +156,7 @@ async fn status_is_equal_in_all_datacenters_and_shows_the_slow_link() -> Result<
     contented(cluster).await.map(drop)
 }
 
-/// dc-b needs two seconds to respond, which is longer than the status command waits. It must be shown as slow, not as
+/// dc-b needs two seconds to respond, which is longer than the status command waits. dc-b must be shown as slow, not as
 /// down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_datacenter_is_not_reported_as_down() -> Result<()> {
@@ -191,11 +192,12 @@ fn set_delays(linked: &LinkedCluster, delay: Duration) {
     }
 }
 
-/// Returns the status of dc-a once a new report of the slow dc-b has arrived, or dc-b is shown as unreachable.
+/// Polls the status in dc-a until a new report has arrived from the slow dc-b, or until dc-b is shown as unreachable.
+/// Returns the last status.
 async fn slow_screen(cluster: &Cluster) -> Result<Value> {
     let (mut last, mut ages) = (Value::Null, Vec::new());
-    // The status command does not wait for the slow report of dc-b, but dc-a still receives it later. When that
-    // happens, the age of the report decreases from one status to the next.
+    // The status command does not wait for the slow report of dc-b, but dc-a still receives that report later. When
+    // that happens, the age of the report decreases from one status to the next.
     let followed = async || {
         let Ok(screen) = ReplicationScreen::of(cluster, "dc-a").await else { return false };
         last = screen.value().clone();

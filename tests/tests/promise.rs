@@ -4,8 +4,8 @@
 //! writes that lost.
 //!
 //! The test computes the expected result only from the responses that its clients received (`Rivalry`). By default, the
-//! cut lasts until the status shows it and 600 requests were served. With `MERIDIAN_TEST_FULL=1` the cut lasts 60 s and
-//! at least 10,000 requests are sent.
+//! cut lasts until two conditions hold: the replication status shows the cut, and 600 requests have been served. With
+//! `MERIDIAN_TEST_FULL=1` the cut lasts 60 s and at least 10,000 requests are sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,7 +125,8 @@ async fn both_sides_of_a_partition_converge_and_list_exactly_the_lost_writes() -
     Ok(())
 }
 
-/// Checks that all datacenters list and return the last mutation of each key, and nothing else.
+/// Checks that the last mutation of each key has won: in every datacenter, listings and reads show exactly the result
+/// of that mutation.
 async fn check_winners(cluster: &Cluster, rivalry: &Rivalry) -> Result<()> {
     let winners = rivalry.winners();
     let (deleted, kept): (Vec<_>, Vec<_>) = winners.into_iter().partition(|(_, winner)| winner.value.is_none());
@@ -151,9 +152,9 @@ async fn check_winners(cluster: &Cluster, rivalry: &Rivalry) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the datacenter `via` lists exactly `losses`, the conflicts that were detected in any datacenter. For
-/// each conflict, compares the key, whether a write or a delete lost, the lost ETag, and the stamps of the loser and
-/// the winner.
+/// Checks that the datacenter `via` lists exactly the conflicts in `losses`. `losses` has the conflicts of all
+/// datacenters. These fields of each conflict are compared: the key, the kind of the losing mutation (write or delete),
+/// the lost ETag, and the stamps of the loser and the winner.
 async fn check_conflicts(cluster: &Cluster, via: &str, losses: &[Loss]) -> Result<()> {
     let mut listed = Vec::new();
     let mut after: Option<String> = None;

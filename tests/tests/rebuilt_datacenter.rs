@@ -2,8 +2,8 @@
 //! datacenters have, without any further command. Meanwhile every status screen shows what has happened and what is at
 //! risk (rules `one-founding-again`, `lost-disks-hold-nothing`).
 //!
-//! Uses real processes. In the first test, dc-c is down at the start, so that the rebuild has to wait for it. Otherwise
-//! the rebuild could end before the test sees it in the status.
+//! Uses real processes. In the first test, dc-c is down when the rebuild begins, so the rebuild has to wait for dc-c.
+//! Otherwise the rebuild could end before the test sees it in the status.
 
 use std::time::Duration;
 
@@ -171,10 +171,10 @@ async fn check_risk(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// dc-a has an empty disk, and its configuration still names dc-c, which was forgotten. At first it reaches no other
-/// datacenter, and must not conclude that it is new.
+/// dc-a has an empty disk, and its configuration still names dc-c, which was forgotten. At first dc-a reaches no other
+/// datacenter. It must not conclude from this that it is a new datacenter.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_datacenter_waits_for_another_and_needs_none_that_was_forgotten() -> Result<()> {
+async fn a_datacenter_with_an_empty_disk_waits_for_a_peer_but_not_for_a_forgotten_peer() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let [a, b] = ["dc-a", "dc-b"].map(|datacenter| cluster.s3(datacenter));
     a.create_bucket(BUCKET).await?;
@@ -205,7 +205,7 @@ async fn a_lost_datacenter_waits_for_another_and_needs_none_that_was_forgotten()
 
 /// dc-c is destroyed, and dc-a loses its disk. The rebuild waits for dc-c, and continues once dc-c is forgotten.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_goes_on_when_a_datacenter_that_it_waits_for_is_given_up() -> Result<()> {
+async fn a_rebuild_continues_when_the_awaited_datacenter_is_forgotten() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let a = cluster.s3("dc-a");
     a.create_bucket(BUCKET).await?;
@@ -222,7 +222,7 @@ async fn a_rebuild_goes_on_when_a_datacenter_that_it_waits_for_is_given_up() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn three_nodes_found_their_datacenter_again_only_together() -> Result<()> {
+async fn a_rebuild_begins_only_after_all_three_nodes_have_started() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, nodes: 3, code: Some("101"), ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
     for node in cluster.nodes() {

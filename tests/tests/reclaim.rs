@@ -1,5 +1,5 @@
-//! The space of overwritten and deleted data is returned in every datacenter, including one that was cut off meanwhile.
-//! No live data is lost.
+//! The space of overwritten and deleted data is returned in every datacenter, including a datacenter that was cut off
+//! during the overwrites and deletes. No live data is lost.
 //!
 //! `MERIDIAN_SPACE_MIB` sets how many MiB are written. A value of 2048 or more is called the full size below. With
 //! `MERIDIAN_TEST_FULL=1`, the tests create and delete 500,000 keys, kill nodes 200 times, and measure latencies in
@@ -35,10 +35,10 @@ const LARGE_SIZE: usize = 8 << 20;
 const SMALL_WRITERS: usize = 192;
 const LARGE_WRITERS: usize = 8;
 const DELETES_IN_REQUEST: usize = 500;
-/// Timeout until space is returned, on a busy machine. Before that, the deletes must reach every datacenter, and reads
-/// in progress must end.
+/// How long to wait for space to be returned on a busy machine. Space is returned only after two steps: the deletes
+/// must reach every datacenter, and reads in progress must end.
 const RETURNED: Duration = Duration::from_secs(300);
-/// Timeout until the status reflects that a link was cut.
+/// How long to wait for the status to show that a link was cut.
 const HEALED: Duration = Duration::from_secs(90);
 /// At the full size, the space must be returned within this time. The time starts when every datacenter has received
 /// the last delete.
@@ -50,7 +50,7 @@ const LIST_NOISE: Duration = Duration::from_millis(2);
 /// Disk space that the metadata store may still occupy at the end, because a few deletes do not shrink its files. This
 /// allowance does not apply at the full size.
 const METADATA_BYTES: u64 = 96 << 20;
-/// Disk space that each open (not yet sealed) volume or its mirror may still occupy at the end. An open volume may keep
+/// Disk space that each open volume or its mirror may still occupy at the end. Until a volume is sealed, it may keep
 /// this much deleted data.
 const OPEN_VOLUME_BYTES: u64 = 32 << 20;
 
@@ -85,7 +85,7 @@ async fn metric(cluster: &Cluster, datacenter: &str, name: &str) -> Result<f64> 
     Ok(value[name.len()..].trim().parse()?)
 }
 
-/// Bytes that the node of dc-a has returned to its file system since its start.
+/// Bytes that the node of dc-a has returned to the file system since the node started.
 fn freed_bytes(cluster: &Cluster) -> Result<u64> {
     let listed: Value = serde_json::from_slice(&cluster.cli_at("dc-a", &["repair", "status", "--json"])?.stdout)?;
     listed["freed_bytes"].as_u64().context("freed bytes")
@@ -196,7 +196,7 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     wait_until("dc-c to catch up", RETURNED, has_caught_up).await?;
     let peaks: Vec<u64> = ALL.iter().map(|datacenter| data_size(&linked.cluster, datacenter)).collect();
     delete_all(&s3, &written[written.len() / 2..]).await?;
-    // Restart dc-b, to check that a restart does not keep it from returning the space.
+    // Restart dc-b, to check that the space is returned even after a restart.
     linked.cluster.kill("dc-b")?;
     linked.cluster.spawn("dc-b")?;
     linked.cluster.wait_ready().await?;
@@ -247,7 +247,7 @@ async fn list_times(s3: &S3, prefixes: [&str; 2]) -> Result<[Duration; 2]> {
 /// Uses a bucket as a queue: each key is created, listed and deleted. The other datacenter is down, so every tombstone
 /// must be kept.
 #[tokio::test(flavor = "multi_thread")]
-async fn listings_stay_fast_behind_many_deletes_and_logs_are_trimmed() -> Result<()> {
+async fn listings_stay_fast_after_many_deletes_and_logs_are_trimmed() -> Result<()> {
     const WORKERS: u64 = 32;
     const LOG_BYTES: &str = "meridian_replication_log_bytes";
     let keys = if is_full() { 500_000 } else { 20_000 };
@@ -355,8 +355,8 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
         workers.spawn(churn(s3, worker, random.split(), Arc::clone(&stop)));
     }
     // A node does not reclaim during the first minute after its start. So in each round, one node (`last`) keeps
-    // running and is killed only at the end. That node keeps reclaiming, and the other nodes apply its deletes between
-    // their restarts.
+    // running and is killed only at the end. That node keeps reclaiming, and sends deletes to the other nodes, which
+    // apply these deletes between restarts.
     let rounds = if is_full() { 4 } else { 1 };
     let reclaimed =
         async |cluster: &Cluster, node| metric(cluster, node, "meridian_reclaimed_total").await.unwrap_or(0.0);
@@ -415,8 +415,8 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
         put_all(&s3, &garbage, round).await?;
         let quiet = load.run(rate, load_time).await?;
         delete_all(&s3, &garbage).await?;
-        // Versions that the load overwrote precede the deleted objects in the reclaim queue. So watch the queue's
-        // length to find out when reclaim reaches the deleted objects.
+        // The load has overwritten objects, and their old versions are ahead of the deleted objects in the reclaim
+        // queue. So watch the queue's length to find out when reclaim reaches the deleted objects.
         let waiting = async || metric(&cluster, "dc-a", "meridian_reclaim_waiting").await;
         let is_queued = async || waiting().await.is_ok_and(|rows| rows >= f64::from(count));
         wait_until("the deleted objects to be counted", RETURNED, is_queued).await?;
@@ -448,8 +448,8 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     Ok(())
 }
 
-/// Both sides of a cut write the same keys. Reclaim must keep the write that lost the conflict, so that it can be
-/// restored.
+/// Two datacenters write the same keys while they are disconnected from each other. Reclaim must keep the write that
+/// lost the conflict, so that it can be restored.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()> {
     let linked = LinkedCluster::start(ClusterOptions { partitions: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;

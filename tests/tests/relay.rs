@@ -1,10 +1,10 @@
-//! Two datacenters can't reach each other, and the third reaches both. It relays their logs and bytes, so that neither
-//! falls behind. Afterwards they use the direct link again.
+//! Two datacenters can't reach each other, but a third datacenter reaches both. The third datacenter relays their logs
+//! and bytes, so that neither falls behind. When the direct link is healed, the two datacenters use it again.
 //!
-//! The tests use real processes, and traffic between datacenters passes through proxies. The first test repeatedly
-//! reads from the status how far the destination is behind the relay, and prints the median. The default limit for this
-//! median is loose enough for a busy machine. `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a
-//! median of one second.
+//! The tests use real processes, and traffic between datacenters passes through proxies. The first test uses the
+//! replication status to measure how far the destination is behind the relay. It repeats the measurement and prints the
+//! median. The default limit for this median is loose enough for a busy machine. `MERIDIAN_TEST_FULL=1` cuts the link
+//! for five minutes, and allows a median of one second.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,8 +23,8 @@ const BUCKET: &str = "relayed";
 const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 2, pause: Duration::from_millis(25) };
 /// Minimum number of measurements of how far dc-c is behind the relay dc-b.
 const SAMPLES: usize = 15;
-/// Limit for the median time until the destination has what the relay has. The goal on an idle machine is one second,
-/// but other tests may keep this machine busy.
+/// Limit for the median time that the destination needs to catch up with the relay. The goal on an idle machine is one
+/// second, but other tests may keep this machine busy.
 const BEHIND_MAX: Duration = Duration::from_secs(20);
 /// The values for `MERIDIAN_TEST_FULL=1`: how long the link is cut, and the limit that replaces `BEHIND_MAX`.
 const FULL: (Duration, Duration) = (Duration::from_secs(300), Duration::from_secs(1));
@@ -47,7 +47,7 @@ async fn behind(cluster: &Cluster) -> Result<Duration> {
     let (meta, data) = watermarks(cluster, "dc-b").await?;
     let began = Instant::now();
     let has_all = async || watermarks(cluster, "dc-c").await.is_ok_and(|there| there.0 >= meta && there.1 >= data);
-    wait_until("dc-c having what dc-b has of dc-a", CONVERGE_DEADLINE, has_all).await?;
+    wait_until("dc-c catching up with the relay dc-b", CONVERGE_DEADLINE, has_all).await?;
     Ok(began.elapsed())
 }
 
@@ -80,7 +80,7 @@ async fn a_cut_link_is_replaced_by_a_relay_until_it_is_healed() -> Result<()> {
     }
     times.sort_unstable();
     let (median, most) = (times[times.len() / 2], times[times.len() - 1]);
-    println!("dc-c is behind dc-b by {median:?} in the median, {most:?} at most, of {} times", times.len());
+    println!("lag of dc-c behind dc-b: median {median:?}, maximum {most:?}, {} samples", times.len());
     ensure!(median <= behind_max, "dc-c falls behind: {times:?}");
 
     linked.heal();
@@ -92,8 +92,8 @@ async fn a_cut_link_is_replaced_by_a_relay_until_it_is_healed() -> Result<()> {
     converge(cluster, BUCKET, &journal).await
 }
 
-/// The relay carries object data too. The destination must serve that data after it is cut off from all other
-/// datacenters.
+/// The relay carries object data too. The test cuts the destination off from all other datacenters, and checks that the
+/// destination still serves the relayed data.
 #[tokio::test(flavor = "multi_thread")]
 async fn relayed_objects_are_stored_at_the_destination() -> Result<()> {
     const OBJECTS: usize = 40;

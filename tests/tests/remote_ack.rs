@@ -1,6 +1,6 @@
 //! Tests of `x-meridian-ack: remote` (rule `remote-ack-needs-bytes`), with real processes and links that can be cut.
-//! The response waits until the datacenters that must have the write confirm it. If they do not confirm in time, the
-//! client gets an error, which explains that the write is kept.
+//! The response waits until the required datacenters have confirmed the write. If they do not confirm in time, the
+//! client gets an error, which explains that the write is not undone.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,8 @@ async fn ensure_everywhere(linked: &LinkedCluster, key: &str, wanted: Option<&[u
 #[tokio::test(flavor = "multi_thread")]
 async fn remotely_acknowledged_writes_survive_the_loss_of_their_datacenter() -> Result<()> {
     let linked = start(30_000).await?;
-    // The links are so slow that a read in another datacenter finds a write only if the response has waited for it.
+    // Slow down the links. A read in another datacenter then finds a new object only if the response to the write has
+    // waited for replication.
     linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(40)));
     let a = linked.cluster.s3("dc-a");
     let path = |key: &str| object_path(BUCKET, key);
@@ -61,7 +62,7 @@ async fn remotely_acknowledged_writes_survive_the_loss_of_their_datacenter() -> 
         println!("an acknowledged PUT took {:?}", began.elapsed());
         ensure_everywhere(&linked, &key, Some(b"remote")).await?;
     }
-    ensure!(early > 0, "no plain write was late elsewhere: the links are not slow, and this test shows nothing");
+    ensure!(early > 0, "all plain writes reached dc-c at once: the links are too fast for this test");
 
     remote(&a, Method::DELETE, &path("plain-0"), &[], "").await?.ok()?;
     ensure_everywhere(&linked, "plain-0", None).await?;
@@ -111,7 +112,7 @@ async fn remotely_acknowledged_writes_survive_the_loss_of_their_datacenter() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_without_remote_acknowledgement_are_kept_and_reported() -> Result<()> {
+async fn a_write_whose_remote_acknowledgement_times_out_returns_an_error_but_is_kept() -> Result<()> {
     let linked = start(4_000).await?;
     let a = linked.cluster.s3("dc-a");
     // The first bucket keeps a copy in one other datacenter. The second bucket keeps no remote copy.
@@ -150,8 +151,8 @@ async fn writes_without_remote_acknowledgement_are_kept_and_reported() -> Result
     );
     ensure!(a.get(BUCKET, "file").await?.as_deref() == Some(&b"by REST"[..]));
 
-    // A request is refused before its body is received if the header has an unknown value, or if it requires a remote
-    // copy that the bucket does not keep.
+    // Two kinds of request are refused before the body is received: `remote` for a bucket that keeps no remote copy,
+    // and an unknown value of `x-meridian-ack`.
     for (path, value) in [("/no-copy/k", "remote"), ("/one-copy/k", "all")] {
         let refused = a.call(Method::PUT, path, &[("x-meridian-ack", value)], "x").await?;
         ensure!(refused.elements("Code") == ["InvalidArgument"], "{value}: {} {}", refused.status, refused.text());

@@ -1,6 +1,6 @@
-//! A rename moves no bytes, and leaves each object with exactly one name (rule `one-owner-after-a-move`). The old and
-//! the new name may be in the logs of different partitions. The datacenter that renames an object may be lost after it
-//! has replicated only one of these logs. The rule must hold then too.
+//! Tests that a rename moves no bytes, and leaves each object with exactly one name (rule `one-owner-after-a-move`).
+//! The old and the new name may be in the logs of different partitions. The datacenter that renames an object may be
+//! lost after it has replicated only one of these logs. The rule must hold then too.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -19,12 +19,12 @@ const BUCKET: &str = "renamed";
 /// Enough objects that some renames go from the first partition to the second, and some the other way.
 const OBJECTS: usize = 48;
 const SIZE: usize = 50_000;
-/// Number of 2 KB log entries that are written only to delay replication. The log of the first partition then needs
-/// several batches, and the log of the second partition is not replicated meanwhile.
+/// Number of 2 KB log entries that are written only to delay replication. The log of the first partition then takes
+/// several batches to replicate. The log of the second partition is not replicated during that time.
 const BACKLOG: usize = 8_000;
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(250_000).expect("it is not 0");
-/// Timeout until reclaim is done, on a busy machine. Reclaim first waits until the deletes are in every datacenter and
-/// reads in progress have ended.
+/// How long reclaim may take on a busy machine. Reclaim first waits until every datacenter has the deletes, and until
+/// running reads have ended.
 const DEADLINE: Duration = Duration::from_secs(300);
 
 fn names(number: usize) -> [String; 2] {
@@ -35,7 +35,8 @@ fn body(number: usize) -> Bytes {
     describing_body("object", number as u64, SIZE)
 }
 
-/// Starts two datacenters, stores all objects under their old names in both, and then cuts the links between them.
+/// Starts two datacenters, stores all objects under their old names in both datacenters, and then cuts the links
+/// between the datacenters.
 async fn start() -> Result<LinkedCluster> {
     let linked = LinkedCluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
     let s3 = linked.cluster.s3("dc-a");
@@ -44,8 +45,8 @@ async fn start() -> Result<LinkedCluster> {
         s3.put(BUCKET, &names(number)[0], body(number)).await?;
     }
     linked.cluster.wait_replicated("dc-b", &[])?;
-    // A rename copies the bytes until both datacenters are known to support real renames. Wait until a trial rename
-    // writes no bytes.
+    // A rename copies the bytes until both datacenters are known to support renaming without a copy. Wait until a trial
+    // rename writes no bytes.
     let is_offered = async || {
         let written = async {
             s3.put(BUCKET, "first", "x").await?;
@@ -110,8 +111,8 @@ async fn lose_half_of_each_rename(linked: &mut LinkedCluster) -> Result<Vec<usiz
 /// Waits until a datacenter has reclaimed everything that was deleted before this call.
 async fn await_reclaim(cluster: &Cluster, datacenter: &str) -> Result<()> {
     let s3 = cluster.s3(datacenter);
-    // Each partition reclaims its rows in order. Add some deleted rows to every partition: once these are reclaimed,
-    // all earlier ones are too.
+    // Each partition reclaims its rows in order. Add some deleted rows to every partition: once these rows are
+    // reclaimed, all earlier rows have been reclaimed too.
     for number in 0..16 {
         s3.put(BUCKET, &format!("last/{number}"), "x").await?;
         s3.delete(BUCKET, &format!("last/{number}")).await?;
@@ -135,7 +136,7 @@ fn bytes_in(cluster: &Cluster, datacenter: &str, field: &str) -> Result<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn renames_move_no_bytes_and_their_objects_outlive_the_old_names() -> Result<()> {
+async fn renames_copy_no_bytes_and_reclaiming_the_old_names_keeps_the_data() -> Result<()> {
     let linked = start().await?;
     let cluster = &linked.cluster;
     let [a, b] = ["dc-a", "dc-b"].map(|datacenter| cluster.s3(datacenter));

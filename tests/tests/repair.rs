@@ -53,7 +53,7 @@ fn sealed_mirrors(cluster: &Cluster) -> Result<BTreeMap<u64, String>> {
     sealed.map(mirror).collect::<Option<_>>().context("a mirror that is not reported yet")
 }
 
-/// The volumes of dc-a whose data is stored on a node.
+/// Lists the volumes of dc-a that have a data file on `node`.
 fn files(cluster: &Cluster, node: &str) -> Result<Vec<u64>> {
     let entries = std::fs::read_dir(cluster.node_directory(node).join("data/volumes"))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -63,7 +63,7 @@ fn files(cluster: &Cluster, node: &str) -> Result<Vec<u64>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reboot_moves_no_whole_mirrors_and_a_lost_node_is_repaired() -> Result<()> {
+async fn complete_mirrors_stay_on_a_rebooted_node_and_a_lost_node_is_repaired() -> Result<()> {
     let options = ClusterOptions {
         datacenters: 2,
         nodes: 3,
@@ -98,7 +98,7 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     let node = before.values().next().context("a mirror")?.clone();
     cluster.kill(&node)?;
     write(cluster, 36..42).await?;
-    wait_until("other nodes mirroring what is new", REPAIRED, async || {
+    wait_until("other nodes mirroring the new writes", REPAIRED, async || {
         cluster.wait_replicated("dc-b", &["--from", "dc-a"]).is_ok()
     })
     .await?;
@@ -112,8 +112,8 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await?;
     let moved: Vec<_> = before.iter().filter(|(volume, node)| now.get(volume) != Some(node)).collect();
     ensure!(moved.is_empty(), "whole mirrors were fetched again: {moved:?} are now at {now:?}");
-    // While the node was down, other nodes took over those of its mirrors that were still growing. The restarted node
-    // must delete its old files of these mirrors.
+    // While the node was down, other nodes took over its incomplete mirrors. The restarted node must delete its old
+    // files of these mirrors.
     wait_until("replaced files being deleted", REPAIRED, async || {
         let Ok(volumes) = json(cluster, "dc-a-1", &["volume", "list"]) else { return false };
         let is_on = |volume: &&Value| {
@@ -130,8 +130,9 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await
 }
 
-/// Loses the only replica of an open volume. That volume then stops the data watermark (the time up to which dc-b has
-/// all bytes of dc-a). So no write with `x-meridian-ack: remote` is acknowledged until the node is removed as lost.
+/// Loses the only replica of an open volume. The data watermark is the time up to which dc-b has all bytes of dc-a, and
+/// the lost volume keeps this watermark from advancing. So no write with `x-meridian-ack: remote` is acknowledged until
+/// the node is removed as lost.
 async fn a_loss(cluster: &mut Cluster) -> Result<()> {
     let volumes = json(cluster, "dc-a-1", &["volume", "list"])?;
     let open = volumes.as_array().into_iter().flatten().filter(|volume| volume["state"] == "open");

@@ -22,8 +22,8 @@ const MISSED: Duration = Duration::from_secs(60);
 /// gossip, with a generous margin for a busy machine.
 const PASSED_OVER: Duration = Duration::from_secs(40);
 
-/// One datacenter of three nodes, with two copies of each volume. It comes with load clients, spread over the nodes,
-/// and the ledger that records their requests.
+/// One datacenter of three nodes, with two copies of each volume. The scene also contains load clients, which are
+/// spread over the nodes, and a ledger that records the clients' requests.
 struct Scene {
     cluster: Cluster,
     ledger: Arc<Ledger>,
@@ -128,7 +128,7 @@ async fn node_killed_during_a_seal() -> Result<()> {
     let load = scene.load();
     load.acknowledged(40).await?;
     let mut copy = None;
-    wait_until("a volume that it leads", MISSED, async || {
+    wait_until("a volume led by the sealer", MISSED, async || {
         let Ok(all) = scene.states_of(NODES[0], sealer) else { return false };
         let led = all.iter().find(|volume| volume["state"] == "open" && volume["copies"][0]["node"] == sealer);
         copy = led.and_then(|volume| volume["copies"][1]["node"].as_str().map(str::to_owned));
@@ -136,8 +136,8 @@ async fn node_killed_during_a_seal() -> Result<()> {
     })
     .await?;
     let copy = copy.context("its volume has a second copy")?;
-    // Freeze the secondary, so that an append fails and the primary seals the volume. A killed secondary might be
-    // detected before any append, and the volume would stay open.
+    // Freeze the secondary, so that an append fails and the primary seals the volume. If the secondary were killed
+    // instead, the primary might detect the failure before any append, and the volume would stay open.
     scene.cluster.freeze(&copy)?;
     wait_until("the stop during a seal", MISSED, async || held.exists()).await.with_context(|| {
         format!("{copy} is frozen; {:#?}; {}", scene.states_of(sealer, sealer), scene.cluster.log(sealer))
@@ -183,7 +183,7 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
         };
         // Wait until all volumes of the node are sealed. The node then creates a new volume as soon as it has
         // restarted.
-        wait_until("its volumes being sealed without it", MISSED, async || {
+        wait_until("the seal of the failed node's volumes", MISSED, async || {
             led(&cluster).is_ok_and(|led| led.iter().all(|volume| volume["state"] == "sealed"))
         })
         .await?;
@@ -211,7 +211,7 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
         let began = Instant::now();
         cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
         println!("{place}: replicated {:?} after the kill", began.elapsed());
-        ensure!(began.elapsed() < PASSED_OVER, "{place}: it held the others up for {:?}", began.elapsed());
+        ensure!(began.elapsed() < PASSED_OVER, "{place}: replication was delayed for {:?}", began.elapsed());
         let found = cluster.s3("dc-b-1").get(BUCKET, place).await?;
         ensure!(found == Some(describing_body(place, 2, 3000)), "{place}: wrong content");
         let is_sealed = async || {
@@ -230,7 +230,7 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
 }
 
 /// A node of dc-b that holds a mirror is frozen. `replication wait` runs at another node, whose own mirrors are
-/// complete. It must still fail, and name the frozen node.
+/// complete. The command must still fail, and name the frozen node.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let cluster = two_datacenters().await?;
@@ -244,8 +244,9 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];
     let named = format!("the mirrors of node {holder}");
     let mut said = String::new();
-    // Repeat the command, because its error names the frozen node only for a limited time. This time begins when that
-    // node's partitions have new leaders. It ends a minute later, when other nodes take over the mirrors.
+    // Repeat the command, because its error names the frozen node only for a limited time. This period begins when the
+    // partitions of the frozen node have new leaders. The period ends a minute later, when other nodes take over the
+    // mirrors.
     let waited = wait_until("the node being named", Duration::from_secs(40), async || {
         said = cluster
             .cli_at(via, &words)
@@ -290,7 +291,7 @@ async fn a_primary_killed_during_an_append_does_not_block_replication() -> Resul
     cluster.thaw(copy)?;
     if put.await?.is_ok() {
         // On a busy machine the kill can come too late. The write was then retried on another volume and acknowledged,
-        // so it must be readable without the primary.
+        // so the object must be readable without the primary.
         let reader = cluster.s3(copy);
         let is_read = async || reader.get(BUCKET, "in-flight").await.is_ok_and(|found| found.as_ref() == Some(&body));
         wait_until("the acknowledged write being read without its primary", MISSED, is_read).await?;
@@ -312,7 +313,7 @@ async fn primary_frozen_and_resumed() -> Result<()> {
     let primary = NODES[1];
     scene.cluster.freeze(primary)?;
     load.acknowledged(30).await?;
-    wait_until("its volumes being sealed without it", MISSED, async || {
+    wait_until("the seal of the failed node's volumes", MISSED, async || {
         let Ok(held) = scene.states_of(NODES[0], primary) else { return false };
         let own = held.iter().filter(|volume| volume["copies"][0]["node"] == primary);
         own.clone().count() > 0 && own.clone().all(|volume| volume["state"] == "sealed")
@@ -342,13 +343,13 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
     ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "the node has no open volume");
     parting.cut()?;
     load.acknowledged(30).await?;
-    wait_until("its volumes being sealed without it", MISSED, async || {
+    wait_until("the seal of the failed node's volumes", MISSED, async || {
         led(&scene, NODES[0]).is_ok_and(|led| !led.is_empty() && led.iter().all(|volume| volume["state"] == "sealed"))
     })
     .await?;
     // The isolated primary still considers its volumes open and responds to clients, but it can reach neither the
     // second copy nor a leader of the key's partition.
-    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "it saw the seal despite the cut");
+    ensure!(led(&scene, primary)?.iter().any(|volume| volume["state"] == "open"), "the isolated node saw the seal");
     let refused = scene.cluster.s3(primary).put(BUCKET, "parted", describing_body("parted", 1, 3000)).await;
     ensure!(refused.is_err(), "a write was acknowledged without its second copy");
     parting.heal()?;
@@ -364,7 +365,7 @@ async fn primary_partitioned_from_its_peers_but_not_from_clients() -> Result<()>
 /// No writes are sent to a volume while one of its nodes is down. So there is no failed append that would trigger a
 /// seal. If the node stays down, the volume must still be sealed, shown to the operator, and copied to another node.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -> Result<()> {
+async fn an_idle_volume_that_loses_a_copy_is_sealed_reported_and_repaired() -> Result<()> {
     let options = ClusterOptions {
         datacenters: 1,
         nodes: 3,
@@ -417,7 +418,8 @@ async fn an_open_volume_whose_second_copy_is_gone_is_sealed_shown_and_copied() -
     .await?;
     replicas_become_equal(&cluster, &primary).await?;
 
-    // Restart the killed node. It must delete its copies that were replaced, and keep all other files.
+    // Restart the killed node. Some of its copies have been replaced by copies on other nodes. The node must delete the
+    // replaced copies and keep all other files.
     cluster.spawn(&copy)?;
     cluster.wait_ready().await?;
     let directory = cluster.node_directory(&copy).join("data").join("volumes");

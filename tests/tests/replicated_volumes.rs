@@ -1,5 +1,5 @@
-//! Volumes with replicas on several nodes: copies are where the replica code requires them, the loss of a node
-//! interrupts writes only briefly, and all replicas of a volume always have the same bytes.
+//! Tests volumes with replicas on several nodes. Copies are placed as the replica code requires. The loss of a node
+//! interrupts writes only briefly. All replicas of a volume always have the same bytes.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -77,7 +77,7 @@ fn file(cluster: &Cluster, node: &str, volume: u64) -> Result<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node() -> Result<()> {
+async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node_failure() -> Result<()> {
     let options = ClusterOptions {
         datacenters: 3,
         nodes: 3,
@@ -96,7 +96,7 @@ async fn copies_are_placed_as_the_replica_code_requires_and_survive_a_node() -> 
     let body = |code: &str, index: usize| Bytes::from(format!("{code} {index} ").repeat(200));
     for code in CODES {
         for (index, node) in nodes.iter().enumerate() {
-            // A node accepts writes even if the replica code can't be satisfied with itself as the primary.
+            // A node accepts a write even if the replica code requires another node to be the volume's primary.
             let put = cluster.s3(node).put(&bucket(code), &format!("{index}"), body(code, index)).await;
             put.with_context(|| format!("{code} at {node}"))?;
         }
@@ -226,7 +226,7 @@ async fn three_datacenters_of_three_nodes_survive_single_node_failures() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_replicas_are_repaired_while_reads_use_another_one() -> Result<()> {
+async fn a_damaged_replica_is_repaired_while_reads_use_an_intact_replica() -> Result<()> {
     let options =
         ClusterOptions { datacenters: 1, nodes: 3, racks: 3, code: Some("010"), ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::start(options).await?;
@@ -235,8 +235,8 @@ async fn damaged_replicas_are_repaired_while_reads_use_another_one() -> Result<(
         let key = format!("key-{number}");
         cluster.s3("dc-a-1").put(BUCKET, &key, describing_body(&key, number, 9000)).await?;
     }
-    // Find the volumes that have data and whose primary is dc-a-1. Then flip one byte in each of their files on that
-    // node.
+    // Find the non-empty volumes whose primary is dc-a-1. Then flip one byte in the data file of each such volume on
+    // dc-a-1.
     let mut flipped = Vec::new();
     for volume in volumes(&cluster, "dc-a-1")? {
         let primary = &volume["copies"][0];

@@ -56,7 +56,7 @@ async fn replication_status_is_pending_until_every_datacenter_has_the_object() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_without_a_whole_copy_is_shown_as_lost_with_its_datacenter() -> Result<()> {
+async fn the_status_shows_a_partly_replicated_write_after_its_datacenter_fails() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
     // At this rate, replicating the bytes of the object takes a minute.

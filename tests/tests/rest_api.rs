@@ -40,7 +40,7 @@ async fn the_openapi_document_matches_the_server() -> Result<()> {
     for (path, operations) in document["paths"].as_object().context("paths")? {
         let example = example(path);
         for method in &METHODS {
-            // HEAD is supported wherever GET is, documented or not.
+            // Every path that supports GET also supports HEAD, even if the document does not list HEAD.
             let expected = documented(operations, method);
             if expected.is_none() && *method == Method::HEAD && operations.get("get").is_some() {
                 continue;

@@ -39,7 +39,7 @@ async fn status(rest: &Rest, method: Method, path: &str, headers: &[(&str, &str)
 }
 
 async fn wait_body(rest: &Rest, path: &str, body: &[u8]) -> Result<()> {
-    wait_until("the blob there", CROSSES, async || {
+    wait_until("the blob to be readable", CROSSES, async || {
         rest.get(path).await.is_ok_and(|response| response.status == 200 && response.body == body)
     })
     .await
@@ -119,8 +119,8 @@ async fn blobs_are_written_read_and_deleted_by_every_url_form() -> Result<()> {
 async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> {
     let cluster = dev(1).await?;
     let a = rest(&cluster, "dc-a");
-    // `count=3` assigns three fids: the first one, and the same with the suffixes `_1` and `_2`. The count is rounded
-    // up to a power of two, so `_4` is the first invalid suffix.
+    // `count=3` assigns three fids: the returned fid, and that fid with the suffixes `_1` and `_2`. The count is
+    // rounded up to a power of two, here 4. So `_3` is valid too, and `_4` is the first invalid suffix.
     let assigned = a.json("/dir/assign?count=3&pretty=y").await?;
     assert_eq!(assigned["count"], 3);
     let first = assigned["fid"].as_str().context("a fid")?;
@@ -160,7 +160,7 @@ async fn blobs_support_forms_fid_ranges_large_bodies_and_expiry() -> Result<()> 
         assert_eq!(part.body, large.slice(from..=to), "{range}");
     }
 
-    // Check only that a blob with a time to live can be read. Unit tests cover its expiry, because they can control the
+    // Check only that a blob with a time to live can be read. Expiry is covered by unit tests, which can control the
     // clock.
     let path = assign(&a, "?ttl=1m").await?;
     put(&a, &format!("{path}?ttl=1m"), &[], "short").await?;
@@ -225,7 +225,7 @@ async fn invalid_blob_requests_are_rejected_with_the_matching_status() -> Result
     assert_eq!(put(&[("content-type", "multipart/mixed; boundary=x")], hello()).await?, 415);
     assert_eq!(put(&[("content-type", "multipart/form-data")], hello()).await?, 400);
     assert_eq!(put(&[("content-encoding", "gzip")], hello()).await?, 415);
-    // A blob that is too large is refused from its Content-Length alone, before any of its body is sent.
+    // A blob that is too large is refused because of its Content-Length, before any of its body is sent.
     let mut large = TcpStream::connect(a.address()).await?;
     let head = format!("PUT {fresh} HTTP/1.1\r\nhost: {}\r\ncontent-length: {}\r\n\r\n", a.address(), (16 << 20) + 1);
     large.write_all(head.as_bytes()).await?;

@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, Rest, Shape, wait_until};
 use serde_json::{Value, json};
 
-/// How long to wait for a file with a time to live to be accepted, to expire, or to be deleted.
+/// The timeout for each step of the TTL test: the file is accepted, it expires, and it is deleted.
 const EXPIRED: Duration = Duration::from_secs(60);
 
 async fn start() -> Result<(Cluster, Rest)> {
@@ -120,8 +120,8 @@ async fn directories_are_listed_paged_moved_copied_and_deleted() -> Result<()> {
     let texts = names(&rest, "/buckets/docs/dir/?namePattern=*.txt&limit=2").await?;
     assert_eq!(texts, ["/buckets/docs/dir/a.txt", "/buckets/docs/dir/c.txt"]);
 
-    // A form that is sent to a directory creates a file there, under the file name in the form. An empty PUT creates
-    // the directory itself.
+    // Posting a form to a directory creates a file there. The form supplies the file name. A PUT with an empty body
+    // creates the directory itself.
     let (access_key, secret_key) = cluster.keys();
     let sent = std::process::Command::new("curl")
         .args(["-fsS", "--aws-sigv4", "aws:amz:dc-a:meridian", "-u", &format!("{access_key}:{secret_key}")])
@@ -164,7 +164,7 @@ async fn directories_are_listed_paged_moved_copied_and_deleted() -> Result<()> {
     Ok(())
 }
 
-/// No API returns a file after its time to live has expired, and the lifecycle worker deletes the file.
+/// When the time to live of a file has expired, no API returns the file any more, and the lifecycle worker deletes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_a_ttl_expires() -> Result<()> {
     let options = ClusterOptions { lifecycle_day_seconds: Some(2), ..ClusterOptions::new(Shape::Dev) };

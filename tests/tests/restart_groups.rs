@@ -1,5 +1,5 @@
-//! A datacenter permanently loses two of its three nodes under load. `meridian repair restart-groups` restarts its raft
-//! groups from the remaining node (rule `explicit-restart`).
+//! A datacenter permanently loses two of its three nodes under load. `meridian repair restart-groups` restarts the
+//! datacenter's raft groups from the remaining node (rule `explicit-restart`).
 //!
 //! `MERIDIAN_TEST_FULL=1` runs three datacenters instead of two, and writes more.
 
@@ -26,7 +26,7 @@ const LOST: [&str; 2] = ["dc-a-2", "dc-a-3"];
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(300);
 
-/// How long a read may fail while nodes are missing.
+/// How long a failing read is retried while nodes are missing.
 const READ: Duration = Duration::from_secs(60);
 
 struct Write {
@@ -46,7 +46,7 @@ fn body(key: &str) -> Bytes {
     key.repeat(5_000).into()
 }
 
-/// Clients that write to some nodes until they are stopped.
+/// Clients that write to the given nodes until `stop` is called.
 struct Load {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicUsize>,
@@ -118,7 +118,7 @@ fn lost_disk(cluster: &Cluster, node: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datacenter_goes_on_from_its_last_node() -> Result<()> {
+async fn a_datacenter_is_restarted_from_its_only_surviving_node() -> Result<()> {
     let (datacenters, code, paired, writes) = if is_full() { (3, "200", "201", 3_000) } else { (2, "100", "101", 200) };
     let options = ClusterOptions {
         datacenters,
@@ -154,8 +154,8 @@ fn is_full() -> bool {
     std::env::var_os("MERIDIAN_TEST_FULL").is_some()
 }
 
-/// Freezes the surviving node while the other two continue to write, and then kills those two. Their last writes
-/// therefore survive only if they were replicated to dc-b.
+/// Freezes dc-a-1 while the other two nodes continue to accept writes, and then kills those two nodes. dc-a-1 has
+/// missed their last writes, so these writes survive only if they were replicated to dc-b.
 async fn lose_two_nodes(cluster: &mut Cluster, writes: usize) -> Result<Written> {
     let load = Load::start(cluster, &["dc-a-1", LOST[0], LOST[1]], "early");
     load.reach(writes).await?;
@@ -195,7 +195,7 @@ async fn restart_from_the_last(cluster: &mut Cluster) -> Result<Value> {
     let report = report(&restart(cluster, &lost, &["--json"])?)?;
     eprintln!("{report:#}");
     let returned = report["partitions"].as_array().into_iter().flatten().filter_map(|row| row["returned"].as_u64());
-    ensure!(returned.sum::<u64>() > 0, "dc-b returned nothing");
+    ensure!(returned.sum::<u64>() > 0, "no changes were recovered from dc-b");
     cluster.spawn("dc-a-1")?;
     cluster.wait_ready().await?;
     Ok(report)
@@ -249,7 +249,8 @@ async fn lost_nodes_do_no_harm(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Two new nodes replace the lost ones. The datacenter then works without the node that had survived.
+/// Two new nodes replace the lost ones. The datacenter must then work even without dc-a-1, the last of its original
+/// nodes.
 async fn grow_again(cluster: &mut Cluster, written: &Written) -> Result<()> {
     let directory = cluster.directory().display().to_string();
     let new = ["dc-a-4", "dc-a-5"];

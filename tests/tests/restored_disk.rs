@@ -1,6 +1,6 @@
-//! A datacenter restarts from an old copy of its disk (rule `rollback-detected`). It must report this, and
-//! continue with a new incarnation of its replication log and with new volumes. The other datacenters must lose
-//! nothing, and their read positions in its log (cursors) must not skip its later writes.
+//! A datacenter restarts from an old copy of its disk (rule `rollback-detected`). It must report this, and continue
+//! with a new incarnation of its replication log and with new volumes. The other datacenters must lose nothing. Their
+//! cursors (read positions in that log) must not skip any write made after the restore.
 //!
 //! The tests use real processes. Each step waits for the effects of its actions, with a timeout.
 
@@ -103,7 +103,7 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         wait_until(&format!("status of {via} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
     }
     // The log of dc-a has now grown past the cursors of the other datacenters. Replication from dc-a must still be held
-    // (stopped), because the entries at those positions belong to another history.
+    // (stopped), because dc-a now has different entries at those positions than the other datacenters applied.
     for datacenter in ["dc-b", "dc-c"] {
         let s3 = cluster.s3(datacenter);
         for number in 0..FORGOTTEN {
@@ -122,7 +122,7 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, "again", "x").await?;
-    ensure!(a.get(BUCKET, "since/0").await?.is_some(), "what was written since is gone");
+    ensure!(a.get(BUCKET, "since/0").await?.is_some(), "a write made after the restore is gone");
     Ok(())
 }
 
@@ -139,7 +139,7 @@ fn key_in(partition: u16, partitions: u16, named: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> Result<()> {
+async fn a_node_refuses_writes_once_a_peer_reveals_that_its_disk_is_old() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
     let partitions = options.partitions;
     let mut cluster = Cluster::start(options).await?;
@@ -156,8 +156,8 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     cluster.stop("dc-a")?;
     copy(&data, &saved)?;
-    // The node starts only once between the copy and the restore. That is the start below. The later start from the
-    // restored copy gets the same boot counter, so the counter does not reveal the rollback.
+    // The node is started only once between the copy and the restore, on the next line. When the node later starts from
+    // the restored copy, it gets the same boot counter again. So the counter does not reveal the rollback.
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, &forgotten, body("f")).await?;
@@ -179,7 +179,7 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
         let response = a.call(Method::PUT, &format!("/{BUCKET}/late"), &[], "x").await;
         response.is_ok_and(|response| response.status == 503 && response.text().contains("went back in time"))
     };
-    wait_until("writes refused for the disk that went back", NOTICE_DEADLINE, is_refused).await?;
+    wait_until("dc-a refusing writes after the rollback", NOTICE_DEADLINE, is_refused).await?;
     ensure!(a.get(BUCKET, &alone[0]).await? == Some(body("0").into()), "reads must continue");
 
     cluster.stop("dc-a")?;
@@ -187,8 +187,9 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     cluster.wait_ready().await?;
     a.put(BUCKET, "renewed", "x").await?;
     let b = cluster.s3("dc-b");
-    // Partition 1 lost nothing, so its log continues from dc-b's cursor. But its new needle has the same offset as a
-    // lost needle that dc-b's mirror still contains. dc-b must return the new bytes.
+    // Partition 1 lost nothing, so its log continues from dc-b's cursor. But the needle of its new object has the same
+    // offset as a needle that dc-a has lost. The mirror in dc-b still contains the lost needle. dc-b must return the
+    // new bytes.
     let crossed = async || b.get(BUCKET, &alone[1]).await.is_ok_and(|found| found == Some(body("1").into()));
     wait_until("replication of the intact partition", CONVERGE_DEADLINE, crossed).await?;
     let is_held = async || {
@@ -197,6 +198,6 @@ async fn an_undetected_old_disk_accepts_no_writes_once_a_peer_is_reachable() -> 
     };
     wait_until("the diverged log being held", NOTICE_DEADLINE, is_held).await?;
     ensure!(b.get(BUCKET, &alone[0]).await?.is_none(), "two histories were mixed");
-    ensure!(b.get(BUCKET, &forgotten).await? == Some(body("f").into()), "dc-b has lost what only it has");
+    ensure!(b.get(BUCKET, &forgotten).await? == Some(body("f").into()), "dc-b has lost the only copy");
     Ok(())
 }

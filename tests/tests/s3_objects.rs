@@ -199,8 +199,8 @@ fn comparable(response: HttpResponse) -> (StatusCode, Vec<(String, String)>, Byt
     (response.status, headers, response.body)
 }
 
-/// Most GETs are handled by a fast path. A header that the fast path does not support, here `pragma`, selects the
-/// general path.
+/// Most GETs are handled by a fast path. A request takes the general path if it has a header that the fast path does
+/// not support. This test uses `pragma` for that purpose.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_get_fast_path_returns_the_same_responses_as_the_general_one() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;

@@ -20,7 +20,7 @@ const ENCRYPTED: (&str, &str) = ("x-amz-server-side-encryption", "AES256");
 /// The access key and secret key of a user. The catalog stores the secret key encrypted under the cluster key.
 const USER: (&str, &str) = ("LOADKEY", "load-secret");
 const CLIENTS: usize = 3;
-/// Pause of a client between two objects, and before it sends a request to the next node.
+/// How long a client pauses between two objects, and before it retries a request at the next node.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Timeout of every wait in these tests.
 const SETTLED: Duration = Duration::from_secs(120);
@@ -48,7 +48,8 @@ async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Re
     Ok(())
 }
 
-/// Clients that write encrypted objects, and read these and older ones through other nodes.
+/// Clients that write encrypted objects. After each write, a client reads the new object and an older object through
+/// other nodes.
 struct Clients {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicUsize>,
@@ -82,7 +83,7 @@ impl Clients {
         Self { stop, count, running }
     }
 
-    /// Returns once the clients have written more, or one of them has failed.
+    /// Waits until the clients have written ten more objects, or until a client fails.
     async fn go_on(&mut self) -> Result<()> {
         let target = self.count.load(Ordering::Relaxed) + 10;
         let count = Arc::clone(&self.count);
@@ -238,7 +239,7 @@ async fn every_secret_rotates_while_clients_work() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_datacenter_that_was_away_reads_what_was_sealed_meanwhile() -> Result<()> {
+async fn a_datacenter_that_missed_a_rotation_can_read_data_sealed_under_the_new_key() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::start(options).await?;
     let a = cluster.s3("dc-a");
@@ -275,8 +276,8 @@ async fn a_datacenter_that_was_away_reads_what_was_sealed_meanwhile() -> Result<
     Ok(())
 }
 
-/// The oldest cluster key is retired when no user and no object needs it. Blob ids that were issued while it was in use
-/// stay valid.
+/// The oldest cluster key is retired when no user and no object needs it. Blob ids that were issued under the retired
+/// key stay valid.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, partitions: 2, ..ClusterOptions::new(Shape::Nodes) };

@@ -1,6 +1,6 @@
 //! A client session moves between datacenters and never reads older data than before (rule `session-waits-for-token`).
-//! Each response has a token in the header `x-meridian-token`, which identifies the writes that the client has seen.
-//! The client sends this token as `x-meridian-after` in its next request. The tests use real processes.
+//! Each response has a token in the header `x-meridian-token`. The token identifies the writes that the client has
+//! seen. The client sends this token as `x-meridian-after` in its next request. The tests use real processes.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
         ALL.iter().try_for_each(|datacenter| set_timing(cluster, datacenter, "session_wait_ms", 30_000))
     })
     .await?;
-    // With this delay, a read without a token in another datacenter misses the write.
+    // With this delay, a read in another datacenter misses the latest write unless the read has a token.
     linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(60)));
     let (a, b, c) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"), linked.cluster.s3("dc-c"));
     // Tokens cover bucket metadata too. Without the token, dc-c would not know the new bucket yet.
@@ -59,7 +59,8 @@ async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
         let deleted = call(reader, Method::DELETE, &path, &token(&read)?, "").await?.ok()?;
         let gone = call(third, Method::GET, &path, &token(&deleted)?, "").await?;
         ensure!(gone.status == StatusCode::NOT_FOUND, "round {round}: {} after the delete", gone.status);
-        // Once a read or a listing has shown that a key does not exist, other datacenters must not return it.
+        // Once a read or a listing has shown that a key does not exist, no datacenter may return that key to the
+        // session.
         let gone = call(writer, Method::GET, &path, &token(&gone)?, "").await?;
         ensure!(gone.status == StatusCode::NOT_FOUND, "round {round}: {} after absence", gone.status);
         let listed = call(third, Method::GET, &format!("/{BUCKET}?list-type=2"), &token(&deleted)?, "").await?.ok()?;
@@ -68,8 +69,8 @@ async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
         ensure!(gone.status == StatusCode::NOT_FOUND, "round {round}: {} after a listing", gone.status);
         after = token(&gone)?;
     }
-    ensure!(early > 0, "no read without a token was early: the links are not slow, and this test shows nothing");
-    println!("{early} of 10 reads without a token were early");
+    ensure!(early > 0, "no read without a token was stale: the links are not slow, so this test proves nothing");
+    println!("{early} of 10 reads without a token were stale");
     Ok(())
 }
 
@@ -92,7 +93,7 @@ async fn session_reads_that_can_not_be_satisfied_fail_with_the_reason() -> Resul
     ensure!(began.elapsed() >= Duration::from_millis(700), "it did not wait: {:?}", began.elapsed());
     ensure!(refused.status == StatusCode::SERVICE_UNAVAILABLE, "{} {}", refused.status, refused.text());
     ensure!(refused.header("retry-after").is_some() && refused.text().contains("dc-a"), "{}", refused.text());
-    // A request does not wait for dc-a if its token covers no write of dc-a, or if it has no token.
+    // A request waits for dc-a only if the request has a token that covers a write of dc-a.
     for free in [local.as_str(), ""] {
         ensure!(call(&b, Method::GET, &path, free, "").await?.ok()?.text() == "of dc-b");
     }
@@ -115,7 +116,7 @@ async fn session_reads_that_can_not_be_satisfied_fail_with_the_reason() -> Resul
     call(&b, Method::GET, &path, &after, "").await?.ok().map(drop)
 }
 
-/// dc-b can't fetch any replication log, but can reach the gateway of dc-a. So it must forward session reads to dc-a.
+/// dc-b can't fetch any replication log, but can reach the gateway of dc-a. So dc-b must forward session reads to dc-a.
 #[tokio::test(flavor = "multi_thread")]
 async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()> {
     let linked = LinkedCluster::start_prepared(ClusterOptions::new(Shape::Nodes), |cluster| {
@@ -127,8 +128,8 @@ async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()
     replicate(&linked.cluster, "dc-a", &ALL, &ALL).await?;
     let path = object_path(BUCKET, "far");
     // Each node has two proxied ports. The first carries logs; the second carries object data and forwarded requests.
-    // Disconnect dc-b only from the first port. Do this for dc-c as well as dc-a, because dc-c would relay the log of
-    // dc-a.
+    // Disconnect dc-b from the first port of dc-a. Also disconnect dc-b from the first port of dc-c, which would
+    // otherwise relay the log of dc-a.
     let logs = || linked.request_links("dc-b", "dc-a").take(1).chain(linked.request_links("dc-b", "dc-c").take(1));
     sever(logs());
     let body: Vec<u8> = (0..12_000_000u32).map(|at| (at ^ (at >> 9)) as u8).collect();

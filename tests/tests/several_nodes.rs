@@ -118,7 +118,7 @@ async fn every_node_serves_every_key() -> Result<()> {
 async fn leaders_are_distributed_and_every_node_is_registered() -> Result<()> {
     let cluster = Cluster::start(options()).await?;
     let mut last = Value::Null;
-    // A node that started late becomes leader of its partitions again after a while.
+    // A node that started late leads no partitions at first, so wait until the leaders are spread over all nodes.
     let is_spread = async || {
         last = status(&cluster, "dc-a-2").unwrap_or_default();
         let led = leaders(&last);
@@ -130,7 +130,7 @@ async fn leaders_are_distributed_and_every_node_is_registered() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> {
+async fn after_a_node_is_killed_writes_resume_soon_and_no_object_is_lost() -> Result<()> {
     let mut cluster = Cluster::start(options()).await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     let mut written = 0;
@@ -142,7 +142,7 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
         write(&cluster, &[killed], survivors.end..survivors.end + 6).await?;
         written = survivors.end + 6;
         cluster.kill(killed)?;
-        // Objects on the other nodes can be read through both of them without interruption.
+        // Objects that are stored on the two surviving nodes stay readable through either node, without interruption.
         for node in &left {
             read(&cluster, node, survivors.clone()).await?;
         }
@@ -165,7 +165,8 @@ async fn writes_resume_soon_after_a_node_is_killed_without_loss() -> Result<()> 
 
 /// One node is down while the other two accept writes. Those two then lose power, and one of them also loses its disk.
 /// The node with the new disk has forgotten the raft entries that it had acknowledged. The node that was down never
-/// received them. These two nodes must not form a majority, because the entries would then be lost.
+/// received them. The node with the new disk must not form a majority with the node that was down, because the entries
+/// would then be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Result<()> {
     const ROUNDS: usize = 24;
@@ -185,9 +186,9 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
 
     cluster.spawn(replaced)?;
     let log_has = |cluster: &Cluster, text: &str, count: usize| cluster.log(replaced).matches(text).count() >= count;
-    wait_until("the replaced disk waiting", STOPPED, async || log_has(&cluster, "have confirmed its boot", 1)).await?;
+    wait_until("the replaced disk waiting", STOPPED, async || log_has(&cluster, "confirm its boot", 1)).await?;
     cluster.spawn(behind)?;
-    // The node with the new disk must be refused, and exit, every time it is started.
+    // Every time the node with the new disk is started, it must be refused and must exit.
     for start in 1..=3 {
         let is_refused = async || log_has(&cluster, "its disk was replaced", start);
         wait_until("the replaced disk being refused", STOPPED, is_refused).await?;
@@ -233,8 +234,8 @@ async fn a_frozen_node_blocks_requests_only_briefly() -> Result<()> {
     let cluster = Cluster::start(options()).await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     write(&cluster, &NODES[1..], 0..10).await?;
-    // The node leads a third of the partitions. The other nodes must detect that it does not respond, although its
-    // ports still accept connections.
+    // The node that is frozen next leads a third of the partitions. The other nodes must detect that the frozen node
+    // does not respond, although its ports still accept connections.
     cluster.freeze(NODES[0])?;
     let waited = first_write(&cluster, NODES[1], 10).await?;
     read(&cluster, NODES[2], 0..22).await?;
@@ -246,7 +247,7 @@ async fn a_frozen_node_blocks_requests_only_briefly() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_without_a_replica_of_a_partition_serve_its_keys() -> Result<()> {
-    // Five nodes: each partition has three replicas, so two in five requests reach a node without one.
+    // Five nodes: each partition has three replicas, so two in five requests reach a node without a replica.
     let mut cluster = Cluster::start(ClusterOptions { nodes: 5, racks: 2, partitions: 2, ..options() }).await?;
     let nodes: Vec<String> = cluster.nodes();
     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -274,7 +275,7 @@ fn response(cluster: &Cluster, node: &str, words: &[&str]) -> Value {
     output.and_then(|output| serde_json::from_slice(&output.stdout).ok()).unwrap_or_default()
 }
 
-/// Whether a volume of dc-a has one mirror in dc-b and one in dc-c, both as long as its primary.
+/// Whether a volume of dc-a has one mirror in dc-b and one in dc-c, and both mirrors have the length of the primary.
 fn has_whole_mirrors(volume: &Value) -> bool {
     let copies = volume["copies"].as_array().map(Vec::as_slice).unwrap_or_default();
     let datacenters: Vec<_> = copies.iter().filter_map(|copy| copy["datacenter"].as_str()).collect();
@@ -334,7 +335,7 @@ async fn three_datacenters_of_three_nodes_replicate_to_each_other() -> Result<()
     first_write(&cluster, "dc-b-2", 100).await?;
     let (reader, expected) = (cluster.s3("dc-b-3"), body(200));
     cluster.s3("dc-a-1").put(BUCKET, "late", expected.clone()).await?;
-    let what = "a write of dc-a in dc-b without its first node";
+    let what = "a write from dc-a reaching dc-b while dc-b-1 is down";
     wait_until(what, Duration::from_secs(30), async || {
         reader.get(BUCKET, "late").await.is_ok_and(|found| found.as_ref() == Some(&expected))
     })
@@ -377,7 +378,7 @@ async fn nodes_are_listed_and_marked_as_draining() -> Result<()> {
 
 /// Simulates a node of an older release by limiting its feature level (`feature_level_max`).
 #[tokio::test(flavor = "multi_thread")]
-async fn a_feature_is_used_once_all_nodes_understand_it_and_then_no_older_node_starts() -> Result<()> {
+async fn the_feature_level_rises_once_all_nodes_support_it_and_older_nodes_are_then_refused() -> Result<()> {
     let old = NODES[2];
     let mut cluster = Cluster::create(options())?;
     let path = cluster.node_directory(old).join("node.toml");

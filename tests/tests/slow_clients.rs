@@ -1,8 +1,8 @@
 //! Runs slow clients beside ordinary ones. No request may be refused or delayed because of the slow clients, and the
 //! memory of the node must stay limited. Runs alone, because other load would distort the results.
 //!
-//! `SLOW_CLIENTS=full` (`make slow-clients`) uses 2,000 slow readers and 500 slow writers. It runs five rounds, each
-//! without and then with the slow clients.
+//! `SLOW_CLIENTS=full` (`make slow-clients`) uses 2,000 slow readers and 500 slow writers. It runs five rounds. Each
+//! round measures the ordinary clients first alone and then beside the slow clients.
 
 use std::time::Duration;
 

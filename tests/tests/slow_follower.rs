@@ -14,18 +14,18 @@ use meridian_tests::{Cluster, ClusterOptions, NodeLinks, S3, Shape, object_path,
 
 const BUCKET: &str = "large-rows";
 const NODES: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
-/// Each object has about 6 KB of metadata and tags, 36 MB in all. The snapshot is twice as large, because it also
-/// contains the partition's replication log.
+/// Each object has about 6 KB of metadata and tags, which makes 36 MB for all objects. The snapshot is twice as large,
+/// because it also contains the partition's replication log.
 const OBJECTS: usize = 6_400;
-/// Each object is overwritten, so that the log is longer than the state, and is trimmed.
+/// Each object is overwritten, so that the raft log grows larger than the partition's state. The log is then trimmed.
 const ROUNDS: usize = 2;
 const WRITES_AT_ONCE: usize = 32;
 const LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(4_000_000).expect("above 0");
 const SLOW_LINK_BYTES_PER_S: NonZeroU64 = NonZeroU64::new(500_000).expect("above 0");
 /// Timeout of the snapshot transfer. Over the slow link it takes about 180 s.
 const COPIED: Duration = Duration::from_secs(400);
-/// Time until the raft log is trimmed. The leader keeps the entries that a member needs if that member responded
-/// recently. It checks every 10 s whether it can trim the log.
+/// Time until the raft log is trimmed. If a follower has responded recently, the leader keeps the entries that the
+/// follower needs. The leader checks every 10 s whether it can trim the log.
 const TRIMMED: Duration = Duration::from_secs(25);
 /// The maximum number of bytes that may be sent until the node has caught up. A snapshot transfer that started over
 /// would exceed it.

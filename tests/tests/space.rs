@@ -10,8 +10,8 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, set_number, volumes, wait_until};
 
-/// How long it may take to return space on a busy machine. Volumes must first be sealed and searched for deleted data,
-/// which involves the control groups of both datacenters.
+/// How long it may take to return space on a busy machine. Volumes must first be sealed and searched for deleted data.
+/// These steps involve the control groups of both datacenters.
 const RETURNED: Duration = Duration::from_secs(120);
 const WRITERS: usize = 16;
 /// Maximum number of fids that are requested for one blob. The volume of a fid may become full before the blob is
@@ -86,7 +86,8 @@ async fn deleted_data_frees_its_space_in_every_datacenter_and_empty_volumes_are_
         Ok(())
     };
     stream::iter(deleted).map(delete).buffered(WRITERS).try_collect::<Vec<()>>().await?;
-    // Allow 10 MiB for open volumes, which return no space. Each datacenter has two of them, with at most 4 MiB each.
+    // Open volumes return no space, so allow 10 MiB for them. Each datacenter has two open volumes of at most 4 MiB
+    // each.
     let is_returned =
         |node: &str, peak: u64| occupied(&cluster, node).is_ok_and(|occupied| occupied < peak / 4 + (10 << 20));
     wait_until("the space of deleted blobs", RETURNED, async || {
@@ -108,12 +109,14 @@ async fn deleted_data_frees_its_space_in_every_datacenter_and_empty_volumes_are_
     read_kept(&Rest::new(&cluster.rest("dc-b")).signed((&keys.0, &keys.1)), &paths).await
 }
 
-/// A small blob among deleted ones occupies a whole block of the file system, until its volume is compacted (packed).
-/// The test kills the node while it packs volumes: once, or 40 times with `MERIDIAN_TEST_FULL=1`.
+/// A small blob whose neighbours were deleted occupies a whole block of the file system until its volume is compacted
+/// (packed). The test kills the node while volumes are being packed. It does so once, or 40 times with
+/// `MERIDIAN_TEST_FULL=1`.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_blobs_that_remain_are_packed_and_survive_kills() -> Result<()> {
     let is_full = std::env::var_os("MERIDIAN_TEST_FULL").is_some();
-    // Only full volumes are packed, and the node fills two at a time. So the blobs must exceed the size of two volumes.
+    // Only full volumes are packed, and the node fills two at a time. So the total size of the blobs must exceed two
+    // volumes.
     let (count, kills, volume_size_mib) = if is_full { (150_000, 40, 32) } else { (6000, 1, 2) };
     let mut cluster = Cluster::create(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) })?;
     set_number(&cluster, "dc-a", "limits", "volume_size_mib", volume_size_mib)?;
@@ -141,7 +144,8 @@ async fn small_blobs_that_remain_are_packed_and_survive_kills() -> Result<()> {
         if kill == kills {
             wait_until("a volume to be packed", RETURNED, async || is_packed().is_ok_and(|packed| packed)).await?;
         } else {
-            // The worker searches for deleted data every 5 seconds. Each kill interrupts it at a different moment.
+            // The worker searches for deleted data every 5 seconds. Each kill interrupts the worker at a different
+            // moment.
             tokio::time::sleep(Duration::from_millis(5000 + 97 * kill)).await;
         }
         cluster.kill_all()?;

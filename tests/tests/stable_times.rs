@@ -10,11 +10,12 @@ use meridian_tests::{Cluster, ClusterOptions, Shape, plain_get, wait_until};
 
 const BUCKET: &str = "graves";
 const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
-/// How long the removal of a tombstone may take. This covers two rounds. In a round, each datacenter closes a timestamp
-/// (promises that no later change gets an older stamp), and the other datacenters fetch its report of that timestamp.
+/// How long the removal of a tombstone may take. This covers two rounds. In a round, each datacenter closes a
+/// timestamp: it promises that no later change gets an older stamp. The other datacenters then fetch this closed
+/// timestamp.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
-/// The stable time is the time up to which every datacenter has every change. If it is more than this many seconds old,
-/// it has not advanced for several rounds, and the test considers it stalled.
+/// The stable time is the time up to which every datacenter has every change. If the stable time is more than this many
+/// seconds old, it has not advanced for several rounds, and the test considers it stalled.
 const STANDING_SECONDS: f64 = 12.0;
 
 /// The value of a gauge of a datacenter's node.

@@ -10,7 +10,7 @@ const LINES_MAX: usize = 800;
 const COLUMNS_MAX: usize = 120;
 /// Names that do not describe the content.
 const BANNED_NAMES: [&str; 6] = ["util", "utils", "common", "helper", "helpers", "manager"];
-/// Words that other projects do not use in this sense, and what to write instead.
+/// Banned words, each with the usual technical terms to write instead.
 const BANNED_WORDS: [(&str, &str); 8] = [
     ("answer", "response"),
     ("somebody", "a client, a caller"),
@@ -128,7 +128,7 @@ fn every_end_to_end_test_is_compiled() {
 }
 
 #[test]
-fn every_decision_is_in_the_index_by_its_title() {
+fn the_adr_index_lists_every_adr_with_its_title() {
     let directory = root().join("docs/adr");
     let index = fs::read_to_string(directory.join("README.md")).unwrap();
     let mut missing = Vec::new();
@@ -145,11 +145,12 @@ fn every_decision_is_in_the_index_by_its_title() {
 }
 
 #[test]
-fn the_path_of_a_write_names_functions_that_exist() {
+fn functions_named_in_the_architecture_document_exist() {
     let text = fs::read_to_string(root().join("docs/architecture.md")).unwrap();
     let section = text.split("\n## ").find(|section| section.starts_with("The path of one write")).unwrap();
     let (mut source, mut count, mut missing) = (None, 0, Vec::new());
-    // A file name is followed by the names of its functions, up to the end of the clause.
+    // In the text, a file name is followed by names of functions in that file. The next `.`, `;` or `:` ends the list
+    // of functions.
     for (place, part) in section.split('`').enumerate() {
         match place % 2 == 1 {
             true if part.ends_with(".rs") => source = Some((part, fs::read_to_string(root().join(part)).unwrap())),
@@ -171,7 +172,7 @@ fn the_path_of_a_write_names_functions_that_exist() {
 }
 
 #[test]
-fn code_uses_the_terms_of_the_field() {
+fn code_contains_no_banned_words() {
     let this_file = Path::new(file!()).file_name();
     let mut problems = Vec::new();
     for path in rust_files(&root()).iter().filter(|path| path.file_name() != this_file) {
@@ -205,7 +206,7 @@ fn no_unfinished_code_is_left() {
         }
     }
     problems.retain(|problem| !problem.ends_with("use super::*;: glob import") && !is_test_glob(problem));
-    demand_none("left half done", &problems);
+    demand_none("unfinished code", &problems);
 }
 
 /// `use super::*` and proptest's prelude are accepted in test modules.
@@ -235,12 +236,12 @@ fn pure_crates_have_no_io() {
             }
             for (number, line) in code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//")) {
                 if let Some(reached) = IMPURE_PATHS.iter().find(|reached| line.contains(**reached)) {
-                    problems.push(format!("{}:{} reaches {reached}", shown(&path), number + 1));
+                    problems.push(format!("{}:{} uses {reached}", shown(&path), number + 1));
                 }
             }
         }
     }
-    demand_none("pure crates that reach outside", &problems);
+    demand_none("impure dependencies and paths in pure crates", &problems);
 }
 
 #[test]
@@ -301,7 +302,7 @@ fn crates_depend_only_on_lower_layers() {
     }
     let gone: Vec<&&str> = layers.keys().filter(|name| !seen.contains(**name)).collect();
     assert!(gone.is_empty(), "layers of crates that are gone: {gone:?}");
-    demand_none("dependencies that run upwards", &problems);
+    demand_none("dependencies that violate the layers", &problems);
 }
 
 #[test]
@@ -325,12 +326,13 @@ fn modules_of_the_s3_gateway_use_only_lower_ones() {
             }
         }
     }
-    demand_none("imports that run upwards", &problems);
+    demand_none("imports from higher modules", &problems);
 }
 
-/// Planted bugs are deliberate bugs that the simulations must find. They are selected by type (docs/adr/0015): all
-/// shipped code uses `Sound`, and the only other `Plant` type is in `chaos`, which no shipped crate depends on. So no
-/// build flag, feature or configuration can enable one in the binary.
+/// Planted bugs are deliberate bugs that the simulations must find. A type that implements `Plant` selects which bugs
+/// are enabled (docs/adr/0015). All shipped code uses the type `Sound`, which enables no bugs. The only other `Plant`
+/// type is in `chaos`, and no shipped crate depends on `chaos`. So no build flag, feature or configuration can enable a
+/// planted bug in the binary.
 #[test]
 fn no_planted_bug_can_be_enabled_in_the_binary() {
     let mut problems = Vec::new();
@@ -339,7 +341,7 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
         let (text, place) = (fs::read_to_string(path).unwrap(), shown(path));
         let is_pure = PURE_CRATES.iter().any(|krate| place.starts_with(&format!("{krate}/")));
         let is_simulation = place.starts_with("chaos/");
-        // This file counts as pure, because it is part of the control group's state machine.
+        // `repair_rows.rs` counts as pure, because it is part of the control group's state machine.
         let is_pure = is_pure || place == "node/control/src/repair_rows.rs";
         let is_pure = is_pure || place.starts_with("node/volume-replicas/src/protocol/");
         for (number, line) in text.lines().enumerate() {
@@ -349,7 +351,7 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
             let names_a_mistake =
                 line.contains("Planted::") || line.contains("::planted(") || line.contains("_planted(");
             if names_a_mistake && !is_pure && !is_simulation {
-                problems.push(format!("{place}:{} names a planted mistake", number + 1));
+                problems.push(format!("{place}:{} names a planted bug", number + 1));
             }
         }
     }
@@ -363,5 +365,5 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
             problems.push(format!("{member} depends on the simulation"));
         }
     }
-    demand_none("mistakes that could reach the binary", &problems);
+    demand_none("planted bugs that could reach the binary", &problems);
 }

@@ -171,8 +171,8 @@ async fn one_write_is_one_trace_across_datacenters() -> Result<()> {
     let cluster = start(Some(&endpoint)).await?;
     let s3 = cluster.s3("dc-a");
 
-    // Retry with new traces. Log entries carry a trace id only once every datacenter is known to support it; until
-    // then, a trace ends in the first datacenter.
+    // Retry with new traces. Log entries carry a trace id only after every datacenter is known to support trace ids.
+    // Until then, a trace ends in the first datacenter.
     let mut round = 0u32;
     let mut trace = String::new();
     let reaches_the_other = async || {

@@ -1,7 +1,7 @@
 //! A failed write leaves needles (blobs in a volume) that no object refers to. This test checks with real processes
-//! that they are deleted in every datacenter, and that all other data is kept.
+//! that these needles are deleted in every datacenter, and that all other data is kept.
 //!
-//! `MERIDIAN_TEST_FULL=1` kills the node 25 times.
+//! With `MERIDIAN_TEST_FULL=1`, the test kills the node 25 times instead of twice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,8 +21,8 @@ const BUCKET: &str = "written";
 /// Large enough for three chunks, which have at most 4 MiB each.
 const OBJECT_SIZE: usize = 9 << 20;
 const WRITERS: u64 = 4;
-/// A short limit for the duration of a write. The node starts to search for a write's unused needles at most a minute
-/// after this limit has passed.
+/// The maximum duration of a write, shortened for this test. Once this time has passed, the node starts to search for
+/// the write's unused needles within a minute.
 const WRITE_MS_MAX: i64 = 8_000;
 /// How long it may take to find and delete unused needles, on a busy machine.
 const DELETED: Duration = Duration::from_secs(240);

@@ -1,7 +1,7 @@
 //! A rolling upgrade under load: two datacenters of three nodes go from the previous release to this one, node by node.
 //!
-//! The previous release is the commit in `tests/previous-release`. It is the newest release whose feature level is
-//! lower than that of this build. A feature level is the version of the commands and rows that a binary understands.
+//! The previous release is the commit in `tests/previous-release`. That release is the newest one whose feature level
+//! is lower than that of this build. A feature level is the version of the commands and rows that a binary understands.
 //! The previous binary also creates the files of the cluster, as in a real installation. After each release, put the
 //! commit of that release into `tests/previous-release`.
 //!
@@ -28,9 +28,10 @@ const FIRST: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
 const SECOND: [&str; 3] = ["dc-b-1", "dc-b-2", "dc-b-3"];
 /// The number of clients in each datacenter.
 const CLIENTS: usize = 3;
-/// Pause of a client between two objects, and before it sends a request to the next node.
+/// How long a client pauses between two objects, and before it retries a request at the next node.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a request is retried at the nodes of a datacenter. Also the timeout of the waits after a node has started.
+/// How long a request is retried at the nodes of a datacenter. The test also uses it as the timeout when it waits for a
+/// condition, such as a new feature level.
 const SERVED: Duration = Duration::from_secs(60);
 /// Number of concurrent reads in the final check of all objects.
 const READS_AT_ONCE: usize = 16;
@@ -58,7 +59,8 @@ async fn read(nodes: &[S3], first: usize, (key, expected): (&str, &Bytes)) -> Re
     Ok(())
 }
 
-/// Writes objects, and reads each of them and an older one through other nodes. Returns what was acknowledged.
+/// Writes objects. After each write, reads the new object and an older object through other nodes. Returns the objects
+/// whose writes were acknowledged.
 async fn client(name: String, nodes: Vec<S3>, stop: Arc<AtomicBool>) -> Result<Objects> {
     let mut written = Objects::new();
     for index in 0.. {
@@ -103,11 +105,11 @@ async fn restart(cluster: &mut Cluster, node: &str, program: &Path) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_are_upgraded_one_at_a_time_and_rolled_back_until_the_feature_level_rises() -> Result<()> {
+async fn nodes_are_upgraded_one_at_a_time_and_can_roll_back_until_the_feature_level_rises() -> Result<()> {
     let previous = match previous_release() {
         Ok(previous) => previous,
         Err(why) => {
-            skipped("nodes_are_upgraded_one_at_a_time_and_rolled_back_until_the_feature_level_rises", &why);
+            skipped("nodes_are_upgraded_one_at_a_time_and_can_roll_back_until_the_feature_level_rises", &why);
             return Ok(());
         }
     };
@@ -145,7 +147,7 @@ async fn nodes_are_upgraded_one_at_a_time_and_rolled_back_until_the_feature_leve
     }
     println!("{} objects were written during the upgrade", written.len());
 
-    // The previous release did not count the usage of buckets, so the new one must count the existing objects too.
+    // The previous release did not count the usage of buckets, so the new release must count the existing objects too.
     let bytes = written.values().map(Bytes::len).sum::<usize>();
     for node in [FIRST[0], SECOND[0]] {
         let is_counted = async || usage(&cluster, node).is_some_and(|usage| usage["counting"] == false);

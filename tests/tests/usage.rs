@@ -1,5 +1,5 @@
-//! Tests usage and quotas with two datacenters. Both must report the same usage. A quota that is set in one is enforced
-//! in the other. The counts survive the kill of a node.
+//! Tests usage and quotas with two datacenters. Both must report the same usage. A quota that is set in one datacenter
+//! is enforced in the other. The counts are preserved when a node is killed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +38,8 @@ async fn set_quota(cluster: &Cluster, datacenter: &str, quota: &str) -> Result<(
     waited.with_context(|| format!("{last:?}"))
 }
 
-/// The sum of a metric's series over all buckets. Without `rest.bucket_metrics`, the series do not name buckets.
+/// The sum of a metric's series over all buckets. The test does not enable `rest.bucket_metrics`, so the series have
+/// the label `bucket="*"` instead of a bucket name.
 async fn metric(cluster: &Cluster, datacenter: &str, name: &str) -> Result<f64> {
     let (_, text) = plain_get(&cluster.rest(datacenter), "/metrics").await?;
     let start = format!("{name}{{bucket=\"*\",");
@@ -82,7 +83,7 @@ async fn write(cluster: &Cluster) -> Result<BTreeMap<usize, usize>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn datacenters_count_the_same_and_enforce_a_quota_of_the_other() -> Result<()> {
+async fn both_datacenters_report_the_same_usage_and_a_quota_is_replicated() -> Result<()> {
     let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::start(options).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;

@@ -53,7 +53,7 @@ async fn users_are_replicated_and_deleted_in_all_datacenters() -> Result<()> {
     let denied = bob_b.call(Method::GET, "/anns-bucket/key", &[], Bytes::new()).await?;
     assert_eq!(denied.status, StatusCode::FORBIDDEN);
 
-    // A second access key works until it is disabled. The first one works until the user is deleted.
+    // A second access key works until it is disabled. The first key works until the user is deleted.
     let second = cli(&cluster, &["user", "key", "create", "ann", "--json"])?;
     let (key, secret) = (second["access_key"].as_str().unwrap(), second["secret_key"].as_str().unwrap());
     cluster.wait_replicated("dc-b", &[])?;
@@ -62,7 +62,7 @@ async fn users_are_replicated_and_deleted_in_all_datacenters() -> Result<()> {
     cli(&cluster, &["user", "key", "disable", "ann", key, "--json"])?;
     let status = async |s3: &S3| Ok::<_, anyhow::Error>(s3.call(Method::GET, "/", &[], Bytes::new()).await?.status);
     let refused = async |s3: &S3| matches!(status(s3).await, Ok(StatusCode::FORBIDDEN));
-    wait_until("the second key to stop in dc-b", Duration::from_secs(20), async || refused(&second_b).await).await?;
+    wait_until("dc-b to refuse the second key", Duration::from_secs(20), async || refused(&second_b).await).await?;
     assert_eq!(status(&ann_b).await?, StatusCode::OK, "the first key must still work");
     let shown = cli(&cluster, &["user", "show", "ann", "--json"])?;
     let keys: Vec<_> = shown["access_keys"].as_array().unwrap().iter().map(|key| key["active"].as_bool()).collect();
@@ -113,7 +113,7 @@ async fn users_survive_a_restart_and_secrets_are_encrypted_on_disk() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_administrator_learns_which_statement_decides() -> Result<()> {
+async fn the_user_may_command_shows_why_a_request_is_allowed_or_denied() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     for name in ["ann", "bob"] {
         let keys = ["--access-key", &format!("{name}-key"), "--secret-key", &format!("{name}-secret")];
@@ -124,7 +124,8 @@ async fn an_administrator_learns_which_statement_decides() -> Result<()> {
     let (ann, bob) = (ann?, bob?);
     ann.create_bucket("photos").await?;
     ann.put("photos", "a.jpg", "a picture").await?;
-    // Runs `user may`, checks that its result matches the gateway's response to a real GET, and returns its reason.
+    // Runs `meridian user may` and returns the reason that the command prints. If `s3` is given, also checks that a
+    // real GET gets the same decision.
     let reads = async |name: &str, s3: Option<&S3>| {
         let may_output = cluster.cli(&["user", "may", name, "s3:GetObject", "photos/a.jpg", "--json"])?;
         let found: Value = serde_json::from_slice(&may_output.stdout)?;

@@ -1,5 +1,6 @@
-//! Tests `meridian volume verify` with real processes. It must find changed and lost bytes on primaries, secondaries
-//! and mirrors, and repair them from another copy. If no intact copy exists, it must name the affected object.
+//! Tests `meridian volume verify` with real processes. The command must find changed and lost bytes on primaries,
+//! secondaries and mirrors, and repair the damage from another copy. If no intact copy exists, the command must name
+//! the affected object.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;

@@ -2,9 +2,9 @@
 //! `intact-disks-confirm`).
 //!
 //! A node with a replaced disk has forgotten the votes and log entries that other nodes counted on. Together with a
-//! node that was down for a while, it could form a majority that is missing acknowledged writes. So a booting node
-//! waits until enough other nodes have reported which of its earlier boots they remember. The caller evaluates these
-//! reports. It refuses to start a node that has booted before but now has an unused disk.
+//! node that was down for a while, it could form a majority that is missing acknowledged writes. So a booting node asks
+//! the other nodes whether they remember an earlier boot of it, and waits for enough responses. The caller of this
+//! module evaluates the responses. It refuses to start a node that has booted before but now has an unused disk.
 //!
 //! Invariants: an unused disk never counts towards a majority, even if it is the booting node's own disk. Unless a
 //! majority of the voters has intact disks, a boot needs a response from every voter. If no voter remembers an earlier
@@ -34,8 +34,8 @@ pub struct Boot<'a> {
     pub nodes: &'a BTreeSet<NodeId>,
 }
 
-/// The nodes whose response the boot still waits for. `responded` has the disk state of each node that has responded.
-/// The boot is confirmed when the result is empty.
+/// Returns the nodes that the booting node still waits for. `responded` has the disk state of each node that has
+/// responded. The boot is confirmed when the result is empty.
 pub fn awaited_confirmations<P: Plant>(
     plant: P,
     boot: Boot<'_>,
@@ -56,11 +56,11 @@ pub fn awaited_confirmations<P: Plant>(
     others.iter().copied().filter(|node| *node != boot.node && !responded.contains_key(node)).collect()
 }
 
-/// The extent of a disk loss. A loss is detected when a node boots with an unused disk, although other nodes remember
-/// an earlier boot of it.
+/// Which disks of a datacenter are lost. A loss is detected when a node boots with an unused disk, although other nodes
+/// remember that this node has booted before.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LostDisks {
-    /// Only this node's disk is lost, because another disk of the datacenter is intact. This node can't rejoin.
+    /// This node's disk is lost, but at least one other disk of the datacenter is intact. This node can't rejoin.
     Own,
     /// No disk of the datacenter is left. The datacenter is founded again (bootstrapped anew), and gets its data from
     /// other datacenters.
@@ -69,10 +69,10 @@ pub enum LostDisks {
     Unknown(BTreeSet<NodeId>),
 }
 
-/// Decides which disks are lost, for a booting node that has an unused disk but is remembered by other nodes (rule
-/// `one-founding-again`). Another node may already have begun to found the datacenter again, and may have voted with
-/// its new disk. That disk has none of the old data, so the caller must still list that node as `Unused` in
-/// `responded`.
+/// Decides which disks are lost (rule `one-founding-again`). It is called when the booting node has an unused disk, but
+/// other nodes remember an earlier boot. Another node may already have begun to bootstrap the datacenter anew, and may
+/// have voted with its new disk. That disk has none of the old data, so the caller must still list that node as
+/// `Unused` in `responded`.
 pub fn judge_lost_disks<P: Plant>(plant: P, boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> LostDisks {
     let others: BTreeSet<NodeId> = boot.nodes.union(boot.voters).copied().filter(|node| *node != boot.node).collect();
     if others.iter().any(|node| responded.get(node) == Some(&DiskState::Intact)) {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn an_intact_disk_needs_a_majority_with_itself() {
+    fn a_node_with_an_intact_disk_counts_itself_towards_the_majority() {
         assert_eq!(waits_for(INTACT, (3, 3), &[]), [2, 3]);
         assert_eq!(waits_for(INTACT, (3, 3), &[(3, INTACT)]), CONFIRMED);
         assert_eq!(waits_for(INTACT, (3, 3), &[(3, UNUSED)]), [2], "an unused disk must not count");
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datacenter_is_founded_again_only_when_no_disk_can_be_left() {
+    fn a_datacenter_is_founded_again_only_when_all_disks_are_known_to_be_lost() {
         let ids = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<BTreeSet<_>>();
         let judge = |nodes: &[u32], responded: &[(u32, DiskState)]| {
             let (voters, nodes) = (ids(&[1, 2, 3][..nodes.len().min(3)]), ids(nodes));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unused_disk_needs_a_majority_without_itself_or_everybody() {
+    fn a_node_with_an_unused_disk_waits_for_an_intact_majority_or_for_all_voters() {
         assert_eq!(
             waits_for(UNUSED, (3, 3), &[(3, INTACT)]),
             [2],

@@ -25,7 +25,7 @@ pub enum PlacementError {
     Letters { code: ReplicaCode, same_rack: usize, other_racks: usize },
     #[error("{code}: rack {rack} would hold two of the copies that belong in different racks")]
     RackTwice { code: ReplicaCode, rack: String },
-    #[error("datacenter {0} can't hold a mirror: it is not a member, the owner itself, or named twice")]
+    #[error("datacenter {0} can't hold a mirror: it owns the volume, is not a member, or is named twice")]
     Mirror(DatacenterId),
     #[error("datacenter {0} is not in the tree")]
     UnknownDatacenter(DatacenterId),

@@ -3,8 +3,8 @@
 //!
 //! Each call changes a few groups. In each group it adds, removes or replaces one node, or changes the leader. The
 //! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, and then leaving
-//! nodes. Next, each group is grown or shrunk to the size that the nodes allow. Finally, replicas and preferred leaders
-//! are balanced over the nodes.
+//! nodes. Next, each group is grown or shrunk to the right size for the number of nodes. Finally, replicas and
+//! preferred leaders are balanced over the nodes.
 //!
 //! Invariants: a group that has lost its majority is left as it is, because raft can't change it; one call removes at
 //! most half of a group's existing replicas; as long as at least three nodes stay in the datacenter, no group shrinks
@@ -26,7 +26,7 @@ pub const PARTITIONS_CHANGED_MAX: usize = 8;
 /// The members of the raft groups of a datacenter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupPlan {
-    /// The voters of the control group and of the catalog. The first one should lead them.
+    /// The voters of the control group and of the catalog. The first voter is the preferred leader of both groups.
     pub control: Vec<NodeId>,
     /// The other nodes, which replicate both groups without a vote.
     pub learners: Vec<NodeId>,
@@ -59,10 +59,10 @@ pub enum GroupStanding {
     Joining,
     /// The node takes part in groups, and stays in the datacenter.
     Member,
-    /// It is running, and its replicas move to other nodes.
+    /// The node is running, and its replicas move to other nodes.
     Leaving,
-    /// It does not run and will never return. A node that is missing from the `nodes` of `plan_groups` also counts as
-    /// lost.
+    /// The node does not run and will never return. A node also counts as lost if it is missing from the `nodes`
+    /// argument of `plan_groups`.
     Lost,
 }
 
@@ -94,7 +94,7 @@ struct Planner<'n> {
     members: BTreeSet<NodeId>,
     /// The number of members once the joining nodes have joined.
     members_expected: usize,
-    /// How many partitions each running node has a replica of.
+    /// The number of partition replicas on each running node.
     held: BTreeMap<NodeId, usize>,
 }
 
@@ -191,9 +191,9 @@ impl<'n> Planner<'n> {
         }
     }
 
-    /// The next change that moves a group's replicas to nodes that stay, or brings their number into `wanted`. The
-    /// lower bound of `wanted` is the group size for the current members. The upper bound also counts the joining
-    /// nodes.
+    /// Returns the next change for a group. The change either moves a replica off a lost or leaving node, or brings the
+    /// number of replicas closer to the range `wanted`. The lower bound of `wanted` is the group size for the current
+    /// members. The upper bound also counts the joining nodes.
     fn next_change(
         &self,
         replicas: &[NodeId],
@@ -221,7 +221,7 @@ impl<'n> Planner<'n> {
         let successor = |left_out| if is_surplus { None } else { candidate(left_out) };
         if lost.is_some() {
             let add = successor(lost);
-            // If the replica is needed and no member can take it, wait for a joining node.
+            // If the lost replica must be replaced but no member is available, wait for a joining node.
             return (is_surplus || add.is_some()).then_some(Change { remove: lost, add, urgency: Urgency::Lost });
         }
         let leaving = replicas.iter().copied().find(|node| !self.members.contains(node));
@@ -240,8 +240,9 @@ impl<'n> Planner<'n> {
             return candidate(None).map(|node| Change { remove: None, add: Some(node), urgency });
         }
         if is_surplus {
-            // Remove one replica. Prefer one that shares its rack with another replica, and then the node with the most
-            // replicas. On a tie, remove the later one in the list, because the first voter leads the control group.
+            // Remove one replica. Prefer a replica that shares its rack with another replica. Among those, prefer the
+            // replica on the node with the highest load. On a tie, remove the replica that is later in the list,
+            // because the first voter leads the control group.
             let others = replicas.iter().copied().enumerate();
             let surplus = others.max_by_key(|(place, node)| {
                 (racks_without(Some(*node)).contains(self.running[node]), load(*node), *place)
@@ -251,8 +252,8 @@ impl<'n> Planner<'n> {
         None
     }
 
-    /// Moves replicas from the nodes with the most to those with the fewest, until the counts differ by at most one.
-    /// Returns whether a replica moved.
+    /// Moves replicas from the node with the most replicas to the node with the fewest, until the counts differ by at
+    /// most one. Returns whether a replica moved.
     fn balance_replicas(&mut self) -> bool {
         let mut changed = BTreeSet::new();
         while changed.len() < PARTITIONS_CHANGED_MAX {
@@ -268,7 +269,8 @@ impl<'n> Planner<'n> {
                 let is_movable = replicas.contains(&from) && !replicas.contains(&to);
                 is_movable && !changed.contains(partition) && self.is_whole(replicas)
             });
-            // Prefer the partition whose rack spread improves most. On a tie, prefer one that `from` does not lead.
+            // Prefer the partition whose rack spread improves most. On a tie, prefer a partition that `from` does not
+            // lead.
             let best = movable.min_by_key(|partition| {
                 let group = &self.plan.partitions[*partition];
                 (self.repeated_racks_change(&group.replicas, from, to), group.leader == from, *partition)
@@ -286,7 +288,8 @@ impl<'n> Planner<'n> {
         replicas.iter().all(|node| self.members.contains(node))
     }
 
-    /// By how much a move changes the number of replicas that share their rack with another one.
+    /// Returns how a move from `from` to `to` changes the number of replicas that share a rack. A negative result means
+    /// that the group would span more racks.
     fn repeated_racks_change(&self, replicas: &[NodeId], from: NodeId, to: NodeId) -> isize {
         let repeated = |moved: bool| {
             let nodes = replicas.iter().map(|node| if moved && *node == from { to } else { *node });
@@ -337,8 +340,8 @@ impl<'n> Planner<'n> {
         led
     }
 
-    /// Changes preferred leaders until the numbers of partitions that the nodes lead differ by at most one. No data
-    /// moves.
+    /// Changes preferred leaders until all nodes lead the same number of partitions, with a difference of at most one.
+    /// No data moves.
     fn balance_leaders(&mut self) {
         while let Some(path) = self.shorter_lead() {
             for (partition, leader) in path {
@@ -348,7 +351,8 @@ impl<'n> Planner<'n> {
     }
 
     /// A chain of leader changes that shifts one leadership from a busy node to a node that leads at least two
-    /// partitions fewer. Each node in between gains one partition and gives up another.
+    /// partitions fewer. Each node in the middle of the chain takes over the leadership of one partition and gives up
+    /// the leadership of another.
     fn shorter_lead(&self) -> Option<Vec<(usize, NodeId)>> {
         let led = self.led();
         let mut busiest: Vec<NodeId> = led.keys().copied().collect();

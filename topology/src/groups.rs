@@ -4,9 +4,9 @@
 //! This placement is used to bootstrap the groups. It is deterministic, so every node that knows the members computes
 //! the same groups. A peer in another datacenter therefore knows which node to query.
 //!
-//! Invariants: a group names no node twice; the numbers of replicas on any two nodes differ by at most one, and so do
-//! the numbers of leaders; a group consists of consecutive nodes of one circular list. That list takes one node from
-//! each rack in turn, and skips a rack once all of its nodes are listed.
+//! Invariants: a group names no node twice; the replica counts of any two nodes differ by at most one, and so do their
+//! leader counts; a group consists of consecutive nodes of one circular list. That list takes one node from each rack
+//! in turn, and skips a rack once all nodes of that rack have been taken.
 
 use std::collections::BTreeMap;
 
@@ -51,8 +51,8 @@ pub fn control_voters(members: &[Member]) -> Vec<NodeId> {
     voters
 }
 
-/// The replicas of `partitions` partitions, indexed by partition. Each is on three nodes, or on all nodes if there are
-/// fewer.
+/// Returns the group of each partition, indexed by partition number. Each group has three nodes, or all nodes if the
+/// datacenter has fewer than three.
 #[must_use]
 pub fn partition_groups(members: &[Member], partitions: u16) -> Vec<Group> {
     let nodes = interleaved(members);
@@ -63,7 +63,7 @@ pub fn partition_groups(members: &[Member], partitions: u16) -> Vec<Group> {
     let mut led: BTreeMap<NodeId, usize> = nodes.iter().map(|node| (*node, 0)).collect();
     (0..usize::from(partitions))
         .map(|partition| {
-            // Round-robin, so that no node is ever more than one replica ahead.
+            // Round-robin, so that the replica counts of any two nodes differ by at most one.
             let dealt: Vec<NodeId> =
                 (0..replicas).map(|replica| nodes[(partition * replicas + replica) % nodes.len()]).collect();
             let leader = *dealt.iter().min_by_key(|node| led[node]).expect("at least one replica");

@@ -3,10 +3,10 @@
 //!
 //! One policy both selects and validates placements. The crate also has the planners for repair, for moving raft groups
 //! and for verifying volumes. It does not track which nodes are alive. Its results are proposals: only the control
-//! group (the raft group that stores a datacenter's topology) commits them.
+//! group commits them. The control group is the raft group that stores a datacenter's topology.
 //!
-//! Invariants: a placement meets the digits of its code exactly, and is never silently degraded; a refusal names what
-//! is missing; the same tree gives the same result everywhere.
+//! Invariants: a placement has exactly the copies that its replica code specifies, and is never silently degraded; a
+//! refusal names what is missing; the same tree gives the same result everywhere.
 
 mod confirmation;
 mod error;

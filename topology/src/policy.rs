@@ -1,11 +1,11 @@
 //! The placement policy of a replica code: it selects sets of replicas, and checks whether a given set meets the code.
 //!
 //! A replica code `xyz` counts the copies in addition to the primary. `x` is the number of mirrors in other
-//! datacenters, which must be members of the cluster. `y` is the number of copies in other racks, one per rack. `z` is
-//! the number of copies on other nodes of the primary's rack. `y` and `z` are checked against the live nodes (rule
-//! `code-fits-machines`).
+//! datacenters. These datacenters must be members of the cluster. `y` is the number of copies in other racks, one per
+//! rack. `z` is the number of copies on other nodes of the primary's rack. `y` and `z` are checked against the live
+//! nodes (rule `code-fits-machines`).
 //!
-//! Invariants: whatever `select_*` returns passes `validate_*`; a refusal means that no set exists.
+//! Invariants: whatever `select_*` returns passes `validate_*`; if `select_*` fails, no valid set exists.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -100,8 +100,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Selects the datacenters that mirror the `counter`-th volume of `owner`, sorted by id. Consecutive counters
-    /// rotate over the other members, so that each member holds an equal share of the mirrors.
+    /// Selects the datacenters that mirror the `counter`-th volume of `owner`, sorted by id. The selection rotates
+    /// through the other members as `counter` increases, so that each member holds an equal share of the mirrors.
     ///
     /// # Errors
     /// `Datacenters` when the cluster has too few other members for x.
@@ -157,8 +157,8 @@ impl Policy {
         racks.filter(|candidates| !candidates.nodes.is_empty()).collect()
     }
 
-    /// Selects the rack for the primary and its z neighbours. This is the rack of `primary` if given. Otherwise, of the
-    /// racks with enough usable nodes, it is the one that contains the node with the most free space.
+    /// Selects the rack for the primary and its z neighbours. This is the rack of `primary` if given. Otherwise only
+    /// racks with enough usable nodes are considered, and the rack of the node with the most free space is selected.
     fn select_rack<'r, 'a>(
         &self,
         place: &Datacenter,

@@ -1,14 +1,15 @@
 //! The repair planner: computes a short list of steps from the state of a datacenter and its replica codes. It does no
 //! I/O.
 //!
-//! It replaces lost replicas, moves data off nodes that are draining or leaving, and balances data across nodes. It
-//! does not execute steps, and does not remember them: a step that was committed is part of the next state.
+//! The steps replace lost replicas, move data off nodes that are draining or leaving, and balance data across nodes.
+//! The planner does not execute the steps. It does not remember them either, because a committed step is part of the
+//! state that the next plan is computed from.
 //!
 //! Invariants:
 //! - No step reduces the number of complete replicas. A new copy must be complete before it replaces a replica, and a
 //!   file is dropped only when its replacement is complete (`old-mirror-counts`).
-//! - Without further faults, repeated planning terminates. Every replica code that the live nodes can satisfy is then
-//!   satisfied.
+//! - Without further faults, repeated planning terminates. At that point, every replica code is satisfied, as long as
+//!   the live nodes can satisfy it.
 //! - The same state gives the same plan.
 
 use std::cmp::Reverse;
@@ -37,9 +38,11 @@ pub struct RepairNode {
     pub standing: Standing,
     /// The node was declared lost, and will never return.
     pub lost: bool,
-    /// It receives no new data, and its data is moved. Its open volumes are sealed if other nodes can host new ones.
+    /// The node receives no new data, and its data is moved to other nodes. Its open volumes are sealed if other nodes
+    /// can host new volumes.
     pub draining: bool,
-    /// The node is being removed. It drains, and its open volumes are sealed even if no other nodes can host new ones.
+    /// The node is being removed. It drains, and its open volumes are sealed even if no other nodes can host new
+    /// volumes.
     pub leaving: bool,
     /// The disk space that is available for replicas.
     pub free_bytes: u64,
@@ -64,12 +67,12 @@ pub struct RepairVolume {
     pub replicas: Vec<NodeId>,
 }
 
-/// The progress of the mirror of another datacenter's volume.
+/// The progress of a mirror, which is the local copy of another datacenter's volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MirrorStage {
-    /// The volume is still open, or its last bytes have not arrived. `caught_up` means that the mirror's node has
-    /// reached this datacenter's committed data watermark for the source datacenter. The mirror then has all bytes that
-    /// count as durable here.
+    /// The volume is still open, or its last bytes have not arrived. This datacenter commits a data watermark for the
+    /// datacenter that owns the volume. `caught_up` means that the node with the mirror has reached this watermark. The
+    /// mirror then has all bytes that count as durable here.
     Growing { caught_up: bool },
     /// The volume is sealed, and all of it is here.
     Whole,
@@ -92,14 +95,14 @@ pub struct RunningCopy {
     pub to: NodeId,
 }
 
-/// A file that is replaced by a file on another node, or will be once that file is complete.
+/// A volume file that has a replacement on another node. The replacement may not be complete yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplacedFile {
     pub volume: VolumeId,
     pub node: NodeId,
     /// The file contained the complete volume.
     pub whole: bool,
-    /// Its node has been instructed to delete it.
+    /// The node has been instructed to delete the file.
     pub dropped: bool,
 }
 
@@ -164,7 +167,8 @@ pub fn plan_repair_planted(plant: impl Plant, state: &RepairState, budget: Repai
     steps
 }
 
-/// Two nodes count as balanced if their stored bytes differ by at most 1/`UNEVEN_SHARE` of the bytes on the fuller one.
+/// Two nodes count as balanced if the difference in their stored bytes is at most 1/`UNEVEN_SHARE` of the bytes on the
+/// fuller node.
 const UNEVEN_SHARE: u64 = 10;
 /// How many of the fullest and of the emptiest nodes are considered for one move.
 const BALANCED_NODES_MAX: usize = 4;
@@ -175,15 +179,15 @@ const FREE_BYTES_STEP: u64 = 1 << 30;
 struct Planner<'a> {
     state: &'a RepairState,
     copies: BTreeMap<VolumeId, RunningCopy>,
-    /// Files whose nodes have been instructed to delete them.
+    /// The files that nodes have been instructed to delete.
     dropped: BTreeSet<(VolumeId, NodeId)>,
 }
 
 /// A volume with a replica that must be replaced. The sort order puts the most urgent first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Need {
-    /// Whether this is only a move, with no copy missing: a node is draining, or the replicas are not in the racks that
-    /// the code requires.
+    /// Whether no copy is missing and a replica only has to move. A replica moves if its node is draining, or if the
+    /// replicas are not in the racks that the replica code requires.
     is_move: bool,
     copies_left: usize,
     volume: VolumeId,
@@ -249,8 +253,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether an open volume must be sealed because one of its nodes is leaving or draining. If the node is draining
-    /// but not leaving, the volume is sealed only if other nodes can host a new volume. Without such nodes, sealing it
-    /// would stop all writes.
+    /// but not leaving, the volume is sealed only if other nodes can host a new volume. If no other nodes can, sealing
+    /// the open volume would stop all writes.
     fn is_to_be_vacated(&self, volume: &RepairVolume) -> bool {
         let has_other_place = || {
             let usable = self.state.nodes.iter().filter(|(id, node)| node.free_bytes > 0 && self.takes_copies(**id));
@@ -290,8 +294,8 @@ impl<'a> Planner<'a> {
                 MirrorStage::Whole | MirrorStage::FetchedAgain if self.state.awaits_node => false,
                 MirrorStage::Whole | MirrorStage::FetchedAgain => self.standing(from) == Standing::Gone || is_emptied,
             };
-            // If the mirror's former node has returned, move the mirror back, because that node still has all of it.
-            // Skip this during balancing, when the mirror was moved away on purpose.
+            // If the mirror's former node has returned, move the mirror back, because that node still has the complete
+            // file. Do not move it back during balancing, because balancing moves mirrors away on purpose.
             let is_fetched = stage == MirrorStage::FetchedAgain && !self.state.balances;
             let back = former.get(&volume).copied().filter(|_| is_fetched);
             let is_free = |node: &NodeId| *node != from && !self.is_to_be_dropped(volume, *node);
@@ -371,8 +375,8 @@ impl<'a> Planner<'a> {
         steps
     }
 
-    /// For each node that accepts new replicas, the bytes of sealed volumes that it will hold once the running
-    /// transfers are complete.
+    /// The total size of the sealed volumes on each node that accepts new replicas. Running transfers are counted as if
+    /// they were complete.
     fn held_bytes(&self) -> BTreeMap<NodeId, u64> {
         let usable = self.state.nodes.keys().filter(|node| self.takes_copies(**node));
         let mut held: BTreeMap<NodeId, u64> = usable.map(|node| (*node, 0)).collect();
@@ -451,8 +455,8 @@ impl<'a> Planner<'a> {
         self.is_met(&RepairVolume { replicas, ..volume.clone() })
     }
 
-    /// Plans moves of complete mirrors from the nodes with the most mirrors to those with the fewest. Only a few move
-    /// at a time, because each is fetched again from its source datacenter.
+    /// Plans moves of complete mirrors from the nodes with the most mirrors to those with the fewest. Only a few
+    /// mirrors move at a time, because each moved mirror is fetched again from its source datacenter.
     fn balance_mirrors(&self, budget: RepairBudget) -> Vec<RepairStep> {
         let usable = self.state.nodes.keys().filter(|node| self.takes_copies(**node));
         let mut held: BTreeMap<NodeId, usize> = usable.map(|node| (*node, 0)).collect();
@@ -577,8 +581,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// The number of replicas that a code requires in the primary's rack, and the number of other racks with one replica
-/// each.
+/// Returns two numbers for a replica code: how many replicas must be in the primary's rack, and how many other racks
+/// must hold one replica each.
 fn wanted(code: ReplicaCode) -> (usize, usize) {
     (usize::from(code.same_rack()) + 1, usize::from(code.other_racks()))
 }

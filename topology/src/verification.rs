@@ -3,7 +3,7 @@
 //!
 //! The files are read in rounds, in the order of their volume ids. A round is spread over `ROUND_PERCENT` of the
 //! verification period, and the next one begins as soon as it ends. Each byte is therefore read again within the
-//! period. The pace is computed from the round's start time and progress, so a round catches up after downtime or when
+//! period. The pace is computed from the round's start time and progress, so a round speeds up after downtime or after
 //! data was added.
 //!
 //! Invariants: a round ends only when every file was read to its end; the same position, files and time give the same
@@ -13,7 +13,7 @@ use meridian_types::VolumeId;
 
 /// The percentage of the verification period that one round takes. The rest is a margin for downtime.
 const ROUND_PERCENT: u64 = 90;
-/// The longest wait for the next step. It is limited, because files may grow meanwhile, which changes the pace.
+/// The longest wait for the next step. Files may grow during a wait, so the pace must be computed again regularly.
 const WAIT_MS_MAX: u64 = 60_000;
 
 /// The file of a volume on this node.
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pace_is_steady_and_a_small_node_rests() {
+    fn a_round_waits_whenever_it_is_ahead_of_schedule() {
         let files = files(&[100, 0, 300]);
         let mut round = VerifyRound::new(0);
         assert_eq!(round.next(&files, 0, PERIOD_MS), VerifyStep::Read { volume: files[0].volume, offset: 0 });

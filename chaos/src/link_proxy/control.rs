@@ -27,8 +27,8 @@ pub enum Flow {
     Open,
     /// Sent bytes wait until the link is open again. This imitates a short outage, after which TCP retransmits them.
     Held,
-    /// Sent bytes are lost, and so are FIN and RST. TCP can't continue after lost bytes, so the connection
-    /// stays silent in that direction, even after the link is healed, until one of its ends closes it.
+    /// Sent bytes are lost, and so are FIN and RST. TCP can't continue after lost bytes, so the connection stays silent
+    /// in that direction until the client or the target closes it. Healing the link does not revive the connection.
     Lost,
 }
 

@@ -19,8 +19,8 @@ use super::counters::DirectionTally;
 use super::pacer::Pacer;
 use super::{BUFFER_SIZE_MAX, Link};
 
-/// Bytes are read and delivered in pieces of at most this size. It is small enough for several connections to share a
-/// slow link fairly.
+/// Bytes are read and delivered in pieces of at most this size. The pieces are small enough for several connections to
+/// share a slow link fairly.
 const PIECE_SIZE_MAX: usize = 16 << 10;
 /// Maximum number of pieces in transit. This bounds the queue even if each piece contains only one byte.
 const PIECES_MAX: usize = 4096;
@@ -66,8 +66,8 @@ impl<'a> Pump<'a> {
         Self { direction, settings: link.settings.subscribe(), tally: link.tally.of(direction), pacer }
     }
 
-    /// Delivers `early`, the bytes received during the handshake, and then all further bytes until the sender closes
-    /// the connection.
+    /// Delivers `early` first, and then all further bytes until the sender closes the connection. `early` holds the
+    /// bytes that were received during the handshake.
     pub async fn carry(self, early: Vec<u8>, from: ReadHalf<'_>, to: WriteHalf<'_>) -> Result<(), Broken> {
         let (sender, receiver) = mpsc::channel(PIECES_MAX);
         let taker = Taker { direction: self.direction, settings: self.settings.clone(), tally: self.tally, sender };

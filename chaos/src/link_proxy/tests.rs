@@ -140,7 +140,7 @@ async fn no_connection_is_established_while_one_direction_is_cut() {
 }
 
 #[tokio::test]
-async fn a_direction_that_lost_bytes_stays_silent() {
+async fn after_losing_bytes_a_connection_delivers_nothing_more_in_that_direction() {
     let line = Line::new().await;
     let (mut client, mut server) = line.pair().await;
     line.proxy.control().set_flow(Direction::Backward, Flow::Lost);
@@ -212,7 +212,7 @@ async fn a_blackhole_accepts_connections_and_never_responds() {
     client.write_all(b"x").await.unwrap();
     assert_eq!(read_bytes(&mut server, 1).await, b"x", "existing connections must keep working");
     line.proxy.control().heal();
-    let (_healthy, _its_server) = line.pair().await; // the target never sees `swallowed`, only this one
+    let (_healthy, _its_server) = line.pair().await; // the target accepts this connection, not `swallowed`
     swallowed.write_all(b"!").await.unwrap();
     line.until(|counters| counters.forward.lost_bytes == 15).await;
     assert!(is_silent(&swallowed));
@@ -276,7 +276,7 @@ async fn a_cut_link_buffers_a_bounded_number_of_bytes_without_loss() {
 }
 
 #[tokio::test]
-async fn missing_target_resets_and_proxy_shutdown_closes_connections() {
+async fn connections_are_reset_if_the_target_is_down_and_closed_when_the_proxy_stops() {
     let line = Line::new().await;
     let address: SocketAddr = line.proxy.address();
     let (mut client, mut server) = line.pair().await;

@@ -1,4 +1,5 @@
-//! Tests of sealed datagrams: their exact bytes, and how corrupted, truncated, replayed or reordered ones are handled.
+//! Tests of sealed (encrypted and authenticated) datagrams. They check the exact bytes, and the handling of corrupted,
+//! truncated, replayed and reordered datagrams.
 
 use proptest::collection::vec;
 use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
@@ -82,7 +83,7 @@ fn sealed_datagrams_do_not_contain_plaintext() {
 }
 
 #[test]
-fn another_key_cluster_or_version_is_dropped_and_counted() {
+fn datagrams_with_a_wrong_key_or_cluster_or_an_invalid_header_are_dropped() {
     let datagram = seal_one(&mut sealer(9, 1), b"x");
     let mut other_key = Opener::new(&key(2), ClusterId([5; 16]), sender(1, 1), CLOCK_DIFFERENCE_MS);
     assert_eq!(open(&mut other_key, &datagram), Err(DropReason::Unsealed));
@@ -140,7 +141,7 @@ fn a_replayed_datagram_is_dropped() {
 }
 
 #[test]
-fn datagrams_of_an_earlier_incarnation_are_dropped() {
+fn datagrams_from_before_a_restart_of_the_sender_are_dropped() {
     let mut opener = opener();
     let (before, after) = (seal_one(&mut sealer(9, 1), b"old"), seal_one(&mut sealer(9, 2), b"new"));
     assert_eq!(open(&mut opener, &after), Ok(Some(b"new".to_vec())));
@@ -148,7 +149,7 @@ fn datagrams_of_an_earlier_incarnation_are_dropped() {
 }
 
 #[test]
-fn reflected_datagrams_are_dropped() {
+fn a_node_drops_its_own_datagrams() {
     assert_eq!(open(&mut opener(), &seal_one(&mut sealer(1, 1), b"x")), Err(DropReason::Replayed));
 }
 
@@ -166,7 +167,7 @@ fn datagrams_with_a_skewed_timestamp_are_dropped() {
 }
 
 #[test]
-fn a_bad_datagram_does_not_move_the_window() {
+fn a_corrupted_datagram_does_not_advance_the_replay_window() {
     let (mut opener, mut sealer) = (opener(), sealer(9, 1));
     let good = seal_one(&mut sealer, b"x");
     let mut flipped = good.clone();
@@ -200,8 +201,8 @@ fn fragments_of_different_messages_are_not_mixed() {
     let second = sealer.seal(now(), &vec![2; MESSAGE_SIZE_MAX]).unwrap();
     let mut opener = opener();
     assert_eq!(open(&mut opener, &first[0]), Ok(None));
-    assert_eq!(open(&mut opener, &second[1]), Err(DropReason::Incomplete), "its first part is missing");
-    assert_eq!(open(&mut opener, &first[1]), Err(DropReason::Incomplete), "the message was given up");
+    assert_eq!(open(&mut opener, &second[1]), Err(DropReason::Incomplete), "part 0 of `second` is missing");
+    assert_eq!(open(&mut opener, &first[1]), Err(DropReason::Incomplete), "`first` was already discarded");
     // The next message is not affected.
     let third = sealer.seal(now(), &vec![3; MESSAGE_SIZE_MAX]).unwrap();
     assert_eq!(open(&mut opener, &third[0]), Ok(None));
@@ -253,7 +254,7 @@ proptest! {
 }
 
 #[test]
-fn while_a_key_replaces_another_both_are_accepted() {
+fn the_old_and_the_new_key_are_accepted_during_key_rotation() {
     let (mut old, mut new, mut opener) = (sealer(7, 3), sealer(8, 3), opener());
     new.use_key(&key(2));
     let datagrams = [seal_one(&mut old, b"old"), seal_one(&mut new, b"new")];

@@ -1,7 +1,8 @@
 //! Seals (encrypts) and opens (decrypts) the blocks of one chunk.
 //!
-//! The key belongs to this chunk alone, so the block number can serve as the nonce and is never reused. The key is
-//! derived from the chunk's position and length, so no additional authenticated data (AAD) is needed.
+//! The key belongs to this chunk alone, so the block number can serve as the nonce: no nonce is used twice with the
+//! same key. The key is derived from the chunk's position and length, so no additional authenticated data (AAD) is
+//! needed.
 //!
 //! Invariant: every byte that is returned was authenticated.
 

@@ -21,11 +21,11 @@ const ETAG_LABEL: &[u8] = b"meridian etag 1";
 /// The position of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkPosition {
-    /// The needle that contains it; fids are never reused.
+    /// The needle that contains the chunk; fids are never reused.
     pub fid: Fid,
-    /// The number of its part; 0 in an object without parts.
+    /// The number of the chunk's part; 0 in an object without parts.
     pub part: u16,
-    /// Its number within the part, from 0.
+    /// The chunk's number within the part, from 0.
     pub index: u32,
 }
 
@@ -63,7 +63,7 @@ impl DataKey {
     }
 
     /// Returns a keyed hash of `md5`, the MD5 of the plain bytes. The ETag contains this hash instead of the MD5, so
-    /// that it reveals nothing about the plain bytes.
+    /// that the ETag reveals nothing about the plain bytes.
     pub fn etag(&self, md5: [u8; ETAG_LENGTH]) -> [u8; ETAG_LENGTH] {
         let mut context = hmac::Context::with_key(&self.mac());
         context.update(ETAG_LABEL);

@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-/// Plain bytes of one block.
+/// The number of plaintext bytes in a full block.
 pub const BLOCK_SIZE: u32 = 64 << 10;
 /// Overhead of each block.
 pub const TAG_SIZE: u32 = 16;
@@ -46,8 +46,8 @@ pub struct Window {
     pub take: u32,
 }
 
-/// The blocks that contain `range` of a chunk with `plain` plain bytes. `None` if the range is empty or extends beyond
-/// the end of the chunk.
+/// Finds the blocks that contain `range` of a chunk's plaintext. `plain` is the length of the whole plaintext. `None`
+/// if the range is empty or extends beyond the end of the chunk.
 pub fn window(range: Range<u32>, plain: u32) -> Option<Window> {
     if range.start >= range.end || range.end > plain {
         return None;

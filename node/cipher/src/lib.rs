@@ -9,9 +9,10 @@
 //! This crate generates no random bytes, stores nothing and has no master key: `meridian-object` encrypts the data
 //! keys. docs/formats/encrypted-chunks.md describes the layout.
 //!
-//! Invariants: a nonce is used once under one key, because a chunk's key depends on its fid (its storage address), and
-//! fids are never reused. Decryption fails for bytes of another object, chunk, block or length. Decryption returns data
-//! only if all of it is authentic. Keys are wiped when they are dropped and never shown by `Debug`.
+//! Invariants: a nonce is never used twice with the same key, because a chunk's key depends on its fid (its storage
+//! address), and fids are never reused. Decryption fails if the bytes belong to another object, chunk or block, or if
+//! the chunk's length differs. Decryption returns data only if all of it is authentic. Keys are wiped when they are
+//! dropped and never shown by `Debug`.
 
 mod chunk;
 mod data_key;

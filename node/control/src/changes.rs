@@ -1,9 +1,10 @@
 //! Tracks which volume and mirror rows were changed by commands. A node rereads only these rows, because a full read
 //! would be too slow: there may be 100,000 rows, and commands are applied every second.
 //!
-//! Tracking relies on `ControlState::registry_version`, which each change of such a row increments. The version in the
-//! stored rows is compared with the last version that was tracked. They differ if the state was replaced by a copy from
-//! another node. No commands were applied in that case, so the changes are unknown.
+//! Tracking relies on `ControlState::registry_version`, which increases whenever a volume or mirror row changes. The
+//! version in the stored rows is compared with the last version that was tracked. The two versions differ if the state
+//! was replaced by a copy from another node. In that case this node did not apply the commands itself, so it does not
+//! know which rows they changed.
 //!
 //! Invariant: the changes between two versions are either known completely or reported as unknown.
 
@@ -20,10 +21,11 @@ use crate::records::{MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
 
 /// The prefixes of the rows that are tracked.
 pub(crate) const NOTED: [u8; 2] = [VOLUMES, MIRRORS];
-/// Maximum number of tracked changes. Beyond it, tracking is reset, because rereading all rows costs no more.
+/// Maximum number of tracked changes. Above this limit, tracking is reset, because rereading all rows is then no more
+/// expensive than rereading the changed rows.
 const CHANGES_MAX: usize = 10_000;
 
-/// The version of the volumes and mirrors in a view.
+/// Reads `ControlState::registry_version` from `kv`.
 pub(crate) fn registry_version(kv: &dyn KvRead) -> Result<u64, RowError> {
     Ok(match Row::read(kv, STATE_KEY)? {
         Some(Row::State(state)) => state.registry_version,
@@ -65,7 +67,7 @@ pub(crate) struct Changes(Mutex<Noted>);
 struct Noted {
     /// The pair `(from, through)`. `rows` holds all changes after version `from`, up to and including `through`.
     versions: Option<(u64, u64)>,
-    /// The version that each change led to, and the row's key.
+    /// For each change: the version after the change, and the key of the changed row.
     rows: VecDeque<(u64, Vec<u8>)>,
 }
 
@@ -89,8 +91,8 @@ impl Changes {
         }
     }
 
-    /// The keys of the rows that changed after version `known` and up to `now`; `None` if that is not known. Changes up
-    /// to `known` are discarded.
+    /// The keys of the rows that changed after version `known`, up to and including version `now`. Returns `None` if
+    /// these changes were not tracked. Discards the changes up to version `known`.
     pub(crate) fn between(&self, known: u64, now: u64) -> Option<BTreeSet<Vec<u8>>> {
         if known == now {
             return Some(BTreeSet::new());
@@ -121,16 +123,16 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_known_from_the_first_command_on_until_the_state_is_replaced() {
+    fn changes_are_tracked_until_the_state_is_replaced() {
         let changes = Changes::default();
         assert_eq!((between(&changes, 3, 3), between(&changes, 3, 4)), (Some(keys(b"")), None));
         changes.note((3, 4), keys(b"a").iter());
         changes.note((4, 4), keys(b"a").iter());
         changes.note((4, 5), keys(b"bc").iter());
         assert_eq!(between(&changes, 2, 5), None);
-        assert_eq!(between(&changes, 3, 4), Some(keys(b"a")), "the second command is not visible yet");
+        assert_eq!(between(&changes, 3, 4), Some(keys(b"a")), "version 5 must not be included");
         assert_eq!(between(&changes, 4, 5), Some(keys(b"bc")));
-        assert_eq!(between(&changes, 5, 9), None, "a copy of another node's state");
+        assert_eq!(between(&changes, 5, 9), None, "version 9 was copied from another node");
         changes.note((9, 10), keys(b"d").iter());
         assert_eq!((between(&changes, 5, 10), between(&changes, 9, 10)), (None, Some(keys(b"d"))));
     }

@@ -1,9 +1,9 @@
 //! The cluster map: the nodes of a datacenter and the members of its raft groups, as one value with a version. This
 //! module is part of the control group's state machine, so it performs no I/O.
 //!
-//! Each datacenter changes only its own map. For each other datacenter it keeps the newest version that it has
-//! received. Every node can therefore find the other datacenters after a restart, even if the nodes in its
-//! configuration are gone.
+//! Each datacenter changes only its own map. It also keeps the newest map that it has received from each other
+//! datacenter. Every node can therefore find the other datacenters after a restart, even if the remote nodes that its
+//! configuration file names no longer exist.
 //!
 //! Invariants:
 //! - The id and the name of a node are never reused. To ensure this, removed nodes stay in the map.
@@ -25,8 +25,8 @@ use crate::records::{
 };
 use crate::{ControlError, NodeInfo};
 
-/// The lifecycle state of a node in its datacenter. It only moves forward, except that `Leaving` may return to
-/// `Member`.
+/// The lifecycle state of a node in its datacenter. The state changes only in the order of the variants, except that
+/// `Leaving` may return to `Member`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NodeState {
     /// Added, and not started yet.
@@ -52,7 +52,7 @@ impl NodeState {
 /// Where a node is reached. Addresses are `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeAddresses {
-    /// The node's name, rack and addresses inside its datacenter. Its certificate contains the same name.
+    /// The node's name, rack and addresses inside its datacenter. The node's certificate contains the same name.
     pub info: NodeInfo,
     pub gossip: String,
     /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port.
@@ -204,7 +204,7 @@ pub(crate) fn learn(
 }
 
 /// Adds a node under an id that no other node has ever had. Until the node has started, a repeated command returns the
-/// same id and changes nothing. After that, it is refused with `NameTaken`.
+/// same id and changes nothing. After the node has started, a repeated command is refused with `NameTaken`.
 pub(crate) fn add_node(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -252,7 +252,7 @@ pub(crate) fn join(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId, info
     Ok(true)
 }
 
-/// Marks a node as leaving, cancels that, or removes a node that is no longer needed.
+/// Marks a member as leaving, makes a leaving node a member again, or removes a node that is no longer needed.
 pub(crate) fn set_node_state(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -296,7 +296,8 @@ pub(crate) fn set_node_state(
 }
 
 /// Whether a node is still needed. It is needed while it holds a volume, a mirror, or a replaced file that has not been
-/// deleted yet. It is also needed while a volume is being copied to it, or to another node that replaces it.
+/// deleted yet. A node is also needed while a volume is being copied to it, or while its replica of a volume is being
+/// replaced by a copy on another node.
 fn is_needed(view: &Overlay<'_>, node: NodeId) -> Result<bool, Failure> {
     let (first, end) = replaced_files_of(node);
     if !Row::read_between(view, &first, &end)?.is_empty() {
@@ -328,7 +329,7 @@ pub(crate) fn lose(view: &mut Overlay<'_>, own: DatacenterId, node: NodeId) -> R
 }
 
 /// Sets the voters of the raft groups. Each node then carries out the change. The command is refused if the map has
-/// changed since this change was planned (`steps-name-their-plan`).
+/// changed since the new voters were planned (`steps-name-their-plan`).
 pub(crate) fn set_groups(
     view: &mut Overlay<'_>,
     state: ControlState,

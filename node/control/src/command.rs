@@ -25,8 +25,8 @@ const RESPONSE_VERSION: u8 = 1;
 /// A change of the control group's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Registers a node that has started. Its boot counter must be above the registered one, unless the command is a
-    /// retry with the same session and counter (rollback-detected).
+    /// Registers a node that has started. The node's boot counter must be greater than at its previous registration,
+    /// unless the command is a retry with the same session and counter (rollback-detected).
     RegisterNode { node: NodeId, info: NodeInfo, boot_counter: u64, session: RequestId },
     /// Records the boot counter of a node of another datacenter. Refused if the counter has decreased within one
     /// incarnation (rollback-detected).
@@ -48,7 +48,8 @@ pub enum Command {
     /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). The volume's
     /// epoch is incremented. Repeating the same command changes nothing.
     BeginSeal { volume: VolumeId, epoch: Epoch },
-    /// Sets the final length of the volume. Every complete replica of `epoch` that replied has at least `length` bytes.
+    /// Sets the final length of the volume. Every complete replica that replied to the seal in `epoch` has at least
+    /// `length` bytes.
     FinishSeal { volume: VolumeId, epoch: Epoch, length: u64 },
     /// Promises that no further volume is created with a stamp at or below `at` (closed-before-watermark).
     CloseRegistry { at: Timestamp },
@@ -60,19 +61,20 @@ pub enum Command {
     AssignMirrors { volumes: Vec<VolumeId>, node: NodeId },
     /// Stops or resumes the placement of new volumes on a node.
     DrainNode { node: NodeId, draining: bool },
-    /// The disks of this datacenter were restored from an older copy (ids-issued-once, rollback-detected). Every volume
-    /// of `node` that could accept appends is fenced and will be sealed. Volume ids and needle keys continue far above
-    /// any that may have been issued in the lost period. Takes effect once per incarnation.
+    /// The disks of this datacenter were restored from an older copy (ids-issued-once, rollback-detected). The volumes
+    /// of `node` that could still accept appends are fenced and will be sealed. The counters for volume ids and needle
+    /// keys jump far ahead, past any value that may have been issued after the copy was made. Takes effect once per
+    /// incarnation.
     Renew { node: NodeId, incarnation: Incarnation },
-    /// Moves the listed mirrors from the node `from`, which is gone, to `to`. Mirrors on other nodes are skipped. The
-    /// replication progress of `to` is reset to zero, because it does not have these mirrors yet.
+    /// Reassigns the listed mirrors to the node `to`, because their node `from` is gone. Mirrors on other nodes are
+    /// skipped. The replication progress of `to` is reset to zero, because it does not have these mirrors yet.
     MoveMirrors { volumes: Vec<VolumeId>, from: NodeId, to: NodeId },
-    /// Seals a volume that is still `Creating`. It never accepted an append, so its final length is the size of its
-    /// header. This is needed if some of its nodes failed to create their files, or if the node that was creating the
-    /// volume is gone.
+    /// Seals a volume that is still `Creating`. The volume never accepted an append, so its final length is the size of
+    /// its header. The command is needed if some replicas failed to create their files, or if the node that was
+    /// creating the volume is gone.
     AbandonVolume { volume: VolumeId },
-    /// Every node understands the versions of commands and rows up to `to`: from now on these versions may be used, and
-    /// a node with an older release refuses to start.
+    /// Records that every node supports the feature level `to`. From now on, the command and row formats of that level
+    /// may be used, and a node with an older release refuses to start.
     RaiseFeatureLevel { to: FeatureLevel },
     /// Begins to copy a sealed volume to another node. Refused if the volume's replicas have changed since the copy was
     /// planned.
@@ -116,9 +118,9 @@ pub enum Command {
     },
     /// Drops each listed volume whose blobs have all expired by the time `at`.
     DropExpired { volumes: Vec<VolumeId>, at: Timestamp },
-    /// All disks of this datacenter were lost, and its raft groups were created again. Volume ids and needle keys
-    /// continue above any that an earlier incarnation can have issued. No volume is created until the volumes that
-    /// other datacenters mirror are known. Takes effect once per incarnation.
+    /// All disks of this datacenter were lost, and its raft groups were created again. The counters for volume ids and
+    /// needle keys jump past any value that an earlier incarnation can have issued. No volume is created until this
+    /// datacenter knows which of its old volumes have mirrors in other datacenters. Takes effect once per incarnation.
     FoundAgain { incarnation: Incarnation, began: Timestamp },
     /// Registers volumes that survive only as mirrors in other datacenters. Each is sealed at the length of its longest
     /// mirror. Refused once the rebuild has passed `RebuildStage::Volumes`.
@@ -188,8 +190,8 @@ pub enum Refusal {
     OwnWatermark,
     /// More volumes in one command than `MIRRORS_IN_COMMAND_MAX`.
     TooManyMirrors,
-    /// The command was planned on replicas or a cluster map that have since changed, or it copies to a node that
-    /// accepts no copies.
+    /// The replicas or the cluster map have changed since the command was planned, or the target node of a copy accepts
+    /// no copies.
     StalePlan,
     /// The node was removed permanently.
     NodeRemoved,
@@ -199,7 +201,7 @@ pub enum Refusal {
     NameTaken,
     /// Volumes already exist for too many different TTLs, or the requested TTL is too long.
     TooManyTtls,
-    /// All disks of this datacenter were lost, and it does not know yet which volumes existed.
+    /// All disks of this datacenter were lost, and the control group does not know yet which volumes existed.
     Rebuilding,
 }
 

@@ -1,6 +1,6 @@
-//! What `Control` knows about the datacenters of the cluster. It keeps the cluster maps of all of them, and places
-//! mirrors of new volumes only in the members, the datacenters that are neither joining nor leaving. Both the set of
-//! all datacenters and the set of members change while the node runs.
+//! What `Control` knows about the datacenters of the cluster. `Control` keeps the cluster map of every datacenter, but
+//! places mirrors of new volumes only in members. A member is a datacenter that is neither joining nor leaving. Both
+//! the set of all datacenters and the set of members change while the node runs.
 //!
 //! The catalog decides membership. This module only holds the membership that was last passed to it. Invariant: a new
 //! volume gets mirrors only in members, never in a datacenter that is joining or leaving (code-fits-machines).
@@ -30,7 +30,8 @@ impl Control {
         self.inner.writable.place.set_datacenters(known);
     }
 
-    /// Whether a datacenter is part of the cluster, this one included.
+    /// Whether `datacenter` is part of the cluster. The local datacenter counts, and so does a datacenter that is
+    /// joining or leaving.
     pub fn is_member(&self, datacenter: DatacenterId) -> bool {
         self.inner.writable.place.datacenters().all.contains(&datacenter)
     }

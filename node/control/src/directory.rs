@@ -1,6 +1,7 @@
 //! Looks up the replicas of a volume in the control group, for `node/volume-replicas`.
 //!
-//! Invariants: results come from what this node has applied; after `Control` is dropped, lookups find nothing.
+//! Invariants: results come from this node's own copy of the registry; after `Control` is dropped, lookups find
+//! nothing.
 
 use std::sync::Weak;
 

@@ -2,14 +2,14 @@
 //! performs no I/O.
 //!
 //! Each node reports the sealed volumes that are empty on its disk. When the last replica has reported, the volume is
-//! dropped, and all of its nodes may delete their files. Other datacenters see in the volume's record that it is
-//! dropped, and drop their mirrors the same way.
+//! dropped, and all of its nodes may delete their files. Other datacenters see in the volume's record that the volume
+//! is dropped. They then drop their mirrors of the volume, and delete those files too.
 //!
 //! Invariants:
 //! - A volume is dropped only when every replica has reported that it is empty. A delete is never undone, so an empty
 //!   replica stays empty.
 //! - A dropped volume keeps its record, so its id stays known. Late reads and deletes find no needle.
-//! - A node deletes a file only after a committed row says so (`rows-delete-files`).
+//! - A node deletes a file only after a row that orders the deletion has been committed (`rows-delete-files`).
 
 use meridian_index::kv::Overlay;
 use meridian_types::{DatacenterId, NodeId, VolumeId};
@@ -77,7 +77,7 @@ pub(crate) fn drop_volume(view: &mut Overlay<'_>, mut volume: VolumeRecord) -> R
     Ok(())
 }
 
-/// Drops the mirrors on `node` of volumes that were dropped by the datacenters that own them.
+/// Drops the mirrors of `volumes` on `node`. Each of these volumes was already dropped by the datacenter that owns it.
 pub(crate) fn drop_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,
@@ -117,7 +117,7 @@ mod tests {
             Response::decode(&response).unwrap()
         }
 
-        /// Registers nodes 1 to 3, and a volume on the first two. The volume is not sealed yet.
+        /// Registers nodes 1 to 3, and creates a volume on nodes 1 and 2. The volume is not sealed yet.
         fn new() -> (Self, VolumeId) {
             let mut group = Self(MemoryKv::new());
             for node in 1..=3 {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_is_dropped_with_its_volume_and_no_other() {
+    fn dropping_a_mirror_leaves_other_mirrors_in_place() {
         let (mut group, own) = Group::new();
         let [gone, kept] = [7, 8].map(|counter| VolumeId::new(counter, DatacenterId::new(1).unwrap()).unwrap());
         group.apply(Command::AssignMirrors { volumes: vec![gone, kept], node: NodeId(2) });

@@ -46,14 +46,15 @@ pub enum ControlError {
     NoSuchVolume { volume: VolumeId },
     #[error("no more ids are left in this datacenter")]
     IdsExhausted,
-    /// The group refused a command that should not have been sent. The cause is a bug, or a race that a retry resolves.
+    /// The group refused a command that should not have been sent. The cause is a bug or a race. After a race, a retry
+    /// resolves the error.
     #[error("the control group refused: {0:?}")]
     Refused(crate::Refusal),
     #[error("the clock can't issue a stamp: {reason}")]
     Clock { reason: String },
     #[error(
-        "volume {volume} has {length} bytes here, and {known} were committed once: its disk has lost some; \
-         it stays sealing"
+        "volume {volume} has {length} bytes here, but {known} bytes had been committed: its disk has lost some; \
+         the volume stays in the state `sealing`"
     )]
     LostBytes { volume: VolumeId, length: u64, known: u64 },
     #[error("all replicas of volume {volume} are lost, and the length of its mirrors is not known yet: {reason}")]

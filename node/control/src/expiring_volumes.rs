@@ -1,15 +1,15 @@
-//! Volumes for blobs with a time to live: they are dropped as a whole, without a delete for each blob.
+//! Volumes for blobs with a time to live (TTL). Such a volume is dropped as a whole, without a delete for each blob.
 //!
-//! Such a volume accepts blobs of one time to live. Two times are fixed at its creation: when it stops assigning fids,
-//! and when it expires. Once no blob can be written to it any more, its primary seals it. After its expiry the leader
-//! of the control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
+//! Each volume is created for one TTL. Two times are fixed at its creation: when it stops assigning fids, and when it
+//! expires. The primary seals the volume once no more blobs can be written. After the volume has expired, the leader of
+//! the control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
 //!
 //! Invariants:
 //! - No blob expires after its volume. `node/object` refuses a write that would violate this, so the guarantee does not
 //!   depend on synchronized clocks.
 //! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The leader gets the
 //!   current time by issuing a new stamp. A node whose clock is not trusted can't issue stamps, so it drops nothing.
-//! - A node deletes a file only after a committed row says so (`rows-delete-files`).
+//! - A node deletes a file only after a committed row orders the deletion (`rows-delete-files`).
 //! - The volumes that still assign fids have at most `TTLS_MAX` different TTLs.
 
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ use crate::shell::Inner;
 use crate::space::SPACE_LEVEL;
 use crate::{Control, ControlError, VolumeRecord, VolumeState};
 
-/// Maximum number of different TTLs in use at once. Each costs an open volume on every node that assigns fids.
+/// Maximum number of different TTLs in use at once. Each TTL needs an open volume on every node that assigns fids.
 pub const TTLS_MAX: usize = 100;
 /// The longest time to live, 50 years. A limit is needed because timestamps can't represent times after 2163.
 pub const TTL_MS_MAX: u64 = 50 * 365 * 24 * 3600 * 1000;
@@ -92,7 +92,7 @@ impl Registry {
         VolumeClass { code: record.code, ttl_ms: self.expiries.get(&record.id).map(|expiry| expiry.ttl_ms) }
     }
 
-    /// Whether new fids may still be assigned in a volume. Only its expiry is checked.
+    /// Whether new fids may still be assigned in a volume. This checks only `assigned_until`, not the volume's state.
     pub(crate) fn is_assigned(&self, volume: VolumeId, now: Timestamp) -> bool {
         self.expiries.get(&volume).is_none_or(|expiry| now < expiry.assigned_until)
     }
@@ -124,7 +124,7 @@ pub(crate) fn drop_expired(
     for id in volumes {
         let is_over = matches!(Row::read(view, &expiry_key(id))?, Some(Row::Expiry(expiry)) if expiry.is_over(at));
         let Ok(volume) = read_volume(view, id) else { continue };
-        // A copy in progress must finish first.
+        // A volume is not dropped while it is being copied.
         if is_over && volume.state == VolumeState::Sealed && Row::read(view, &copy_key(id))?.is_none() {
             drop_volume(view, volume)?;
         }
@@ -170,7 +170,7 @@ impl Control {
         }
     }
 
-    /// The expiry of a volume of this datacenter; `None` if its blobs do not expire, and for a dropped volume.
+    /// The expiry of a volume of this datacenter; `None` if the volume was dropped or its blobs do not expire.
     pub fn volume_expiry(&self, volume: VolumeId) -> Option<VolumeExpiry> {
         self.inner.registry().expiries.get(&volume).copied()
     }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_dropped_only_once_it_is_sealed_and_has_been_over_for_a_while() {
+    fn a_volume_is_dropped_only_when_it_is_sealed_and_the_delay_after_its_expiry_has_passed() {
         let mut group = Group::new();
         let Response::Volume(record) = group.create(TTL_MS, at(0)) else { panic!("no volume") };
         let expiry = group.registry().expiries[&record.id];
@@ -266,7 +266,7 @@ mod tests {
         }
         let refused = Response::Refused(Refusal::TooManyTtls);
         assert_eq!(group.create(TTL_MS / 2, at(1000)), refused);
-        assert!(matches!(group.create(TTL_MS, at(1001)), Response::Volume(_)), "a time to live in use");
+        assert!(matches!(group.create(TTL_MS, at(1001)), Response::Volume(_)), "a TTL in use was refused");
         // Volumes whose fids are no longer assigned do not count towards the limit.
         assert!(matches!(group.create(TTL_MS / 2, at(TTL_MS)), Response::Volume(_)));
         assert_eq!(group.create(TTL_MS_MAX + 1, at(TTL_MS * 1000)), refused);

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - No id is issued twice (ids-issued-once).
-//! - Every local file of a volume of this datacenter has a record.
+//! - Every volume of this datacenter has a record if the surviving node has its file.
 //! - Every volume that another datacenter mirrors has a record. Without the record, that datacenter would wait for the
 //!   volume forever.
 
@@ -38,7 +38,7 @@ pub struct GroupRestart<'a> {
     pub node: NodeId,
     /// The volume files on the surviving node's disk.
     pub files: &'a [VolumeStatus],
-    /// The mirrors that other datacenters hold of this datacenter's volumes.
+    /// The volumes of this datacenter that have mirrors in other datacenters.
     pub kept: &'a BTreeMap<VolumeId, KeptVolume>,
     /// The latest incarnation of the datacenter's logs that any node remembers.
     pub incarnation: Incarnation,
@@ -111,7 +111,7 @@ impl GroupRestart<'_> {
         }
     }
 
-    /// Creates or updates the records of local volume files that are newer than the registry. This happens if the
+    /// Creates or updates the record of each volume whose local file is newer than the registry. A file is newer if the
     /// command that registered, opened or sealed the volume was lost. These volumes will be sealed, because the restart
     /// seals every volume that the node was able to append to.
     fn register_files(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
@@ -154,7 +154,8 @@ impl GroupRestart<'_> {
     }
 
     /// Creates records for volumes that were created while this node was unreachable, and are known only from their
-    /// mirrors. Each is sealed at the length of its longest mirror, and this node fetches it from there.
+    /// mirrors. Each volume is sealed at the length of its longest mirror, and this node fetches the volume from that
+    /// mirror.
     fn register_kept(&self, view: &mut Overlay<'_>) -> Result<BTreeSet<VolumeId>, ControlError> {
         let mut registered = BTreeSet::new();
         for kept in self.kept.values().filter(|kept| kept.volume.datacenter() == self.datacenter) {
@@ -167,8 +168,8 @@ impl GroupRestart<'_> {
         Ok(registered)
     }
 
-    /// Returns lost nodes as placeholders for the other replicas that a code requires. Repair moves these replicas to
-    /// new nodes.
+    /// Returns lost nodes as placeholders for the other replicas that a replica code requires. Repair moves these
+    /// replicas to new nodes.
     fn secondaries(&self, view: &Overlay<'_>, code: ReplicaCode) -> Result<Vec<NodeId>, ControlError> {
         let copies = usize::from(code.other_racks()) + usize::from(code.same_rack());
         let others = self.map(view)?.nodes.into_iter().map(|node| node.id).filter(|node| *node != self.node);
@@ -209,7 +210,7 @@ mod tests {
         Response::decode(&response).unwrap()
     }
 
-    /// Three nodes, a volume on the first and one on the two others.
+    /// A datacenter with three nodes. One volume is on node 1, and a second volume is on nodes 2 and 3.
     fn datacenter() -> MemoryKv {
         let mut kv = MemoryKv::new();
         for node in 1..=3 {
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_node_gets_every_group_and_issues_nothing_again() {
+    fn the_surviving_node_takes_over_every_group_and_reuses_no_id() {
         let mut kv = datacenter();
         let before = Registry::load(&kv as &dyn KvRead).unwrap();
         let restarted = restart(&mut kv);
@@ -276,7 +277,7 @@ mod tests {
 
     /// Without a record, other datacenters would wait for the volume for ever.
     #[test]
-    fn volumes_that_only_mirrors_name_end_where_these_do() {
+    fn a_volume_known_only_from_mirrors_is_sealed_at_the_mirrored_length() {
         let mut kv = datacenter();
         let known = Registry::load(&kv).unwrap().volumes[0].clone();
         let created_meanwhile = kept(900, "101", 2, 5000);

@@ -1,6 +1,6 @@
-//! Describes the mirrors that other datacenters hold of this datacenter's volumes. If this datacenter loses its
-//! registry record of such a volume, the volume is registered again, sealed at the length of its longest mirror
-//! (`one-adopter`). This module performs no I/O.
+//! Describes the volumes of this datacenter that have mirrors in other datacenters. If this datacenter loses the
+//! registry record of such a volume, the volume is registered again. It is then sealed at the length of its longest
+//! mirror (`one-adopter`). This module performs no I/O.
 //!
 //! Invariants: the sealed volume includes every byte that any mirror has; the new epoch is above the epoch of every
 //! mirror, so that a lost primary can't append (seal-keeps-acknowledged).
@@ -27,7 +27,8 @@ pub struct KeptVolume {
 }
 
 impl KeptVolume {
-    /// Merges another datacenter's mirror of the same volume. If the generations differ, the later one counts.
+    /// Merges another datacenter's mirror of the same volume. If the generations differ, only the mirror with the later
+    /// generation is used.
     fn add(&mut self, other: &KeptVolume) {
         if other.generation > self.generation {
             *self = other.clone();
@@ -47,8 +48,8 @@ impl KeptVolume {
     ) -> VolumeRecord {
         let (code, own) = (self.code, self.volume.datacenter());
         let mut mirrors: BTreeSet<DatacenterId> = self.holders.intersection(members).copied().collect();
-        // A datacenter that should have a mirror may not have created it yet. If there are fewer members than the code
-        // requires, no mirror is added.
+        // Add the datacenters that should have a mirror but have not created it yet. If the cluster has fewer members
+        // than the replica code requires, no datacenter is added.
         let due = Policy::new(code, 0).select_mirrors(members, own, self.volume.counter()).unwrap_or_default();
         let missing = usize::from(code.other_datacenters()).saturating_sub(mirrors.len());
         let added: Vec<DatacenterId> = due.into_iter().filter(|due| !mirrors.contains(due)).take(missing).collect();

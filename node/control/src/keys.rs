@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_run_through_both_ranges_and_then_out() {
+    fn keys_are_issued_until_both_ranges_are_used_up() {
         let mut keys = KeyLeases::default();
         assert!(keys.wants_more() && keys.next().is_none());
         keys.add(NeedleKey(10), 2);
@@ -74,13 +74,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_in_a_row_come_from_one_range_and_none_twice() {
+    fn consecutive_keys_come_from_one_range_and_are_issued_once() {
         let mut keys = KeyLeases::default();
         assert!(keys.take(1).is_none());
         keys.add(NeedleKey(10), 5);
         keys.add(NeedleKey(50), 4);
         assert_eq!((keys.take(3), keys.next()), (Some(NeedleKey(10)), Some(NeedleKey(13))));
-        assert_eq!(keys.take(2), Some(NeedleKey(50)), "one key was left of the first range");
+        assert_eq!(keys.take(2), Some(NeedleKey(50)), "the first range had only one key left");
         assert!(keys.take(3).is_none() && keys.wants_more());
         assert_eq!((keys.take(2), keys.next()), (Some(NeedleKey(52)), None));
     }

@@ -6,7 +6,8 @@
 //!
 //! Invariants: a volume accepts no append before its registration is committed (closed-before-watermark); volume ids
 //! and needle keys are never issued twice (ids-issued-once); watermarks only move forward; a node is refused if its
-//! boot counter has decreased, because its disk was then restored from an older copy (rollback-detected).
+//! boot counter has decreased, because a decrease means that its disk was restored from an older copy
+//! (rollback-detected).
 
 mod changes;
 mod cluster_map;

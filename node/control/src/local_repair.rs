@@ -1,12 +1,13 @@
-//! This node's part of repair. The node has three tasks. If the registry lists it as a replica of a sealed volume, it
-//! fetches any missing bytes and seals its file. If the leader has chosen it as the target of a copy, it fetches that
-//! volume. If one of its files is marked as dropped, it deletes the file.
+//! The repair work that runs on this node. There are three tasks. If the registry lists the node as a replica of a
+//! sealed volume, the node fetches any missing bytes and seals the volume file. If the leader has chosen the node as
+//! the target of a copy, the node fetches that volume. If the registry marks a local volume file as dropped, the node
+//! deletes the file.
 //!
 //! This module makes no decisions. Each action follows from a committed row, may be repeated, and continues after a
 //! restart.
 //!
-//! Invariants: at most `COPIES_AT_ONCE_MAX` copies to this node run at a time; a file is deleted only for a row that
-//! says so (`rows-delete-files`), and never while it is being copied.
+//! Invariants: at most `COPIES_AT_ONCE_MAX` copies to this node run at a time. A file is deleted only if a committed
+//! row marks it as dropped (`rows-delete-files`). A file is never deleted while it is being copied.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -25,7 +26,7 @@ use crate::shell::{Inner, stopped};
 use crate::{ControlError, VolumeState};
 
 const COPIES_AT_ONCE_MAX: usize = 4;
-/// The pause before a copy that failed is tried again; it doubles with each failure.
+/// The initial pause before a failed copy is retried. The pause doubles with each failure.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -36,11 +37,11 @@ type Ended = (VolumeId, Result<(), ControlError>);
 struct LocalRepair {
     copies: JoinSet<Ended>,
     running: BTreeMap<VolumeId, AbortHandle>,
-    /// Copies that failed: when they are tried again, and the pause after the next failure.
+    /// For each failed copy: the time of the next attempt, and the pause to use if that attempt fails too.
     failed: BTreeMap<VolumeId, (Instant, Duration)>,
 }
 
-/// Runs until `stop` is set or the last handle is dropped. Checks the registry whenever `wake` is notified.
+/// Runs until `stop` is set or `inner` is dropped. Checks the registry whenever `wake` is notified.
 pub(crate) async fn run(inner: Weak<Inner>, replicas: Replicas, wake: Arc<Notify>, mut stop: watch::Receiver<bool>) {
     let mut repair = LocalRepair::default();
     loop {
@@ -145,8 +146,8 @@ async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, h
         replicas.copy_here(volume).await.map_err(replica_error)?;
         if let Some(holders) = holders {
             proposing.propose(Command::FinishCopy { volume, to: proposing.node }).await?;
-            // Fetch the deletes that this copy missed. Nodes that did not know the new replica yet sent their deletes
-            // only to the old replicas.
+            // Fetch the deletes that this copy missed. Until a node learns of the new replica, it sends deletes only to
+            // the old replicas.
             replicas.take_deletes(volume, &holders).await;
         }
         Ok(())

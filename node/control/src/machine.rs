@@ -1,13 +1,13 @@
 //! The state machine of the control group: how each committed command changes the rows.
 //!
-//! It does not issue timestamps or touch files. The proposer chooses where a volume is placed, and the machine only
-//! validates that choice.
+//! The machine does not issue timestamps or touch files. The proposer chooses where a volume is placed, and the machine
+//! only validates that choice.
 //!
 //! Invariants:
 //! - The machine is deterministic, and a refused command writes nothing.
 //! - Counters, epochs and watermarks only move forward.
-//! - A volume goes `Creating → Open → Sealing → Sealed → Dropped`, or from `Creating` to `Sealing` or `Sealed`, and
-//!   never back.
+//! - A volume goes through the states `Creating → Open → Sealing → Sealed → Dropped`. From `Creating` it may also go
+//!   directly to `Sealing` or `Sealed`. It never returns to an earlier state.
 
 use std::collections::BTreeSet;
 

@@ -48,7 +48,7 @@ impl Control {
         self.inner.registry().maps.get(&datacenter).map_or(0, |map| map.version)
     }
 
-    /// Keeps a map that another datacenter has sent, if it is newer than the one that is known.
+    /// Stores a map that another datacenter has sent, if that map is newer than the stored version.
     ///
     /// # Errors
     /// The errors of any control command. The call is safe to retry after any error.
@@ -62,7 +62,7 @@ impl Control {
         self.inner.commit_repair(Command::LearnMap(map)).await
     }
 
-    /// Adds a node, which may start from then on. Returns its id.
+    /// Adds a node and returns its id. The node may be started after this call.
     ///
     /// # Errors
     /// `NameTaken`; `Unavailable` while the datacenter has no map; and the errors of any control command.
@@ -76,7 +76,7 @@ impl Control {
         }
     }
 
-    /// Whether the replica codes of all volumes can be met without a node.
+    /// Whether the replica codes of all volumes can still be met if `node` is removed.
     ///
     /// # Errors
     /// `Placement` says what is missing.
@@ -101,7 +101,7 @@ impl Control {
         Ok(())
     }
 
-    /// Marks a node as leaving, or cancels that. The node leaves once its data has moved.
+    /// Marks a node as leaving, or as a member again if `leaves` is false. The node leaves once its data has moved.
     ///
     /// # Errors
     /// `NoSuchNode`, and the errors of any control command. The call is safe to retry after any error.
@@ -166,7 +166,7 @@ fn standing(state: NodeState) -> GroupStanding {
     match state {
         NodeState::Removed => GroupStanding::Lost,
         NodeState::Member => GroupStanding::Member,
-        // A joining node follows the control group and the catalog as a learner. It needs this to register.
+        // A joining node follows the control group and the catalog as a learner. The node cannot register otherwise.
         NodeState::Joining => GroupStanding::Joining,
         NodeState::Leaving => GroupStanding::Leaving,
     }
@@ -197,10 +197,10 @@ impl Control {
         })
     }
 
-    /// Commits the next plan, unless the map has changed since.
+    /// Commits the next plan, unless the map has changed since `version`.
     ///
     /// # Errors
-    /// The errors of any control command. The change is then planned again.
+    /// The errors of any control command. After an error, the change is planned again.
     pub async fn set_groups(&self, version: u64, plan: GroupPlan) -> Result<(), ControlError> {
         tracing::info!(voters = ?plan.control, "changing the members of the raft groups");
         self.inner.commit_repair(Command::SetGroups { version, groups: plan.into() }).await
@@ -222,7 +222,8 @@ impl Control {
     }
 }
 
-/// Whether a node is no longer needed. Applies to nodes that are leaving, or that are lost and still registered.
+/// Whether a node is no longer needed. This can be true only for a leaving node, or for a lost node that is still
+/// registered.
 fn is_done(registry: &Registry, map: &DatacenterMap, node: &MapNode) -> bool {
     let is_ending = match node.state {
         NodeState::Leaving => true,

@@ -2,14 +2,14 @@
 //! lost is replaced by other datacenters. A volume whose replica code could not be met gets the missing mirrors when
 //! there are enough datacenters again.
 //!
-//! This module fetches nothing. The datacenters see in the list of volumes what they have to mirror.
+//! This module fetches nothing. Each datacenter learns from the list of volumes which volumes it has to mirror.
 //!
 //! Invariants:
 //! - A mirror is never removed from a datacenter that is still a member.
-//! - When this datacenter leaves, each of its volumes gets one more mirror than its code requires. It gets at least
-//!   two, if there are enough datacenters.
-//! - A new mirror counts as empty at first, so it holds back the data watermark (W_data) of its datacenter until it has
-//!   fetched the bytes (closed-before-watermark).
+//! - When this datacenter leaves, each of its volumes gets one more mirror than the volume's replica code requires.
+//!   Each volume gets at least two mirrors, if there are enough datacenters.
+//! - A new mirror counts as empty at first, so the data watermark (W_data) of the mirroring datacenter is held back
+//!   until the bytes have been fetched (closed-before-watermark).
 
 use std::collections::BTreeSet;
 
@@ -29,8 +29,8 @@ const MIRRORS_LEFT_MIN: usize = 2;
 
 impl KnownDatacenters {
     /// Returns the replica code to use for new volumes. If `code` can't be met because datacenters have left or were
-    /// lost, the result has fewer mirrors. If `code` requires more datacenters than the cluster ever had, it is
-    /// returned unchanged, and placement refuses it.
+    /// lost, the result has fewer mirrors. If `code` requires more datacenters than the cluster ever had, `code` is
+    /// returned unchanged, and volume placement then refuses it.
     pub(crate) fn possible(&self, code: ReplicaCode) -> ReplicaCode {
         let others = u8::try_from(self.members.len().saturating_sub(1)).unwrap_or(u8::MAX);
         match code.other_datacenters() {
@@ -39,7 +39,8 @@ impl KnownDatacenters {
         }
     }
 
-    /// The datacenters that should mirror a volume of `own`, if they differ from the current ones.
+    /// Returns the datacenters that should mirror a volume of the datacenter `own`. Returns `None` if the volume's
+    /// current list of mirrors needs no change.
     fn mirrors_for(&self, own: DatacenterId, record: &VolumeRecord) -> Option<Vec<DatacenterId>> {
         let others: Vec<DatacenterId> = self.members.iter().copied().filter(|member| *member != own).collect();
         let mut mirrors: BTreeSet<DatacenterId> =
@@ -149,12 +150,12 @@ mod tests {
         assert_eq!(mirrors(&known(&[1, 2, 3], 0, false), "200", &[2, 3]), None);
         assert_eq!(mirrors(&known(&[1, 2, 3], 1, false), "100", &[4]).map(|mirrors| mirrors.len()), Some(1));
         assert_eq!(mirrors(&known(&[1, 2], 1, false), "200", &[2, 3]), Some(vec![dc(2)]));
-        assert_eq!(mirrors(&known(&[1, 2, 4], 1, false), "200", &[2]), Some(vec![dc(2), dc(4)]), "one has joined");
+        assert_eq!(mirrors(&known(&[1, 2, 4], 1, false), "200", &[2]), Some(vec![dc(2), dc(4)]), "4 has joined");
         assert_eq!(mirrors(&known(&[1, 2, 3], 0, false), "000", &[]), None);
         let of_a_leaving_one =
             |members, code, before| mirrors(&known(members, 1, true), code, before).map(|mirrors| mirrors.len());
         assert_eq!(of_a_leaving_one(&[1, 2, 3, 4], "000", &[]), Some(2));
         assert_eq!(of_a_leaving_one(&[1, 2, 3, 4], "200", &[2, 3]), Some(3));
-        assert_eq!(of_a_leaving_one(&[1, 2], "100", &[2]), None, "no other one is left");
+        assert_eq!(of_a_leaving_one(&[1, 2], "100", &[2]), None, "no further datacenter is available");
     }
 }

@@ -1,4 +1,4 @@
-//! Which node holds the mirror of each volume of another datacenter, and how moving a mirror affects the watermarks.
+//! Assigns the mirrors of other datacenters' volumes to nodes, and adjusts the watermarks when a mirror moves.
 //!
 //! The repair planner decides which mirrors move (`meridian_topology::plan_repair`). The new holder fetches the bytes
 //! from their source.
@@ -6,7 +6,7 @@
 //! The source of a mirror is the datacenter that owns the volume. W_data is this datacenter's data watermark for that
 //! source. Invariants (closed-before-watermark):
 //! - When the mirror of a growing volume moves, the new node's progress is reset to zero. That node's reports count
-//!   only once they reflect the move. Until then W_data is stalled.
+//!   only after they reflect the move. Until then W_data is stalled.
 //! - Once some node here has mirrored a sealed volume completely, that volume no longer limits W_data. This holds even
 //!   while another node fetches the volume again (`old-mirror-counts`).
 
@@ -27,9 +27,9 @@ use crate::repair_rows::{ReplacedFile, SealedMirror, read_replaced, replace_file
 use crate::{Control, ControlError, Liveness};
 
 /// Applies `MoveMirrors` in the state machine: moves each listed mirror that is on `from` to `to`. The caller has
-/// already validated the command. If `from` then has no mirror of a source's growing volumes, its progress row for that
-/// source is deleted, so that it no longer holds back the watermark. The command is therefore useful even with an empty
-/// list.
+/// already validated the command. The function then deletes unneeded progress rows of `from`, so that they no longer
+/// hold back the watermark. The row for a source is unneeded if `from` mirrors no growing volume of that source. This
+/// cleanup makes the command useful even if `volumes` is empty.
 pub(crate) fn move_mirrors(
     view: &mut Overlay<'_>,
     state: ControlState,

@@ -43,21 +43,21 @@ impl MissingNodes {
         self.lasts(node, if self.found.contains(&node) { Duration::ZERO } else { UNSEEN_MAX }, now)
     }
 
-    /// Records whether all nodes are live now. Returns true if all nodes have been live without interruption for at
-    /// least `least`.
+    /// Records whether all nodes are live now. Returns true if all nodes have been live without interruption for the
+    /// duration `least` or longer.
     pub(crate) fn is_complete_for(&mut self, least: Duration, is_complete: bool, now: Instant) -> bool {
         self.complete_since = if is_complete { self.complete_since.or(Some(now)) } else { None };
         self.complete_since.is_some_and(|since| now.duration_since(since) >= least)
     }
 
     /// Records whether an added node is still waiting for its first start. Returns true if such a node exists and the
-    /// wait has lasted less than `most`.
+    /// wait is shorter than the duration `most`.
     pub(crate) fn waits_for_less(&mut self, most: Duration, is_joining: bool, now: Instant) -> bool {
         self.joining_since = if is_joining { self.joining_since.or(Some(now)) } else { None };
         self.joining_since.is_some_and(|since| now.duration_since(since) < most)
     }
 
-    /// Whether a node has been silent for at least `least`.
+    /// Whether a node has been silent for the duration `least` or longer.
     pub(crate) fn lasts(&self, node: NodeId, least: Duration, now: Instant) -> bool {
         self.since.get(&node).is_some_and(|since| now.duration_since(*since) >= least)
     }
@@ -73,7 +73,7 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
 
     #[test]
-    fn who_was_heard_is_missed_at_once_and_who_was_not_gets_time() {
+    fn a_node_counts_as_missing_at_once_only_if_it_was_seen_before() {
         let live = Arc::new(AtomicBool::new(false));
         let known = Arc::clone(&live);
         let liveness = Liveness::new(move |_| known.load(Ordering::Relaxed));

@@ -1,7 +1,8 @@
 //! This node's current view of the datacenter, used to choose the nodes of new volumes.
 //!
 //! This module builds the tree that `topology` selects nodes from, and checks whether all nodes of a volume are
-//! writable. It does not decide which nodes are lost. It only keeps new writes away from nodes that do not respond.
+//! writable. This module does not decide which nodes are lost. It only keeps new writes away from nodes that do not
+//! respond.
 //!
 //! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
 //! nearly full disk; this node always counts as live.
@@ -22,8 +23,8 @@ use crate::expiring_volumes::VolumeClass;
 use crate::registry::Registry;
 use crate::{Liveness, VolumeRecord, VolumeState};
 
-/// How long a node is avoided after it failed to append to a volume or to create a volume file. By then gossip has
-/// detected the failure if the node is down.
+/// How long a node is avoided after it failed to append to a volume or to create a volume file. If the node is down,
+/// gossip detects that within this time.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
 /// The free space that a node needs to get a replica, in bytes. No space is reserved for the growth of a volume.
 pub const PLACEMENT_FREE_BYTES_MIN: u64 = DISK_RESERVE_BYTES + (64 << 20);
@@ -66,8 +67,8 @@ impl PlacementView {
         *self.datacenters.write() = Arc::new(known);
     }
 
-    /// Returns `class` with a replica code that can be met now. While a datacenter is gone, that code may have fewer
-    /// mirrors.
+    /// Returns `class` with a replica code that can be met now. While a datacenter is gone, the returned code may
+    /// require fewer mirrors than the original code.
     pub(crate) fn possible(&self, class: VolumeClass) -> VolumeClass {
         VolumeClass { code: self.datacenters.read().possible(class.code), ..class }
     }
@@ -90,8 +91,8 @@ impl PlacementView {
     }
 
     /// Whether a node has room for a replica, by the free space that it reports. A node that has not reported is
-    /// assumed to have room. The local disk is also checked directly. Otherwise a stale report could place a volume
-    /// here that fails at once.
+    /// assumed to have room. The local disk is also checked directly. Otherwise a stale report could cause a volume to
+    /// be placed on this node's full disk, where it would fail at once.
     pub(crate) fn has_room(&self, node: NodeId) -> bool {
         if node == self.node && self.is_full_here() {
             return false;
@@ -187,8 +188,8 @@ impl PlacementView {
         tree.and_then(|tree| Policy::new(code, 0).select_local(&tree, self.datacenter.0, None)).is_ok()
     }
 
-    /// Builds the tree that placement selects nodes from. A node's free space is divided among the volumes that grow
-    /// there, so that volumes that are open at the same time land on different nodes. On a tie, the node with fewer
+    /// Builds the tree that placement selects nodes from. A node's free space is divided among the volumes that are
+    /// still growing on that node. This spreads the open volumes over different nodes. On a tie, the node with fewer
     /// replicas counts as emptier.
     fn tree(&self, registry: &Registry, is_usable: impl Fn(NodeId) -> bool) -> Result<Tree, PlacementError> {
         let (mut held, mut growing) = (BTreeMap::<NodeId, u64>::new(), BTreeMap::<NodeId, u64>::new());

@@ -25,8 +25,8 @@ use tokio::time::Instant;
 use crate::registry::RegistryCache;
 use crate::{Command, ControlError, Refusal, Response, VolumeRecord};
 
-/// Maximum number of attempts to get a stamp above the registry's closed timestamp. Each refusal raises the clock above
-/// that timestamp, so the next attempt fails only if the closed timestamp has advanced again.
+/// Maximum number of attempts to get a stamp above the registry's closed timestamp. After each refusal, this node
+/// advances its clock past that timestamp, so the next attempt fails only if the closed timestamp has advanced again.
 const STAMP_ATTEMPTS_MAX: usize = 8;
 
 /// The timeout of one request that is forwarded to the leader. It keeps an unreachable leader from using up the whole
@@ -46,8 +46,8 @@ pub(crate) struct Proposing {
 }
 
 impl Proposing {
-    /// Sends a command to the leader, and repeats it during elections until the deadline. A refusal is returned as
-    /// `Ok(Response::Refused)`, and the caller must handle it.
+    /// Sends a command to the leader, and retries until the deadline if an election is in progress. A refusal is
+    /// returned as `Ok(Response::Refused)`, and the caller must handle it.
     pub(crate) async fn propose(&self, command: Command) -> Result<Response, ControlError> {
         let (bytes, until) = (command.encode(), Instant::now() + self.wait);
         let mut is_unknown = false;
@@ -121,8 +121,8 @@ impl Proposing {
         }
     }
 
-    /// Builds a command with a new stamp and proposes it. Retries with a later stamp if the registry is already closed
-    /// at that time.
+    /// Builds a command with a new stamp and proposes it. Retries with a later stamp if the stamp is at or below the
+    /// registry's closed timestamp.
     pub(crate) async fn propose_stamped(
         &self,
         command: impl Fn(Timestamp) -> Command,

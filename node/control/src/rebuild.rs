@@ -1,9 +1,9 @@
 //! What the control group records when a datacenter is founded again after all of its disks were lost: which ids it
 //! must not issue, and which of its volumes other datacenters mirror.
 //!
-//! After the loss, no local state shows which ids were issued. So needle keys begin above any that an earlier
-//! incarnation can have reached, and no volume is created until all other datacenters have reported which volumes of
-//! this datacenter they mirror.
+//! After the loss, no local state shows which ids were issued. So new needle keys begin above the highest key that an
+//! earlier incarnation could have issued. No volume is created until all other datacenters have reported which volumes
+//! of this datacenter they mirror.
 //!
 //! Invariants: nothing is issued twice (ids-issued-once); the stage only moves forward; a volume that is adopted
 //! (registered again after the loss) is sealed at the length of its longest mirror (`one-adopter`).
@@ -66,7 +66,8 @@ impl Renewal {
 }
 
 /// Records that the datacenter was founded again, and skips the ids of earlier incarnations. Every node sends this
-/// command, but it takes effect once per incarnation. If the nodes name different incarnations, the greatest counts.
+/// command, but it takes effect once per incarnation. If the nodes send different incarnations, the greatest
+/// incarnation is used.
 pub(crate) fn found_again(
     view: &mut Overlay<'_>,
     mut state: ControlState,
@@ -161,7 +162,7 @@ pub fn rebuild_record(view: &dyn KvRead) -> Result<Option<RebuildRecord>, Contro
 }
 
 impl Control {
-    /// The last loss of all disks of this datacenter; `None` if there was none.
+    /// The record of this datacenter's most recent rebuild. `None` if the datacenter never lost all of its disks.
     pub fn rebuild(&self) -> Option<RebuildRecord> {
         self.inner.registry().rebuild
     }
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn no_id_of_an_earlier_life_is_issued_again() {
+    fn no_id_of_an_earlier_incarnation_is_issued_again() {
         let (first, second) = (founded_again(1), founded_again(2));
         let state = |kv: &MemoryKv| Registry::load(kv).unwrap().state;
         assert!(state(&second).next_key >= state(&first).next_key + KEYS_SKIPPED, "incarnations share a range");

@@ -22,7 +22,7 @@
 //!
 //! These are plain values; the code that changes them is in `machine`. Invariants: each row's value is one record of
 //! kind `ControlState`; the row's key can be computed from that record, so a record that is stored under the wrong key
-//! is refused; keys sort in the numeric order of their ids.
+//! is refused; keys sort in the numeric order of the ids that they contain.
 
 use std::collections::BTreeMap;
 
@@ -40,8 +40,8 @@ use crate::rebuild::RebuildRecord;
 use crate::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
 
 const ROW_VERSION: u8 = 1;
-/// Maximum length, in bytes, of the stored text that says why a metadata stream is held (stopped at an entry that can't
-/// be applied).
+/// A metadata stream is *held* when it has stopped at an entry that can't be applied. This is the maximum length of the
+/// stored reason, in bytes.
 pub const HELD_REASON_LENGTH_MAX: usize = 512;
 
 /// Where a node is and how it is reached; addresses are `host:port`.
@@ -74,10 +74,10 @@ pub struct NodeRecord {
 pub struct PeerRecord {
     pub datacenter: DatacenterId,
     pub node: NodeId,
-    /// How often it has started on its disk.
+    /// How many times the node has started with its current disk.
     pub boot_counter: u64,
-    /// Identifies that start. A different session with the same counter means that the disk was restored from an older
-    /// copy.
+    /// Identifies the start that `boot_counter` counted last. A different session with the same counter means that the
+    /// disk was restored from an older copy.
     pub session: RequestId,
     /// The incarnation of its datacenter's log.
     pub incarnation: Incarnation,
@@ -102,7 +102,7 @@ pub enum VolumeState {
     /// The epoch was raised to stop appends, and the final length is not committed yet (seal-keeps-acknowledged).
     Sealing,
     Sealed,
-    /// Nothing in it was live any more, and its files are deleted. Its id stays known.
+    /// The volume had no live needles left, so its files are deleted. Its id stays in the registry.
     Dropped,
 }
 
@@ -138,8 +138,8 @@ impl VolumeRecord {
     }
 }
 
-/// The committed watermarks of this datacenter for one source. They only move forward (closed-before-watermark,
-/// status-from-destination).
+/// The committed watermarks of this datacenter for one source (a datacenter whose changes are replicated here). They
+/// only move forward (closed-before-watermark, status-from-destination).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatermarkReport {
     pub source: DatacenterId,
@@ -162,8 +162,9 @@ pub struct NodeReport {
     pub source: DatacenterId,
     /// How far each partition that this node leads has applied the source's log.
     pub applied: Vec<(PartitionId, Timestamp)>,
-    /// The time up to which this node's mirrors are complete. It does not exceed the closed timestamp of the node's
-    /// copy of the source's volume list, because the node may not know of volumes that were created later.
+    /// The time up to which this node's mirrors are complete. The node has a copy of the source's volume list, and that
+    /// copy has a closed timestamp. `data` does not exceed this timestamp, because the node may not know of volumes
+    /// that were created later.
     pub data: Timestamp,
     /// When the report was made, by this datacenter's clock.
     pub reported_at: Timestamp,
@@ -171,7 +172,8 @@ pub struct NodeReport {
     pub parked: u64,
     /// Why a metadata stream from the source is held, if one is; at most `HELD_REASON_LENGTH_MAX` bytes.
     pub held: Option<String>,
-    /// How often mirrors of the source had been moved to this node when it computed `data` (`Control::mirror_moves`).
+    /// How many times mirrors of the source were moved to this node (`Control::mirror_moves`). The node reads this
+    /// count before it computes `data`.
     pub moves: u64,
 }
 
@@ -217,8 +219,8 @@ pub struct ControlState {
     /// Incremented with every change of a volume row, a mirror row or `registry_closed`. Changes of the cluster map and
     /// of repair rows increment it too.
     pub registry_version: u64,
-    /// The last log incarnation for which a rollback was handled, by sealing volumes and skipping ids
-    /// (rollback-detected).
+    /// The last log incarnation for which a rollback was handled. Handling a rollback means sealing volumes and
+    /// skipping ids (rollback-detected).
     pub renewed: Incarnation,
 }
 
@@ -333,7 +335,7 @@ pub(crate) fn replaced_file_key(node: NodeId, volume: VolumeId) -> Vec<u8> {
     [&replaced_files_of(node).0, volume.get().to_be_bytes().as_slice()].concat()
 }
 
-/// The range of the keys of one node's replaced files.
+/// The key range of the `ReplacedFile` rows of one node.
 pub(crate) fn replaced_files_of(node: NodeId) -> (Vec<u8>, Vec<u8>) {
     let first = [&[REPLACED_FILES], node.0.to_be_bytes().as_slice()].concat();
     let end = [&first, [0xff; 5].as_slice()].concat(); // after every volume id

@@ -36,9 +36,9 @@ pub(crate) struct Registry {
     pub(crate) watermarks: Vec<WatermarkReport>,
     pub(crate) peers: Vec<PeerRecord>,
     pub(crate) mirrors: BTreeMap<VolumeId, NodeId>,
-    /// The mirrors that no longer limit the data watermark (W_data), and whether each is complete on its node.
+    /// The mirrors that no longer limit the data watermark (W_data), and whether each mirror is complete on its node.
     pub(crate) sealed_mirrors: BTreeMap<VolumeId, bool>,
-    /// What each node that holds mirrors of a source has reported about them.
+    /// The progress that each node has reported for its mirrors, by source datacenter and node.
     pub(crate) progress: BTreeMap<(DatacenterId, NodeId), NodeProgress>,
     /// Copies that are being made.
     pub(crate) copies: BTreeMap<VolumeId, CopyRecord>,
@@ -46,17 +46,17 @@ pub(crate) struct Registry {
     /// The nodes that will never return.
     pub(crate) lost_nodes: BTreeSet<NodeId>,
     pub(crate) repair: RepairSettings,
-    /// Sealed volumes with the nodes on which they are empty.
+    /// For each sealed volume, the nodes that have reported it as empty.
     pub(crate) empty_volumes: BTreeMap<VolumeId, Vec<NodeId>>,
     pub(crate) maps: BTreeMap<DatacenterId, DatacenterMap>,
-    /// The expiries of the volumes whose blobs expire.
+    /// The expiry record of each volume whose blobs expire.
     pub(crate) expiries: BTreeMap<VolumeId, VolumeExpiry>,
     pub(crate) rebuild: Option<RebuildRecord>,
 }
 
 impl Registry {
-    /// The nodes of a datacenter that are not lost. Until its cluster map is committed, these include configured nodes
-    /// that have not registered yet: they may run an older release.
+    /// The nodes of a datacenter that are not lost. Until the datacenter's cluster map is committed, the result also
+    /// includes configured nodes that have not registered yet, because such nodes may run an older release.
     pub(crate) fn expected_nodes(&self, datacenter: DatacenterId, configured: &GroupMembers) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         if !self.maps.contains_key(&datacenter) {
@@ -192,7 +192,7 @@ impl Registry {
         Some(self.maps.get(&own)?.node(node)?.state)
     }
 
-    /// Whether a volume, a mirror, a copy or a file that is to be deleted is still on a node.
+    /// Whether a node is still needed: it holds a volume or a mirror, is involved in a copy, or has a file to delete.
     pub(crate) fn needs(&self, node: NodeId) -> bool {
         self.replaced_files.iter().any(|file| file.node == node)
             || self.mirrors.values().any(|holder| *holder == node)
@@ -206,8 +206,8 @@ impl Registry {
     }
 }
 
-/// A consistent snapshot of the volumes and the registry's closed timestamp. Hold it only briefly: while it is held, an
-/// update has to clone the whole registry.
+/// A consistent snapshot of the volumes and the registry's closed timestamp. Hold the snapshot only briefly: while it
+/// is held, an update has to clone the whole registry.
 #[derive(Debug, Clone)]
 pub struct VolumeRegistry(pub(crate) Arc<Registry>);
 
@@ -217,7 +217,8 @@ impl VolumeRegistry {
         &self.0.volumes
     }
 
-    /// The list of volumes includes every volume that holds anything stamped at or below this timestamp.
+    /// The registry's closed timestamp. If a volume holds data that is stamped at or below this timestamp, the volume
+    /// is included in `volumes`.
     pub fn closed(&self) -> Timestamp {
         self.0.state.registry_closed
     }
@@ -246,7 +247,7 @@ impl RegistryCache {
         Ok(Self { group, changes, applied, responded, cached })
     }
 
-    /// Call when a command of this node has its reply, so that the next `get` shows its effect.
+    /// Call this when this node receives the reply to a command, so that the next `get` shows the command's effect.
     pub(crate) fn invalidate(&self) {
         self.responded.fetch_add(1, Ordering::AcqRel);
     }

@@ -1,9 +1,11 @@
-//! Handles a rollback of this datacenter's disks, and looks up the remembered boots of other nodes (rollback-detected).
+//! Handles a rollback of this datacenter's disks, and looks up the last recorded boot of other nodes
+//! (rollback-detected).
 //!
-//! A registry that was restored from an older copy would issue volume ids and needle keys a second time. Its volumes
-//! would also accept appends at offsets where their mirrors already hold different bytes. So a renewal seals every
-//! volume that could accept appends. It also raises the counters of volume ids and needle keys above anything that can
-//! have been issued in the lost period, which is the time since the copy was made.
+//! A volume registry that was restored from an older copy would issue volume ids and needle keys a second time. The
+//! restored volumes would also accept appends at offsets where the mirrors already hold different bytes. A *renewal*
+//! prevents both problems. It seals every volume that could accept appends. It also raises the counters of volume ids
+//! and needle keys above all values that may have been issued in the lost period. The lost period is the time since the
+//! copy was made.
 //!
 //! Invariants: this renewal happens once per incarnation, however often it is requested; no counter decreases
 //! (ids-issued-once).
@@ -16,11 +18,11 @@ use crate::machine::put;
 use crate::records::{ControlState, FEATURE_LEVEL_KEY, PEERS, Row, RowError, VOLUMES, node_key, peer_key};
 use crate::{ControlError, VolumeState};
 
-/// How many volume ids a renewal skips. This exceeds the number that can have been issued in the lost period: this
-/// number of full volumes would hold 2 PiB.
+/// How many volume ids a renewal skips. The lost period cannot have used this many ids: 65,536 full volumes would hold
+/// 2 PiB.
 pub(crate) const VOLUMES_SKIPPED: u32 = 1 << 16;
-/// How many needle keys a renewal skips. This exceeds the number that can have been leased in the lost period: at one
-/// billion keys a day, they would last about eight hundred years.
+/// How many needle keys a renewal skips. The lost period cannot have used this many keys: at one billion keys a day,
+/// that would take about eight hundred years.
 pub(crate) const KEYS_SKIPPED: u64 = 1 << 48;
 
 /// Why a renewal was not done.
@@ -64,8 +66,8 @@ pub(crate) fn renew(
     Ok(Response::Renewed)
 }
 
-/// What a datacenter's control group remembers of a node: its last boot, and the last incarnation of its datacenter's
-/// logs.
+/// What a datacenter's control group remembers of a node: the node's last boot counter, and the last log incarnation
+/// that the node has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RememberedBoot {
     pub boot_counter: u64,

@@ -1,7 +1,8 @@
 //! One round of the reconciler: the leader of the control group collects the state of nodes and volumes, passes it to
 //! `plan_repair`, and commits the planned steps.
 //!
-//! Each node carries out its own steps (`local_repair`). A new leader continues from the rows that it finds.
+//! Each node carries out the steps that are assigned to it (`local_repair`). Committed steps are stored as rows, so a
+//! new leader continues the repairs of the previous leader.
 //!
 //! Invariants: only a leader confirmed by a quorum plans repairs; a step is committed before it is carried out; a step
 //! that is not committed is planned again in the next round, from the state at that time.
@@ -32,8 +33,8 @@ const BUDGET: RepairBudget = RepairBudget { copies_max: 16, copies_per_node_max:
 /// From this level on all nodes understand the commands and rows of repair.
 pub(crate) const REPAIR_LEVEL: FeatureLevel = FeatureLevel(1);
 
-/// How long all nodes must have been live before data is moved only for balance. The delay lets a returning node first
-/// get back the work that other nodes took over.
+/// How long all nodes must have been live before data is moved to balance the nodes. The delay lets a returning node
+/// first get back the work that other nodes took over.
 const BALANCE_AFTER: Duration = Duration::from_secs(30);
 
 /// How long non-urgent copies wait for a node that was added and is not running yet.
@@ -42,10 +43,10 @@ const JOINING_WAIT_MAX: Duration = Duration::from_secs(600);
 /// How long a node may be missing from gossip before other nodes take over its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingLimits {
-    /// The delay before its mirrors of growing volumes move to other nodes, and open volumes with a replica on it are
-    /// sealed.
+    /// After this delay, the missing node's mirrors of growing volumes move to other nodes. Open volumes that have a
+    /// replica on the missing node are sealed at the same time.
     pub silent_after: Duration,
-    /// The delay before its files are copied to other nodes.
+    /// After this delay, the missing node's files are copied to other nodes.
     pub repair_after: Duration,
 }
 
@@ -66,9 +67,10 @@ impl Inner {
         let is_understood = registry.feature_level >= REPAIR_LEVEL;
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
-        // A node's progress row limits the data watermark (W_data) of a source, and a silent node no longer advances
-        // its row. If that node has no mirrors of the source's growing volumes, the row must not hold back the
-        // watermark. A `MoveMirrors` command without volumes removes the row.
+        // A progress row records how far a node has mirrored the volumes of a source datacenter. The data watermark
+        // (W_data) of that source can't advance past the row. A silent node no longer advances its row. If the node
+        // mirrors no growing volume of the source, the row must not hold back the watermark. A `MoveMirrors` command
+        // without volumes removes the row.
         for (source, node) in registry.progress.keys() {
             let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Silent);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
@@ -191,7 +193,8 @@ impl Inner {
     }
 }
 
-/// The command that begins a copy. It names the replicas that the step was planned on (`steps-name-their-plan`).
+/// The command that begins a copy. It names the replicas that the volume had when the copy was planned
+/// (`steps-name-their-plan`).
 pub(crate) fn begin_copy(
     registry: &Registry,
     (volume, began): (VolumeId, Timestamp),
@@ -214,7 +217,8 @@ pub(crate) fn repair_mirrors(registry: &Registry) -> impl Iterator<Item = Repair
     })
 }
 
-/// Whether a node's mirrors of a source have reached this datacenter's committed W_data.
+/// Whether `node` has mirrored the source datacenter of `volume` up to the committed data watermark (W_data) of that
+/// source.
 fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
     let source = volume.datacenter();
     let committed = registry.watermarks.iter().find(|report| report.source == source);

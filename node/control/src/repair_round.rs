@@ -59,7 +59,7 @@ impl RepairRound {
         self.0.copies.values()
     }
 
-    /// Mirrors with the nodes that hold them, and whether each mirror is complete there.
+    /// For each mirror: its volume, the node that holds the mirror, and whether the mirror is complete.
     pub fn mirrors(&self) -> impl Iterator<Item = (VolumeId, NodeId, bool)> {
         let is_whole = |volume| self.0.sealed_mirrors.get(volume) == Some(&true);
         self.0.mirrors.iter().map(move |(volume, node)| (*volume, *node, is_whole(volume)))

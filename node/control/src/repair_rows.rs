@@ -5,8 +5,8 @@
 //! - A copy is committed as a row before it begins. The row lists the replicas that the volume had when the copy was
 //!   planned. The finished copy replaces a replica only if the volume still has these replicas
 //!   (`steps-name-their-plan`).
-//! - A replica is first removed from the volume's record. Its node deletes the file only after a committed row has
-//!   marked the file as dropped (`rows-delete-files`).
+//! - A replica is first removed from the volume's record. The replica's node deletes the file only after a committed
+//!   row has marked the file as dropped (`rows-delete-files`).
 //! - A node that was declared lost never registers again.
 
 use meridian_index::kv::Overlay;
@@ -36,8 +36,7 @@ pub struct CopyRecord {
     pub began: Timestamp,
 }
 
-/// A volume file that has been replaced by a file on another node, or that will be replaced when the other file is
-/// complete.
+/// A volume file that is replaced by a file on another node. The replacement is either complete or still being copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedFile {
     pub node: NodeId,
@@ -55,7 +54,7 @@ pub struct ReplacedFile {
 pub struct SealedMirror {
     pub volume: VolumeId,
     pub node: NodeId,
-    /// Whether the mirror is complete on `node` itself, rather than only on an earlier holder.
+    /// Whether the mirror is complete on `node` itself, rather than only on a node that held the mirror before.
     pub whole: bool,
 }
 
@@ -147,7 +146,7 @@ pub(crate) fn cancel_copy(
     Ok(committed(view, state))
 }
 
-/// Records a file that is obsolete, or soon will be. Nothing is recorded for a lost node, whose files are gone.
+/// Records that a file is obsolete, or soon will be. Nothing is recorded for a lost node, whose files are gone.
 pub(crate) fn replace_file(view: &mut Overlay<'_>, file: ReplacedFile) -> Result<(), Failure> {
     if Row::read(view, &lost_node_key(file.node))?.is_none() {
         put(view, Row::ReplacedFile(file));
@@ -166,8 +165,8 @@ pub(crate) fn read_replaced(
     })
 }
 
-/// Marks replaced files as dropped, so that the node deletes them. A file is skipped if the node has become a replica
-/// or the mirror of that volume again.
+/// Marks replaced files as dropped, so that the node deletes them. A file is skipped if the node again holds a replica
+/// or the mirror of that volume.
 pub(crate) fn drop_files(
     view: &mut Overlay<'_>,
     state: ControlState,

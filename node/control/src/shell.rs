@@ -1,11 +1,11 @@
-//! `Control`: the control group of this node behind one handle.
+//! `Control` is the handle through which this node uses the control group.
 //!
 //! This module starts the group in the order that rollback detection requires (rollback-detected). It contains the
 //! public API, and the task that prepares volumes and needle keys in advance. `machine` defines what a command changes,
 //! and `writable` decides which volumes are writable.
 //!
-//! Invariants: `start` registers this node with a boot counter above all earlier ones before it creates a volume or
-//! issues a key. The background tasks end at `shutdown`, or when the last handle is dropped.
+//! Invariants: `start` registers this node before any volume is created or any key is issued. The registered boot
+//! counter is higher than all earlier ones. The background tasks end at `shutdown`, or when the last handle is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -48,12 +48,12 @@ pub const WAIT_MS_MAX_DEFAULT: u64 = 10_000;
 pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
 /// How often the maintenance task prepares volumes and needle keys if nothing wakes it earlier.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a quorum may take to confirm the leader. After that the check is repeated next round.
+/// How long a quorum may take to confirm the leader. After a timeout, the next maintenance round checks again.
 const LEAD_CHECK_WAIT: Duration = Duration::from_secs(1);
-/// The pause before a registration of unknown outcome is tried again.
+/// The pause before a registration is retried because its outcome is unknown.
 const REGISTER_PAUSE: Duration = Duration::from_millis(100);
 
-/// What repair is doing, as committed.
+/// The committed state of repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairView {
     pub paused: bool,
@@ -84,7 +84,7 @@ pub struct ControlConfig {
     /// The voters of the control group, and the other nodes of the datacenter as learners.
     pub members: GroupMembers,
     pub node_info: NodeInfo,
-    /// From the node's identity file; raised before each start.
+    /// The boot counter from the node's identity file. It is incremented each time the node starts.
     pub boot_counter: u64,
     /// The cluster's number of partitions, without the catalog.
     pub partitions: u16,
@@ -92,12 +92,12 @@ pub struct ControlConfig {
     pub liveness: Liveness,
     /// The other datacenters of the cluster at startup, in any order. `Control::set_datacenters` changes the list.
     pub mirrors_to: Vec<DatacenterId>,
-    /// The cluster's default code: its volumes are created at start.
+    /// The cluster's default replica code. Volumes with this code are created when the node starts.
     pub code: ReplicaCode,
     /// Set if this datacenter's disks were lost or restored from an older copy (rollback-detected).
     pub renewal: Option<Renewal>,
     pub missing: MissingLimits,
-    /// This datacenter's cluster map from the configuration, used while none is committed.
+    /// This datacenter's cluster map from the configuration. It is used until a map has been committed.
     pub first_map: Option<DatacenterMap>,
     /// The longest that `start` waits for a leader.
     pub join_wait_ms_max: u64,
@@ -118,7 +118,7 @@ pub(crate) struct Inner {
     pub(crate) writable: Writable,
     pub(crate) space: SpaceWork,
     keys: Mutex<KeyLeases>,
-    /// Serializes key leases, so that many waiting writers lease only one range.
+    /// Serializes key leases, so that only one range is leased even if many writers wait for keys.
     leasing: tokio::sync::Mutex<()>,
     /// Wakes the maintenance.
     wake: Arc<Notify>,
@@ -133,8 +133,8 @@ pub(crate) struct Inner {
 
 impl Control {
     /// Starts the group, registers the node with its boot counter (rollback-detected), leases a key range and creates
-    /// the volumes of the default code. Also connects `replicas` to the registry. The start succeeds even if the code
-    /// can't be met or the disk is full; `lease_volume` then returns the error.
+    /// the volumes of the default code. Also connects `replicas` to the registry. The call succeeds even if the replica
+    /// code can't be met or the disk is full; `lease_volume` then returns the error.
     ///
     /// # Errors
     /// `BootCounterWentBack` or `RegistryWentBack` if a disk was restored from an older copy. `Unavailable` if no
@@ -191,13 +191,13 @@ impl Control {
         Ok(Control { inner })
     }
 
-    /// Changes the control group's members to match the committed plan. Call it after the start and after each change
-    /// of the plan. The call is idempotent. `Meta::apply_plan` does this for the other groups.
+    /// Changes the control group's members to match the committed plan. Call it after `start` and after each change of
+    /// the plan. The call is idempotent. `Meta::apply_plan` does this for the other groups.
     pub fn apply_plan(&self, plan: &GroupPlan) {
         self.inner.proposing.group.change_members(GroupMembers::from(plan));
     }
 
-    /// The change of the control group's members that is in progress, if this node leads it.
+    /// The membership change that is in progress, if this node leads the control group.
     pub fn group_progress(&self) -> Option<MemberChange> {
         self.inner.proposing.group.member_change()
     }
@@ -229,11 +229,11 @@ impl Control {
         Ok(volume)
     }
 
-    /// A fid that was never issued before, with a fresh cookie. Waits only when a key range runs out faster than the
-    /// next one is leased.
+    /// A fid that was never issued before, with a fresh cookie. Waits only if the current range of keys is used up
+    /// before the next range has been leased.
     ///
     /// # Errors
-    /// Why no keys can be leased.
+    /// The error that prevented leasing keys.
     pub async fn next_fid(&self, volume: VolumeId) -> Result<Fid, ControlError> {
         Ok(Fid { volume, key: self.inner.next_key().await?, cookie: entropy::cookie() })
     }
@@ -276,7 +276,7 @@ impl Control {
     /// replication driver decides when to close.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors that any command can return. A retry is always safe.
     pub async fn close_registry(&self, t: Timestamp) -> Result<Timestamp, ControlError> {
         let closed = self.registry_closed();
         if closed >= t {
@@ -290,7 +290,7 @@ impl Control {
     }
 
     /// The registry's closed timestamp. A later call of `volumes()` includes every volume that can ever hold data
-    /// stamped at or below it. `registry` returns the timestamp and the volumes as one snapshot.
+    /// stamped at or below this timestamp. `registry` returns the timestamp and the volumes as one snapshot.
     pub fn registry_closed(&self) -> Timestamp {
         self.inner.proposing.cache.get().state.registry_closed
     }
@@ -305,12 +305,12 @@ impl Control {
     /// decreases. Also closes the registry.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors that any command can return. A retry is always safe.
     pub async fn report_watermarks(&self, mut reports: Vec<NodeReport>) -> Result<(), ControlError> {
         for held in reports.iter_mut().filter_map(|report| report.held.as_mut()) {
             held.truncate(held.floor_char_boundary(HELD_REASON_LENGTH_MAX));
         }
-        // The command also closes the registry, which saves a round trip. Without a stamp, only the reports are sent.
+        // The command also closes the registry, to save a round trip. If `stamp` fails, only the reports are sent.
         let close = self.inner.proposing.stamp().await.ok();
         let (node, partitions) = (self.inner.config.node, self.inner.config.partitions);
         match self.inner.proposing.propose(Command::Report { node, partitions, reports, close }).await? {
@@ -329,7 +329,7 @@ impl Control {
         self.inner.proposing.cache.get().mirrors.clone()
     }
 
-    /// How many times mirrors of a source were moved to this node. A progress report includes this count, so that a
+    /// How many times mirrors of `source` were moved to this node. A progress report includes this count, so that a
     /// watermark from before the last move is ignored. Read the count first, and only then call `mirrors` to compute
     /// the watermark of the report (closed-before-watermark).
     pub fn mirror_moves(&self, source: DatacenterId) -> u64 {
@@ -337,19 +337,19 @@ impl Control {
         registry.progress.get(&(source, self.inner.config.node)).map_or(0, |progress| progress.moves)
     }
 
-    /// The node of this datacenter whose mirrors of a source lag most, by the committed reports. That node bounds
-    /// W_data. None when no node holds such a mirror.
+    /// The node of this datacenter whose mirrors of `source` lag most, according to the committed reports. That node
+    /// limits the data watermark (W_data). Returns `None` if no node holds such a mirror.
     pub fn slowest_mirror_node(&self, source: DatacenterId) -> Option<NodeId> {
         let registry = self.inner.proposing.cache.get();
         let of_source = registry.progress.values().filter(|progress| progress.source == source);
         of_source.min_by_key(|progress| (progress.data, progress.node)).map(|progress| progress.node)
     }
 
-    /// Assigns each of these mirrors that has no node to the live node with the fewest mirrors, and returns once that
-    /// is visible here. Existing assignments stay.
+    /// Assigns the mirrors of `volumes` to nodes. Each unassigned mirror goes to the live node with the fewest mirrors.
+    /// Existing assignments stay. Returns once the new assignments are visible on this node.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors that any command can return. A retry is always safe.
     pub async fn assign_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let registry = self.inner.proposing.cache.get();
         let missing = volumes.iter().copied().filter(|volume| !registry.mirrors.contains_key(volume));
@@ -377,7 +377,7 @@ impl Control {
         self.inner.proposing.cache.get().sealed_mirrors.get(&volume) == Some(&true)
     }
 
-    /// Whether the mirror of a sealed volume was complete in this datacenter, and its current holder fetches it again.
+    /// Whether the mirror of a sealed volume is being fetched again, after it was once complete in this datacenter.
     pub fn is_fetched_again(&self, volume: VolumeId) -> bool {
         self.inner.proposing.cache.get().sealed_mirrors.get(&volume) == Some(&false)
     }
@@ -385,7 +385,7 @@ impl Control {
     /// Commits that these mirrors of sealed volumes are complete on this node.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors that any command can return. A retry is always safe.
     pub async fn complete_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let node = self.inner.config.node;
         if self.feature_level() < REPAIR_LEVEL && !volumes.is_empty() {
@@ -412,7 +412,7 @@ impl Control {
     /// Commits that this node has deleted these mirrors, because the source datacenters have dropped the volumes.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors that any command can return. A retry is always safe.
     pub async fn drop_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let node = self.inner.config.node;
         for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
@@ -421,8 +421,8 @@ impl Control {
         Ok(())
     }
 
-    /// Sets the feature level that the nodes of all datacenters understand. Holes are punched into volumes only if
-    /// every mirror can read such volumes.
+    /// Sets the feature level that the nodes of all datacenters understand. Holes are punched into volumes only if this
+    /// level shows that all nodes can read volumes with holes.
     pub fn set_cluster_level(&self, level: FeatureLevel) {
         self.inner.space.set_cluster_level(level);
     }
@@ -432,10 +432,10 @@ impl Control {
         SpaceView { freed_bytes: space.freed_bytes(), has_no_holes: space.has_no_holes() }
     }
 
-    /// While repair is paused, no copy begins and no space is freed. Mirrors of growing volumes still move.
+    /// While repair is paused, no copy begins and no space is freed. Mirrors of growing volumes are still reassigned.
     ///
     /// # Errors
-    /// As any command; the call is safe to retry after any error.
+    /// The errors that any command can return. A retry is always safe.
     pub async fn pause_repair(&self, paused: bool) -> Result<(), ControlError> {
         self.inner.check_level(None)?;
         self.inner.commit_repair(Command::SetRepair(RepairSettings { paused })).await
@@ -444,7 +444,7 @@ impl Control {
     /// Declares a node lost. The caller has checked that it is not running. Its data is repaired from other copies.
     ///
     /// # Errors
-    /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
+    /// `NoSuchNode`, and the errors that any command can return. A retry is always safe.
     pub async fn lose_node(&self, node: NodeId) -> Result<(), ControlError> {
         self.inner.check_level(Some(node))?;
         match self.inner.proposing.propose(Command::LoseNode { node }).await? {
@@ -457,7 +457,7 @@ impl Control {
     /// Sets whether a node is draining. A draining node gets no new volumes or mirrors, and its data is moved.
     ///
     /// # Errors
-    /// `NoSuchNode`, and as any command; the call is safe to retry after any error.
+    /// `NoSuchNode`, and the errors that any command can return. A retry is always safe.
     pub async fn drain(&self, node: NodeId, draining: bool) -> Result<NodeRecord, ControlError> {
         match self.inner.proposing.propose(Command::DrainNode { node, draining }).await? {
             Response::Node(record) => Ok(record),
@@ -471,8 +471,8 @@ impl Control {
         self.inner.wake.notify_one();
     }
 
-    /// Volumes with a replica on a node that is lost or missing from gossip, each with those nodes. These volumes have
-    /// fewer copies than their code requires.
+    /// The volumes that have too few copies, because a replica is on a node that is lost or missing from gossip. Each
+    /// volume is returned with the list of these nodes.
     pub fn short_volumes(&self) -> Vec<(VolumeRecord, Vec<NodeId>)> {
         let registry = self.inner.proposing.cache.get();
         let is_missing = |node: &NodeId| !self.is_live(*node) || registry.lost_nodes.contains(node);
@@ -503,7 +503,7 @@ impl Control {
     }
 
     /// Records a peer's boot counter, and refuses a counter that has decreased within an incarnation
-    /// (rollback-detected). The same boot may be registered again, because a peer sends it on every connection.
+    /// (rollback-detected). The same counter may be registered again, because a peer sends it on every connection.
     ///
     /// # Errors
     /// `PeerWentBack`: the peer must not be served.
@@ -546,17 +546,17 @@ impl Control {
         Some((leader?, term))
     }
 
-    /// Bumped by every applied command, watermark reports included.
+    /// A counter that increases with every applied command, including watermark reports.
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.inner.proposing.group.applied()
     }
 
-    /// Bumped only when a volume's record or the registry's closed timestamp moved.
+    /// A counter that increases only when a volume's record or the registry's closed timestamp changes.
     pub fn registry_changed(&self) -> watch::Receiver<u64> {
         self.inner.registry_changed.subscribe()
     }
 
-    /// Whether the group has a leader and a volume of the default code accepts appends.
+    /// Whether the node is ready: the group has a leader, and a volume of the default code accepts appends.
     pub fn ready(&self) -> bool {
         let first = self.inner.writable.first(self.inner.config.code);
         self.inner.proposing.is_led() && first.is_some_and(|volume| self.inner.writable.has_room(volume))
@@ -568,7 +568,7 @@ impl Control {
         let tasks = std::mem::take(&mut *self.inner.tasks.lock());
         for task in tasks {
             if let Err(error) = task.await {
-                tracing::error!(%error, "a task of control has panicked");
+                tracing::error!(%error, "a background task of the control group has panicked");
             }
         }
     }
@@ -592,7 +592,7 @@ impl Inner {
         self.writable.place.can_do_without(&self.registry(), code, node)
     }
 
-    /// Waits for a leader, registers this node and checks its volume files. Only then leases keys and creates volumes.
+    /// Waits for a leader, registers this node, checks its volume files, and only then leases keys and creates volumes.
     async fn join(&self) -> Result<(), ControlError> {
         let files = self.writable.own_files();
         self.proposing.led(Duration::from_millis(self.config.join_wait_ms_max)).await?;
@@ -609,8 +609,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Registers this node's boot counter (rollback-detected). The session id lets a registration with an unknown
-    /// outcome be retried without looking like a second boot.
+    /// Registers this node's boot counter (rollback-detected). If the outcome is unknown, the registration is retried
+    /// with the same session id, so that the retry is not mistaken for a second boot.
     async fn register_node(&self) -> Result<(), ControlError> {
         let ControlConfig { node, node_info: info, boot_counter, .. } = &self.config;
         let (node, boot_counter, session) = (*node, *boot_counter, entropy::request_id());
@@ -678,7 +678,7 @@ impl Inner {
         }
     }
 
-    /// Whether a quorum confirms now that this node leads. A leader that was paused may not know that it was replaced.
+    /// Asks a quorum whether this node is still the leader. A leader that was paused may not know that it was replaced.
     async fn leads_still(&self) -> bool {
         matches!(tokio::time::timeout(LEAD_CHECK_WAIT, self.proposing.group.read_index()).await, Ok(Ok(_)))
     }
@@ -693,7 +693,7 @@ impl Inner {
         Err(ControlError::Unavailable { reason })
     }
 
-    /// The feature level that all nodes of this datacenter understand now, except a lost one.
+    /// The feature level that all nodes of this datacenter currently understand. The node `lost` is ignored.
     fn understood_level(&self, registry: &Registry, lost: Option<NodeId>) -> FeatureLevel {
         let nodes = registry.expected_nodes(self.config.datacenter, &self.config.members);
         let others = nodes.into_iter().filter(|node| lost != Some(*node));

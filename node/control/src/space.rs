@@ -1,9 +1,9 @@
 //! Frees the space of deleted data on this node's disk.
 //!
 //! A worker looks for sealed volumes and mirrors with deleted needles, and punches holes in place of these needles
-//! (`meridian_volume::HolePunch`). It reports volumes without live needles to the control group, which then drops them.
-//! An open volume with much garbage is sealed early, because only sealed volumes free space. The worker also moves the
-//! indexes of sealed volumes and mirrors to the disk.
+//! (`meridian_volume::HolePunch`). When a volume has no live needles left, the worker reports the volume to the control
+//! group, which then drops the volume. An open volume with much garbage is sealed early, because space is freed only in
+//! sealed volumes. The worker also moves the indexes of sealed volumes and mirrors from memory to the disk.
 //!
 //! Invariants: the worker changes only this node's files, and punches holes without agreement from other nodes. It
 //! frees no space while repair is paused. It throttles itself in favour of clients (see `pause_after`).
@@ -22,8 +22,8 @@ use crate::command::{Command, MIRRORS_IN_COMMAND_MAX};
 use crate::shell::{Inner, stopped};
 use crate::{ControlError, VolumeState};
 
-/// The feature level that introduces volume files with gaps, and dropped volumes. No space is freed until all nodes of
-/// all datacenters support it.
+/// The feature level that allows gaps in volume files and the dropping of volumes. No space is freed until all nodes of
+/// all datacenters support this level.
 pub(crate) const SPACE_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The pause between two searches for deleted data.
@@ -32,8 +32,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const FREED_PER_SECOND_MAX: u64 = 512 << 20;
 /// The number of bytes that one step of hole punching or packing processes.
 const STEP_SIZE: u64 = 4 << 20;
-/// After a step the worker sleeps for this many times as long as the step took. Steps take longer on a busy disk, so
-/// clients always get at least four fifths of the disk's time.
+/// After each step, the worker sleeps for the step's duration multiplied by this factor. On a busy disk, the steps take
+/// longer, and so do the pauses. Clients therefore always get at least four fifths of the disk's time.
 const REST_FACTOR: u32 = 4;
 
 /// A volume is searched again when more than 1/`SEARCH_SHARE` of its file has been deleted since the last search.
@@ -75,7 +75,7 @@ impl SpaceWork {
     }
 }
 
-/// Deleted bytes of each volume when it was last searched, and when that was.
+/// For each volume: the number of deleted bytes at the last search, and the time of that search.
 type Searched = BTreeMap<VolumeId, (u64, Instant)>;
 
 /// Runs until `stop` is set or the last handle is gone.
@@ -130,7 +130,7 @@ async fn round(inner: &Inner, volumes: &VolumeSet, searched: &mut Searched) {
         match free(inner, volumes, volume).await {
             Ok(()) => {}
             Err(VolumeError::NoSuchVolume(_) | VolumeError::ShuttingDown) => {} // it was dropped meanwhile
-            Err(error) => tracing::warn!(%volume, %error, "the space of deleted data is not returned yet"),
+            Err(error) => tracing::warn!(%volume, %error, "could not free the space of deleted data yet"),
         }
     }
 }
@@ -157,7 +157,7 @@ async fn free(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<()
         match punch(inner, volumes, volume).await {
             Err(VolumeError::NoHoles(_)) => {
                 inner.space.has_no_holes.store(true, Ordering::Relaxed);
-                tracing::warn!("the file system can't free a part of a file: volumes are packed when half is deleted");
+                tracing::warn!("the file system can't free a part of a file: half-deleted volumes are packed instead");
             }
             punched => punched?,
         }
@@ -165,7 +165,7 @@ async fn free(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<()
     if volumes.wants_packing(volume) { pack(inner, volumes, volume).await } else { Ok(()) }
 }
 
-/// Compacts the live needles of a volume in which holes did not free enough space.
+/// Compacts the live needles of a volume. This is done when punching holes did not free enough space.
 async fn pack(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<(), VolumeError> {
     let occupied = || volumes.space(volume).unwrap_or_default().occupied_bytes;
     let before = occupied();

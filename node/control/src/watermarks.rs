@@ -1,4 +1,5 @@
-//! Derives the watermarks of the datacenter from the reports of its nodes. Pure: part of the state machine.
+//! Derives the watermarks of the datacenter from the reports of its nodes. This module is part of the state machine and
+//! does no I/O.
 //!
 //! Each source datacenter has two watermarks. The leader of each partition, and of the catalog, reports how far it has
 //! applied the source's changes. The metadata watermark, W_meta, is the minimum of these timestamps. The data
@@ -9,8 +10,8 @@
 //! - Both watermarks only move forward.
 //! - A node's progress never exceeds the timestamp up to which it knows all volumes of the source. A volume whose
 //!   mirror is not assigned to a node yet counts as having zero progress. So a node's report can't advance W_data past
-//!   the bytes of a volume that the node does not know yet, or whose mirror is assigned to another node while the
-//!   report is in transit.
+//!   the bytes of a volume that the node does not know yet. The same holds if the volume's mirror is assigned to
+//!   another node while the report is in transit.
 
 use meridian_index::kv::Overlay;
 use meridian_types::{NodeId, PartitionId, Timestamp};
@@ -20,7 +21,7 @@ use crate::records::{
     Applied, NodeProgress, NodeReport, Row, RowError, applied_key, progress_key, progress_prefix, watermark_key,
 };
 
-/// Merges one node's report of one source into the rows.
+/// Merges a node's progress report for one source datacenter into the stored rows.
 pub(crate) fn take_report(
     view: &mut Overlay<'_>,
     node: NodeId,
@@ -40,9 +41,9 @@ pub(crate) fn take_report(
         Some(Row::Progress(known)) => Some(known),
         _ => None,
     };
-    // The progress of a node without mirrors is not stored. Otherwise it would hold W_data back after the node is gone.
-    // `moves` counts how often mirrors were moved to the node. Such a move resets the node's progress, so the progress
-    // in a report from before the last move is ignored.
+    // The progress of a node without mirrors is not stored. A stored value would hold W_data back after the node is
+    // gone. `moves` counts how often mirrors were moved to the node. Such a move resets the node's progress, so the
+    // progress in a report from before the last move is ignored.
     let (data, moves) = match &known {
         None => (data, 0),
         Some(known) if moves < known.moves => (known.data, known.moves), // the report predates the last move

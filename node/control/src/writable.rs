@@ -4,13 +4,13 @@
 //! registered for this node, and seals full and failed volumes. It does not append, and it does not decide where copies
 //! go (`placement_view` and `topology` do).
 //!
-//! This node is the primary of a volume that it writes to, if the volume's replica code can be met that way. Otherwise
-//! another node is the primary, and appends are sent there. The leader of the control group also seals the volumes that
-//! the repair planner selects for sealing.
+//! This node is normally the primary of the volumes that it writes to. If a replica code can't be met with this node as
+//! the primary, another node is the primary, and appends are sent there. The leader of the control group also seals the
+//! volumes that the repair planner selects for sealing.
 //!
 //! Invariants: a volume is writable here only once its registration and its `OpenVolume` are committed and its files
-//! exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, never in place of one
-//! that was lost; a retired volume never becomes writable again.
+//! exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, and a lost file is
+//! never created again; a retired volume never becomes writable again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -37,20 +37,22 @@ use crate::registry::Registry;
 use crate::space::is_worth_sealing;
 use crate::{Command, CommittedLengths, ControlError, VolumeRecord, VolumeState};
 
-/// Open volumes that are kept ready for each code in use: one to write, one to take over when it fills or fails.
+/// The number of open volumes for each replica code in use. The first volume receives the writes. The second takes over
+/// when the first is full or fails.
 pub const VOLUMES_OPEN_TARGET: usize = 2;
 
-/// How many volumes in a row may fail to be created before a writer gets an error. Each attempt selects nodes again.
+/// A writer gets an error after this many consecutive attempts to create a volume have failed. Each attempt selects
+/// nodes again.
 const PLACE_ATTEMPTS_MAX: usize = 4;
-/// A request to a node that does not know a new volume yet is repeated after this pause, up to this time limit.
+/// If a node does not know a new volume yet, the request is repeated after this pause, for up to `UNKNOWN_VOLUME_WAIT`.
 const UNKNOWN_VOLUME_PAUSE: Duration = Duration::from_millis(20);
 const UNKNOWN_VOLUME_WAIT: Duration = Duration::from_secs(3);
-/// How long writes wait for a volume, counted from the first write that got none. Just after its own start or another
-/// node's failure, this node may not know yet which nodes are live.
+/// How long writes wait for a volume, counted from the first write that found no volume. Waiting helps because this
+/// node may not know yet which nodes are live, for example just after it has started or another node has failed.
 const VOLUME_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The pause before a waiting write tries again.
 const VOLUME_WAIT_PAUSE: Duration = Duration::from_millis(50);
-/// Volumes of one node that are sealed at the same time.
+/// The maximum number of volumes that a node seals at the same time.
 const SEALS_AT_ONCE_MAX: usize = 8;
 
 pub(crate) struct Writable {
@@ -75,8 +77,8 @@ struct OpenVolumes {
     open: BTreeMap<VolumeClass, Vec<VolumeId>>,
     /// Not writable any more, and not yet sealed.
     retiring: BTreeSet<VolumeId>,
-    /// Classes that had no volume for a write, with the times of the first and the last refusal. At most one entry for
-    /// each class in use.
+    /// The classes for which a write found no volume, with the times of the first and the last such failure. At most
+    /// one entry for each class in use.
     refused: BTreeMap<VolumeClass, (Instant, Instant)>,
 }
 
@@ -158,7 +160,8 @@ impl Writable {
     }
 
     /// Takes a volume out of use at once, because it failed or is full. `seal_retired` seals it later. The caller need
-    /// not name the failed node, because the links between replicas track that (`PlacementView::is_usable`).
+    /// not name the failed node, because the links between replicas already track failed nodes
+    /// (`PlacementView::is_usable`).
     pub(crate) fn retire(&self, volume: VolumeId) {
         let mut leased = self.leased.lock();
         for volumes in leased.open.values_mut() {
@@ -204,8 +207,8 @@ impl Writable {
         }
     }
 
-    /// Retires the volumes that contain much deleted data and whose primary is this node. Only a sealed volume frees
-    /// its space.
+    /// Retires a volume if this node is its primary and much of its data is deleted. The space of deleted data can be
+    /// freed only after the volume is sealed.
     pub(crate) fn leave_garbage(&self) {
         let open: Vec<VolumeId> = self.leased.lock().open.values().flatten().copied().collect();
         let registry = self.proposing.cache.get();
@@ -219,7 +222,7 @@ impl Writable {
         }
     }
 
-    /// Retires the volumes for expiring blobs that no longer accept new blobs.
+    /// Retires a volume for expiring blobs once it no longer accepts new blobs.
     fn retire_expiring(&self) {
         let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
         let is_open = |volume: VolumeId| registry.volume(volume).is_some_and(|it| it.state <= VolumeState::Open);
@@ -231,8 +234,8 @@ impl Writable {
         self.leased.lock().open.retain(|class, volumes| class.ttl_ms.is_none() || !volumes.is_empty());
     }
 
-    /// Retires the open volumes of which this node is a secondary and whose local file is missing, so that their data
-    /// is copied from the other replicas (`local_repair`).
+    /// Retires an open volume if this node is one of its secondaries and the local file is missing. The data is then
+    /// copied from the other replicas (`local_repair`).
     pub(crate) fn retire_missing(&self) {
         let registry = self.proposing.cache.get();
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
@@ -257,7 +260,8 @@ impl Writable {
         stream::iter(retiring).for_each_concurrent(SEALS_AT_ONCE_MAX, seal).await;
     }
 
-    /// Retires the volumes whose codes can't be met because a datacenter is gone. Other volumes are used instead.
+    /// Retires the volumes whose replica codes can no longer be met, because a datacenter is gone. Other volumes are
+    /// used instead.
     fn retire_impossible(&self) {
         let mut leased = self.leased.lock();
         let OpenVolumes { open, retiring, .. } = &mut *leased;
@@ -381,9 +385,9 @@ impl Writable {
         unmade.map_or(Ok(()), Err)
     }
 
-    /// Decides whether an append that was in flight when this node last stopped is committed. Until that is decided,
-    /// the volume's closed timestamp does not advance. The volume would then hold back the data watermark (W_data)
-    /// until its next append (closed-before-watermark).
+    /// An append may have been in flight when this node last stopped. This function decides whether that append is
+    /// committed. Until that is decided, the volume's closed timestamp does not advance. Without this call, the volume
+    /// would hold back the data watermark (W_data) until its next append (closed-before-watermark).
     fn resume(&self, volume: VolumeId) {
         if let Err(error) = self.replicas.resume(volume) {
             tracing::warn!(%volume, %error, "could not recover an interrupted append; sealing the volume");
@@ -392,7 +396,7 @@ impl Writable {
     }
 
     fn add(&self, record: &VolumeRecord) {
-        // closed-before-watermark: every needle in the volume must be stamped above its creation time.
+        // closed-before-watermark: every needle's stamp must be later than the creation time of the volume.
         self.proposing.clock.observe(record.created);
         let class = self.proposing.cache.get().class_of(record);
         let mut leased = self.leased.lock();
@@ -471,8 +475,9 @@ impl Writable {
             VolumeState::Sealing | VolumeState::Sealed => record.clone(),
             VolumeState::Dropped => return Ok(()),
         };
-        // seal-keeps-acknowledged: each replica makes the new epoch durable, refusing appends under the old one, and
-        // only then reports its length. The registry decides the final length, and the replicas are sealed at it.
+        // seal-keeps-acknowledged: each replica first makes the new epoch durable, so that it refuses appends of the
+        // old epoch. Only then does it report its length. The registry decides the final length, and the replicas are
+        // sealed at that length.
         let epoch = record.epoch;
         let is_sole = record.secondaries.is_empty() && record.primary == self.place.node;
         let length = match record.sealed_length {
@@ -533,9 +538,9 @@ impl Writable {
         Ok(length)
     }
 
-    /// The final length of a volume whose replicas are all lost, or shorter than a mirror (`lost-node-seals`). It is
-    /// the end of the last needle that any mirror has. No other data of the volume is left, and W_data is stalled until
-    /// the volume is sealed.
+    /// Returns the final length of a volume when each of its replicas is either lost or shorter than a mirror
+    /// (`lost-node-seals`). The length is the end of the last needle that any mirror has. No other data of the volume
+    /// is left, and W_data is stalled until the volume is sealed.
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, ControlError> {
         let known = self.known.get().ok_or(ControlError::Stopped)?;
         let length = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
@@ -556,9 +561,9 @@ impl Writable {
     /// Fails if the registry does not account for one of `files`. Such a file means that the registry was lost or
     /// restored from an older copy, and would issue ids and offsets again (ids-issued-once, rollback-detected).
     ///
-    /// Call this before anything is created. `files` must have been listed before this node registered. A later listing
-    /// could cause a false alarm: another node may seal a volume at any time, and the new epoch may reach the local
-    /// file before the local registry.
+    /// Call this before anything is created. `files` must have been listed before this node added itself to the
+    /// registry. A later listing could cause a false alarm: another node may seal a volume at any time, and the new
+    /// epoch may reach the local file before the local registry.
     pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         for status in files {

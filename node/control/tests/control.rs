@@ -48,7 +48,7 @@ async fn mirrors_rotate_over_the_other_members() {
 }
 
 #[tokio::test]
-async fn a_code_that_can_not_be_met_is_refused_with_what_is_missing() {
+async fn an_unsatisfiable_replica_code_is_refused_with_the_reason() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
     let error = stack.control.lease_volume(code("110")).await.unwrap_err();
@@ -112,7 +112,7 @@ async fn a_failed_volume_is_replaced_at_once_and_sealed_at_its_length() {
 }
 
 #[tokio::test]
-async fn no_volume_is_made_on_a_disk_that_has_filled_up_whatever_was_reported_of_it_last() {
+async fn no_volume_is_created_on_a_full_disk_even_if_free_space_was_last_reported() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
     stack.disk.set_free(Some(DISK_RESERVE_BYTES - 1));
@@ -130,7 +130,7 @@ async fn no_volume_is_made_on_a_disk_that_has_filled_up_whatever_was_reported_of
 }
 
 #[tokio::test]
-async fn the_next_volume_is_there_before_the_one_in_use_is_full() {
+async fn the_next_volume_is_created_before_the_current_volume_is_full() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start_with_small_volumes(directory.path(), 400).await;
     let mut filled = BTreeSet::new();
@@ -185,7 +185,7 @@ async fn a_boot_counter_that_went_back_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_registry_that_went_back_is_refused_before_it_issues_anything_again() {
+async fn a_node_with_a_rolled_back_registry_refuses_to_start() {
     let directory = tempfile::tempdir().unwrap();
     Stack::start(directory.path(), 1).await.stop().await;
     std::fs::remove_dir_all(directory.path().join("db")).unwrap();
@@ -210,7 +210,7 @@ async fn a_registered_volume_without_a_file_gets_one() {
 }
 
 #[tokio::test]
-async fn a_volume_that_was_given_up_before_it_had_a_file_ends_with_its_header() {
+async fn a_volume_abandoned_before_file_creation_is_sealed_with_only_a_header() {
     let directory = tempfile::tempdir().unwrap();
     let mirrors = vec![datacenter(2), datacenter(3)];
     let create =
@@ -231,7 +231,7 @@ async fn a_volume_that_was_given_up_before_it_had_a_file_ends_with_its_header() 
 }
 
 #[tokio::test]
-async fn the_lost_file_of_an_open_volume_is_never_made_anew() {
+async fn the_lost_file_of_an_open_volume_is_never_recreated() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
     let lost: Vec<_> = stack.control.volumes().into_iter().map(|record| record.id).collect();
@@ -247,7 +247,7 @@ async fn the_lost_file_of_an_open_volume_is_never_made_anew() {
 }
 
 #[tokio::test]
-async fn watermarks_only_move_forward_also_across_a_restart() {
+async fn watermarks_never_decrease_even_across_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let report = |meta, data, reported_at| WatermarkReport {
         source: datacenter(2),
@@ -284,7 +284,7 @@ async fn watermarks_only_move_forward_also_across_a_restart() {
 }
 
 #[tokio::test]
-async fn volumes_created_after_a_close_hold_nothing_at_or_below_it() {
+async fn new_volumes_only_hold_stamps_above_the_closed_timestamp_of_the_registry() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
     let closed = stack.control.close_registry(stack.clock.wall().plus_ms(100)).await.unwrap();
@@ -300,7 +300,7 @@ async fn volumes_created_after_a_close_hold_nothing_at_or_below_it() {
 }
 
 #[tokio::test]
-async fn a_report_closes_the_registry_and_its_followers_are_notified() {
+async fn a_report_advances_the_closed_timestamp_of_the_registry_and_notifies_watchers() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
     let now = stack.clock.next_waiting().await.unwrap();
@@ -316,7 +316,7 @@ async fn a_report_closes_the_registry_and_its_followers_are_notified() {
 }
 
 #[tokio::test]
-async fn a_peer_that_went_back_is_refused() {
+async fn a_peer_whose_boot_counter_decreased_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
     let hello = |boot_counter, incarnation| {

@@ -6,14 +6,15 @@
 //! a third slot, once the datacenter was declared lost: length u8 | record(ClockBound, 1): true
 //! ```
 //!
-//! The slots are written alternately, so that a torn write leaves the previous one intact; the slot with the greater
-//! counter is valid. They are 4096 bytes apart, so that no device writes both at once. See docs/formats/clock-bound.md.
+//! The first two slots are written alternately, so that a torn write leaves the other slot intact. The slot with the
+//! greater counter has the current bound. The slots are 4096 bytes apart, so that no device writes both at once. See
+//! docs/formats/clock-bound.md.
 //!
-//! The third slot records that the other datacenters have given up this one, that is, declared it lost. It is in this
-//! file because, like the bound, it determines whether the node may stamp new writes.
+//! The third slot records that the other datacenters have declared this datacenter lost ("given up" in the code). This
+//! fact and the bound share a file, because both determine whether the node may stamp new writes.
 //!
-//! Invariants: a bound is durable before `write` returns; a file that exists has at least one intact slot, because it
-//! is renamed into place only after that slot is synced.
+//! Invariants: a bound is durable before `write` returns; if the file exists, it has at least one intact slot, because
+//! a new file is renamed into place only after its first slot is synced.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -50,7 +51,7 @@ pub(crate) struct BoundFile {
 }
 
 impl BoundFile {
-    /// Opens or creates the file. Returns the bound of the previous process, if it issued any stamps.
+    /// Opens or creates the file. Returns the bound of the previous process, if that process issued any stamps.
     pub(crate) fn open(disk: &dyn Disk, path: &Path) -> Result<(Self, Option<Timestamp>), BoundError> {
         let file = match disk.open(path) {
             Err(error) if error.is_not_found() => {
@@ -78,8 +79,8 @@ impl BoundFile {
         let Some((counter, bound)) = newest else {
             return Err(BoundError::Damaged { path: path.to_owned(), reason: reasons.join("; ") });
         };
-        // A damaged third slot counts as missing. That is safe, because the other datacenters notify this one again
-        // that it was given up.
+        // A damaged third slot counts as missing. That is safe, because the other datacenters repeat their notice that
+        // this datacenter was given up.
         let is_given_up = read_slot(GIVEN_UP_OFFSET)? == given_up_slot();
         Ok((Self { file, counter, is_given_up }, (bound != Timestamp::ZERO).then_some(bound)))
     }
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_notice_that_the_datacenter_was_given_up_stays_and_damage_to_it_changes_no_bound() {
+    fn the_given_up_flag_is_durable_and_a_damaged_flag_does_not_affect_the_bound() {
         let disk = SimulatedDisk::new();
         let (mut file, _) = open(&disk);
         file.write(Timestamp::from_raw(10)).unwrap();

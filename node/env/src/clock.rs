@@ -38,7 +38,8 @@ impl SystemClock {
 
 impl Clock for SystemClock {
     fn wall(&self) -> Timestamp {
-        // A clock set before 1970 reads as 1970. `ClockGuard` then finds it far behind, and refuses stamps.
+        // A clock set before 1970 reads as 1970. `ClockGuard` then detects that the clock is far behind, and refuses to
+        // issue stamps.
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ms = since_epoch.as_millis() as u64;
         Timestamp::from_unix_ms(unix_ms.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)))

@@ -2,8 +2,8 @@
 //!
 //! The metadata store cannot continue after a write to its log has run out of space. It therefore checks the free space
 //! before each sync, and waits while there is too little. During the wait the store acknowledges no writes, but it
-//! still serves reads. The ballast is a file beside the log that exists only to reserve space. It is deleted shortly
-//! before the store would have to wait. The freed space lets object deletes and log trimming run, and these free more
+//! still serves reads. The ballast is a file beside the log that exists only to reserve space. The ballast is deleted
+//! shortly before the store would have to wait. The store can then delete objects and trim its log, which frees more
 //! space.
 //!
 //! ```text
@@ -41,7 +41,7 @@ const LOG_MIN: u64 = 16 << 20;
 /// Hysteresis: this much extra space must be free before more kinds of writes are accepted again. Otherwise temporary
 /// files would change the state all the time.
 const MORE_MIN: u64 = 8 << 20;
-/// How often a waiting log checks the free space again.
+/// How often the free space is checked while a log write waits.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What the disk has room for.
@@ -79,7 +79,7 @@ pub struct DiskRoom {
     free: FreeBytes,
     room: AtomicU8,
     has_no_ballast: AtomicBool,
-    /// Set when the node stops: a waiting log gives up.
+    /// Set when the node stops. A log write that waits for space then fails.
     closed: Mutex<bool>,
     changed: Condvar,
 }
@@ -190,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// A disk whose free space the test sets. The size of the ballast file is subtracted from it.
+    /// A disk whose free space the test sets. The disk reports that value minus the size of the ballast file.
     fn disk(free: u64) -> (Arc<DiskRoom>, Arc<AtomicU64>, tempfile::TempDir) {
         let directory = tempfile::tempdir().unwrap();
         let set = Arc::new(AtomicU64::new(free));
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ballast_makes_room_for_deletes_and_comes_back() {
+    fn the_ballast_is_deleted_on_a_full_disk_and_recreated_when_space_is_free() {
         let (room, free, _directory) = disk(1 << 30);
         room.keep_ballast();
         assert_eq!(room.free(), (1 << 30) - BALLAST_BYTES);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn more_is_accepted_only_with_some_more_room() {
+    fn writes_are_accepted_again_only_above_the_hysteresis_margin() {
         let (room, free, _directory) = disk(LOG_MIN);
         let at = |bytes: u64| {
             free.store(bytes, Ordering::Relaxed);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_waits_for_room_or_for_the_end() {
+    fn a_log_write_waits_until_space_is_free_or_the_node_stops() {
         let (room, free, _directory) = disk(0);
         let wait = || {
             let room = room.clone();

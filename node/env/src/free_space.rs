@@ -23,7 +23,8 @@ pub fn size_bytes(path: &Path) -> io::Result<u64> {
     Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
 }
 
-/// Whether a message reports a full file system or quota. RocksDB and openraft pass on errors of the system as text.
+/// Whether an error message reports a full file system or an exceeded quota. The message is examined because RocksDB
+/// and openraft pass on operating system errors as text.
 pub fn says_no_space(message: &str) -> bool {
     ["No space left on device", "Disk quota exceeded"].iter().any(|text| message.contains(text))
 }

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use crate::bound::{BoundError, BoundFile};
 use crate::{Clock, Disk, RealDisk};
 
-/// Longest sleep before a waiter tries again; it wakes earlier when the bound advances.
+/// The longest time that a waiter sleeps before it tries again. The waiter wakes earlier when the bound advances.
 const RETRY_MS: u64 = 20;
 /// How long a request for a stamp waits after the wall clock has jumped. The new time must first be compared with the
 /// peers' clocks, which takes a second or two.
@@ -61,7 +61,8 @@ struct Shared {
 struct State {
     guard: ClockGuard,
     wanted: Option<Timestamp>,
-    /// Set when the thread must durably record that the other datacenters have declared this one lost (`give_up`).
+    /// Set when the other datacenters have declared this datacenter lost (`give_up`). The thread must then record that
+    /// fact durably.
     notes_given_up: bool,
     stopping: bool,
 }
@@ -111,13 +112,13 @@ impl HybridClock {
         self.shared.stamp(&mut self.shared.state.lock())
     }
 
-    /// As `next`, but waits until the bound is persisted and, after a restart, until the wall clock has passed the old
-    /// bound. Each of these waits takes at most about half the allowed skew. After a jump of the wall clock, it waits
-    /// up to `STEP_WAIT_MS` for the new time to be accepted.
+    /// Like `next`, but waits until the bound is persisted. After a restart, it also waits until the wall clock has
+    /// passed the old bound. Each of these waits takes at most about half the allowed skew. After a jump of the wall
+    /// clock, it waits up to `STEP_WAIT_MS` for the new time to be accepted.
     ///
     /// # Errors
     /// `WaitForBound` when the bound cannot be persisted any more (`failed` returns the reason); `RestartWait` when the
-    /// wall clock is too far back to wait for. The others: see `ClockError`.
+    /// wall clock is so far behind the old bound that the wait would be too long. The others: see `ClockError`.
     pub async fn next_waiting(&self) -> Result<Timestamp, ClockError> {
         // Subscribe before the attempt, so that no change is missed.
         let mut progress = self.shared.progress.subscribe();
@@ -173,14 +174,15 @@ impl HybridClock {
         self.shared.state.lock().guard.check_remote(self.shared.clock.wall(), remote)
     }
 
-    /// Whether a clock that is `offset_ms` ahead of the local clock exceeds the allowed skew. Its stamps are then
-    /// refused.
+    /// Whether a remote clock is ahead by more than the allowed skew. `offset_ms` is the remote clock minus the local
+    /// clock. Stamps from such a remote clock are refused.
     pub fn is_too_far_ahead(&self, offset_ms: i64) -> bool {
         offset_ms > 0 && offset_ms.unsigned_abs() > self.config.skew_ms_max
     }
 
     /// Checks the wall clock against the clocks of peers. Each value is one peer's clock minus the local one, in ms.
-    /// `siblings_ms` has the nodes of this datacenter, and `others_ms` those of other datacenters.
+    /// `siblings_ms` has the values for peers in this datacenter, and `others_ms` has the values for peers in other
+    /// datacenters.
     ///
     /// # Errors
     /// `PeersDisagree`: no stamp is issued until a later call succeeds.
@@ -222,8 +224,9 @@ impl HybridClock {
         self.last().max(self.wall().plus_ms(2 * self.config.skew_ms_max))
     }
 
-    /// Permanently stops issuing stamps in this process, because its disk was restored from an older copy
-    /// (rollback-detected). New writes would follow a history that differs from the one that the other nodes know.
+    /// Permanently stops issuing stamps in this process, because the node's disk was restored from an older copy
+    /// (rollback-detected). The other nodes know a newer history of this node, and new writes would diverge from that
+    /// history.
     pub fn forbid(&self) {
         self.shared.forbidden.store(true, Ordering::Relaxed);
     }
@@ -397,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_stamps_above_all_stamps_of_earlier_runs() {
+    fn stamps_after_a_restart_are_above_all_earlier_stamps() {
         let disk = SimulatedDisk::new();
         let clock = Arc::new(ManualClock::new(NOW_MS));
         let hybrid = open(&*disk, &clock);

@@ -1,8 +1,8 @@
 //! Named points at which a test can pause a debug build and then kill it. This lets the test cause a crash exactly
 //! between two steps whose order matters, without depending on timing.
 //!
-//! `MERIDIAN_STOP_AT=NAME=PATH` stops the first task that reaches the point with that name: it creates PATH and waits
-//! forever. Optimised builds have no such points.
+//! `MERIDIAN_STOP_AT=NAME=PATH` stops the first task that reaches the point with that name. The task creates the file
+//! PATH and waits forever. Optimised builds have no such points.
 //!
 //! Invariant: without the variable nothing happens.
 

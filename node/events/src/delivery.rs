@@ -111,7 +111,8 @@ impl Delivery {
                     }
                 },
                 DeliveryEffect::Wait { until_ms, for_entries } => {
-                    // Free the events and the permit during the wait. The events are read again afterwards.
+                    // Free the events and the permit to send (`place`) during the wait. The events are read again
+                    // afterwards.
                     (events, place) = (Vec::new(), None);
                     let due = tokio::time::sleep_until(began + Duration::from_millis(until_ms));
                     tokio::select! {
@@ -124,8 +125,8 @@ impl Delivery {
         }
     }
 
-    /// Returns the committed progress of the rule. For a new rule, first commits an initial progress at the time when
-    /// the rule was added.
+    /// Returns the committed progress of the rule. For a new rule, this function first commits an initial progress,
+    /// which points to the time when the rule was added.
     async fn committed(&self) -> Result<DeliveryProgress, DeliveryError> {
         let progress = {
             let (view, target) = (self.meta.local_view(self.partition)?, self.target());
@@ -155,7 +156,7 @@ impl Delivery {
         Ok(reading.await??)
     }
 
-    /// Counts and logs a failed request. Only the first failure in a row is logged at info level.
+    /// Counts and logs a failed request. Of consecutive failures, only the first is logged at info level.
     fn note_failure(&self, result: &DeliveryEvent, is_first: bool) {
         let (DeliveryEvent::Refused { reason } | DeliveryEvent::Failed { reason }) = result else { return };
         if let Some(counts) = self.figures.counts.get(&self.rule.webhook) {
@@ -165,7 +166,7 @@ impl Delivery {
         if is_first {
             tracing::info!(bucket, rule, webhook, reason, "events were not accepted; they are sent again");
         } else {
-            tracing::debug!(bucket, rule, webhook, reason, "events were not accepted again");
+            tracing::debug!(bucket, rule, webhook, reason, "events are still not accepted");
         }
     }
 

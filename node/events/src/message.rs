@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 /// Placeholder for unknown values.
 const UNKNOWN: &str = "unknown";
 
-/// The records of some events of one bucket. `region` names the datacenter that accepted the writes.
+/// Builds a request body with one record for each event. All events belong to `bucket`. `region` names the datacenter
+/// that accepted the writes.
 pub(crate) fn message(bucket: &BucketRow, rule: &str, region: &str, events: &[ObjectEvent]) -> Vec<u8> {
     let records: Vec<Value> = events.iter().map(|event| record(bucket, rule, region, event)).collect();
     json!({ "Records": records }).to_string().into_bytes()
@@ -52,7 +53,7 @@ fn record(bucket: &BucketRow, rule: &str, region: &str, event: &ObjectEvent) -> 
     })
 }
 
-/// The event's stamp in hex. Sorting these strings gives the order of the changes of a key.
+/// The event's stamp in hex. Sorting these strings puts the events of one object key in order.
 fn sequencer(event: &ObjectEvent) -> String {
     event.stamp.to_bytes().iter().map(|byte| format!("{byte:02X}")).collect()
 }

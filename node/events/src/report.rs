@@ -1,4 +1,4 @@
-//! Delivery status for operators: the backlog of each rule and its cause, and totals for `/metrics`.
+//! Delivery status for operators: each rule's backlog, the cause of that backlog, and totals for `/metrics`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,11 +21,11 @@ pub struct RuleReport {
     /// The time of the oldest pending event.
     pub oldest_unix_ms: Option<u64>,
     pub accepted: u64,
-    /// Events that were left out because the receiver refused them.
+    /// Events that were skipped because the webhook refused them.
     pub refused: u64,
     /// Log entries that were removed before they were read, because the webhook was too far behind.
     pub missed: u64,
-    /// Why the last request failed, if this node sent it.
+    /// Why the last request to the webhook failed. Set only if this node sent that request.
     pub problem: Option<String>,
 }
 
@@ -36,7 +36,7 @@ pub struct WebhookFigures {
     pub refused: u64,
     pub missed: u64,
     pub failed_requests: u64,
-    /// The age of the oldest event that was read but not accepted.
+    /// The age of the oldest event that was read from the log but that the webhook has not accepted yet.
     pub lag_ms: u64,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct WebhookCounts {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Running {
     pub webhook: String,
-    /// The time of the oldest event that was read but not accepted.
+    /// The time of the oldest event that was read from the log but that the webhook has not accepted yet.
     pub oldest: Option<Timestamp>,
     pub problem: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! A webhook: an address that receives events, and the HTTP client for it.
+//! The HTTP client for a webhook. A webhook is an address that receives events.
 //!
 //! Invariants:
 //! - A request ends within `REQUEST_TIMEOUT` plus `REST_TIMEOUT`, and at most `REQUESTS_MAX` run at once.
@@ -25,7 +25,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Timeout from the start of a request to the response head, which says whether the events are accepted.
+/// Timeout from the start of a request until the response head arrives. The status in the head says whether the events
+/// are accepted.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the rest of the response. If it expires, the connection is not reused.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -176,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_response_about_the_message_counts_as_a_refusal() {
+    fn only_client_errors_caused_by_the_message_count_as_refusals() {
         assert_eq!(judge(StatusCode::NO_CONTENT), DeliveryEvent::Accepted);
         for status in [400, 410, 413, 422] {
             let judged = judge(StatusCode::from_u16(status).unwrap());

@@ -1,14 +1,15 @@
-//! Starts and stops the deliveries of this node. A delivery is a task that sends the events of one event rule from one
-//! partition to the rule's webhook. The node runs one for each rule in each partition that it leads.
+//! Starts and stops the deliveries of this node. A delivery is a task that reads the events of one event rule from one
+//! partition and sends them to the rule's webhook. In each partition that it leads, the node runs one delivery per
+//! rule.
 //!
-//! A rule whose webhook is not configured on this node also has a delivery. That delivery sends nothing, and only keeps
-//! the rule's pending events in the log.
+//! A rule has a delivery even if its webhook is not configured on this node. In that case the delivery sends nothing,
+//! and only keeps the rule's pending events in the log.
 //!
 //! Invariants:
 //! - On this node, a rule has at most one delivery per partition. The old delivery ends before the next one begins.
-//! - Each partition stores how far the events of each rule are delivered. This progress is deleted only if the rule is
-//!   missing from a list of rules that was read from the catalog's leader. The list must have been read after this node
-//!   began to lead the partition.
+//! - Each partition stores how far the events of each rule are delivered. This progress is deleted only if the rule no
+//!   longer exists. To check this, the node reads the rules from the catalog's leader. That read must happen after the
+//!   node has become the leader of the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,8 +34,8 @@ use crate::webhook::{Webhook, WebhookConfig, WebhookError};
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How often leaders and rules are checked.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// After reading all rules, the worker waits this many times as long as the read took before it reads them again. The
-/// wait is limited to `RULES_PAUSE_MAX`.
+/// The worker pauses between two reads of the rules. The pause is the duration of the last read multiplied by this
+/// factor, and is limited to `RULES_PAUSE_MAX`.
 const RULES_PAUSE_FACTOR: u32 = 20;
 const RULES_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// After this time the rules are read even if the catalog's logs have no new entries, because repairs change rows
@@ -93,7 +94,7 @@ struct Started {
 /// What this node delivers in one partition.
 #[derive(Default)]
 struct Led {
-    /// The value of `Meta::applied` for the partition, and the end of its replication log, at the last check.
+    /// The partition's state at the last check: the value of `Meta::applied`, and the end of the replication log.
     applied: u64,
     end: Sequence,
     started: BTreeMap<EventTarget, Started>,
@@ -117,7 +118,7 @@ impl Events {
         Worker { inner: self.inner, rules, catalog: None, rules_read: now, rules_due: now, led }.run().await;
     }
 
-    /// The metrics of each webhook by name, for the partitions that this node leads.
+    /// The metrics of each webhook, keyed by the webhook's name. They cover the partitions that this node leads.
     pub fn figures(&self, now: Timestamp) -> BTreeMap<String, WebhookFigures> {
         self.inner.figures.of_webhooks(now)
     }
@@ -162,7 +163,7 @@ impl Events {
         for report in reports.values_mut().filter(|report| report.problem.is_none()) {
             let waited_ms = now.unix_ms().saturating_sub(report.oldest_unix_ms.unwrap_or(u64::MAX));
             if u128::from(waited_ms) > WAIT_MAX.as_millis() {
-                let text = "an event has waited for more than a minute: the log of the node that sends it says why";
+                let text = "an event has waited for more than a minute: see the log of the sending node";
                 report.problem = Some(text.to_owned());
             }
         }
@@ -224,7 +225,8 @@ async fn read_rules(meta: &Meta) -> Result<Rules, EventsError> {
 }
 
 impl Inner {
-    /// The end of a partition's own log, and how far the logs of other datacenters are applied here.
+    /// Returns the end of this datacenter's log of the partition, and how far the logs of the other datacenters are
+    /// applied here.
     fn position(&self, partition: PartitionId) -> Option<(Sequence, CursorVector)> {
         let state = queries::state(&self.meta.local_view(partition).ok()?).ok()?;
         Some((state.next, state.cursors))
@@ -234,7 +236,8 @@ impl Inner {
 struct Worker {
     inner: Arc<Inner>,
     rules: Rules,
-    /// How far this node had applied the catalog's logs when the rules were read; `None`: they must be read.
+    /// How far this node had applied the catalog's logs when it last read the rules. `None` means that the rules must
+    /// be read again.
     catalog: Option<(Sequence, CursorVector)>,
     rules_read: Instant,
     /// When the rules may be read again.
@@ -256,7 +259,7 @@ impl Worker {
         }
     }
 
-    /// Wakes the deliveries of partitions whose own log has new entries.
+    /// Wakes the deliveries of each partition in which this datacenter has written new log entries.
     fn notify(&mut self) {
         for (partition, led) in self.led.iter_mut().filter(|(_, led)| !led.started.is_empty()) {
             let applied = self.inner.meta.applied(*partition).unwrap_or(led.applied);
@@ -303,7 +306,7 @@ impl Worker {
         }
     }
 
-    /// Reads the rules if they may have changed; returns whether it did.
+    /// Reads the rules if they may have changed. Returns whether the rules were read.
     async fn read_rules(&mut self) -> Result<bool, EventsError> {
         let began = Instant::now();
         // Read the catalog's position before the rules, so that a concurrent change causes another read.

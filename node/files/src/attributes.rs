@@ -10,9 +10,9 @@
 //! xattr   percent-encoded JSON: {"user.name": "base64 of the value"}
 //! ```
 //!
-//! These are the names and formats of s3fs, and rclone writes `mtime` in the same format. Trees that these tools have
-//! stored therefore keep their attributes (ADR 0207). Other metadata of the object is kept. An object without these
-//! attributes has the defaults of the mount.
+//! These are the names and formats of s3fs, and rclone writes `mtime` in the same format. Files therefore keep their
+//! attributes if one of these tools stored them (ADR 0207). Other metadata of the object is kept. An object without
+//! these attributes has the defaults of the mount.
 //!
 //! Invariants: `FileAttributes::of` accepts any metadata, because other clients write metadata too. It restores every
 //! attribute that `FileAttributes::metadata` has encoded.
@@ -68,7 +68,7 @@ impl FileKind {
     }
 }
 
-/// Owner and permissions of files without attributes.
+/// The default owner and permissions, for objects that have no POSIX attributes in their metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {
     pub uid: u32,
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(plain.other, pairs(&[("colour", "red")]));
         let directory = FileAttributes::of(&[], true, OWNER, 7);
         assert_eq!((directory.kind, directory.permissions), (FileKind::Directory, 0o755));
-        // The formats in which s3fs writes a link and rclone writes a time.
+        // `mode` is a symbolic link in the format of s3fs, and `mtime` is in the format of rclone.
         let link = FileAttributes::of(&pairs(&[("mode", "41471"), ("mtime", "1700000000.25")]), false, OWNER, 7);
         assert_eq!((link.kind, link.permissions), (FileKind::Link, 0o777));
         assert_eq!(link.modified_ns, 1_700_000_000_250_000_000);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_have_the_limit_of_metadata() {
+    fn attributes_above_the_metadata_size_limit_are_refused() {
         let mut attributes = FileAttributes::new(FileKind::File, 0o644, OWNER, 0);
         attributes.extended.insert("user.a".to_owned(), vec![0; 2048]);
         assert_eq!(attributes.metadata(), Err(FileError::AttributesTooLarge));
@@ -251,7 +251,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn attributes_come_back(
+        fn attributes_round_trip_through_metadata(
             (permissions, uid, gid) in (0u32..0o10000, any::<u32>(), any::<u32>()),
             modified_ns in -(1i64 << 60)..1 << 60,
             (changed_ns, accessed_ns) in (any::<i32>(), any::<Option<i32>>()),

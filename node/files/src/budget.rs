@@ -1,11 +1,12 @@
 //! Limits the bytes that were written to files but are not uploaded yet. All open files of a process share one budget.
 //!
-//! Without it, a mount whose uploads fail fills the memory or the disk of its machine. Writers wait instead
-//! (`write-budget-holds`, docs/rules.md). This module is the pure state machine; `write_buffer` implements the waiting.
+//! Without a budget, a mount would fill the memory or the disk of its machine when uploads fail. With a budget, writers
+//! wait (`write-budget-holds`, docs/rules.md). This module is the pure state machine; `write_buffer` implements the
+//! waiting.
 //!
 //! Invariants:
-//! - the sum of all grants is at most the limit, unless there is only one grant, which may be larger;
-//! - requests are granted in their order, so that a large one is not overtaken for ever;
+//! - the sum of all grants is at most the limit, except that a single grant may exceed the limit if no other is held;
+//! - requests are granted in order of arrival, so that a large request is not overtaken for ever;
 //! - a grant is released exactly once: releasing an id that is not held changes nothing.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_above_the_limit_passes_alone() {
+    fn a_request_above_the_limit_is_granted_and_makes_others_wait() {
         let mut budget = WriteBudget::new(10);
         let large = budget.request(50);
         assert!(matches!(large, Grant::Now(_)));
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_release_and_a_withdrawn_request_change_nothing_else() {
+    fn releasing_twice_or_withdrawing_a_request_leaves_other_grants_intact() {
         let mut budget = WriteBudget::new(10);
         let (held, waiting, last) = (budget.request(8), budget.request(8), budget.request(2));
         assert_eq!(budget.release(waiting.id()), [last.id()], "the next request must be granted");
@@ -137,7 +138,7 @@ mod tests {
     proptest! {
         /// Runs requests and releases in random order, including repeated releases of the same id.
         #[test]
-        fn the_budget_holds_and_is_whole_at_the_end(
+        fn the_limit_is_respected_and_all_bytes_are_released_at_the_end(
             limit in 1u64..40,
             steps in proptest::collection::vec((any::<bool>(), 0u64..60, any::<proptest::sample::Index>()), 0..200),
         ) {

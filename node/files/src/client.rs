@@ -1,7 +1,8 @@
 //! An S3 client that signs its requests with the credentials of one user.
 //!
-//! A request that fails because an endpoint does not respond is repeated, at another endpoint if the transport has one,
-//! until `retry_for` has passed. This applies to all requests of this client, including writes.
+//! If an endpoint does not respond, the client repeats the request until `retry_for` has passed. If the transport has
+//! several endpoints, the repeated request may go to another endpoint. All requests are repeated in this way, including
+//! writes.
 //!
 //! Four headers enable features of Meridian that S3 does not have. Other stores ignore them (ADR 0208):
 //!
@@ -115,7 +116,8 @@ impl Client {
         Ok(head_of(response.headers()))
     }
 
-    /// Reads at most `length` bytes of a stored version from `start` on; fewer at the end of the version.
+    /// Reads `length` bytes at offset `start` from the object version that has this `etag`. Returns fewer bytes if the
+    /// object ends earlier.
     ///
     /// # Errors
     /// `Changed` if the object has been replaced by another version.
@@ -163,8 +165,9 @@ impl Client {
         let (stored, is_repeated) = self.repeat(Method::PUT, &path_of(bucket, key), &headers, body).await;
         match stored {
             Ok(response) => Ok(head_of(response.headers()).etag),
-            // Check whether an earlier attempt stored the object and its response was lost. The metadata of a file
-            // contains its modification time, so another client's object can't be mistaken for this one.
+            // An earlier attempt may have stored the object, and the response may have been lost. Check for this case.
+            // The metadata of a file contains its modification time, so another client's object can't be mistaken for
+            // this one.
             Err(FileError::Changed) if is_repeated && !metadata.is_empty() => {
                 let head = self.head(bucket, key).await?;
                 let is_same = head.size == size && metadata.iter().all(|pair| head.metadata.contains(pair));
@@ -574,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_have_objects_with_metadata_and_directories() {
+    fn a_listing_page_is_parsed_into_objects_and_common_prefixes() {
         let xml = "<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>\
             <Contents><Key>a+b</Key><LastModified>1970-01-01T00:00:02.000Z</LastModified><ETag>&quot;e&quot;</ETag>\
             <Size>5</Size><Metadata><Name>mode</Name><Value>33188</Value></Metadata></Contents>\

@@ -8,12 +8,12 @@
 //!
 //! `commit` combines all of this into one new version. Ranges that were not written are copied inside the store, and
 //! gaps in buffered parts are read from the stored version. A small file is stored with one PUT. Bytes of sealed parts
-//! can't be read back before the commit, so an access to them commits first.
+//! can't be read back before the commit, so the file is committed before these bytes are read or changed.
 //!
-//! Memory for parts comes from one write budget for all files. If it is exhausted, a writer first commits its own
-//! buffered parts, and then waits. A waiting writer therefore holds no memory that other writers need
-//! (`write-budget-holds`). `on_pressure` commits idle files. A file that is written in many places buffers small pages
-//! instead of whole parts (`scattered`).
+//! Memory for parts comes from one write budget for all files. If the budget is exhausted, a writer first commits its
+//! own buffered parts, and then waits. A waiting writer therefore holds no memory that other writers need
+//! (`write-budget-holds`). `on_pressure` commits idle files. If a file is written at many different offsets, it buffers
+//! small pages instead of whole parts (`scattered`).
 //!
 //! Invariants:
 //! - `commit` returns `Ok` only when the store has acknowledged all earlier writes.
@@ -47,9 +47,9 @@ use scattered::ScatteredWrites;
 
 /// The maximum number of parts that are copied inside the store concurrently.
 const COPIES_IN_FLIGHT_MAX: usize = 8;
-/// A file that was not written for this long may be committed when other files wait for memory. Without this delay,
-/// files that are written at the same time would be committed after each part, and each commit would copy all earlier
-/// parts again.
+/// When other files wait for memory, a file may be committed once this much time has passed since its last write.
+/// Without this delay, files that are written at the same time would be committed after each part, and each commit
+/// would copy all earlier parts again.
 const IDLE_AFTER: Duration = Duration::from_millis(500);
 /// The timeout for the request that aborts a multipart upload.
 const ABORT_DEADLINE: Duration = Duration::from_secs(5);
@@ -65,7 +65,7 @@ pub struct ContentConfig {
     pub cache: ReadCache,
     /// Called when a writer has to wait for memory. The callback commits idle files that have buffered parts.
     pub on_pressure: Arc<dyn Fn() + Send + Sync>,
-    /// Whether a reader continues with the new version when another client replaces the file. Otherwise it fails.
+    /// Whether a reader continues with the new version when another client replaces the file. If false, the read fails.
     pub follows_writers: bool,
 }
 
@@ -271,7 +271,7 @@ impl FileContent {
         Ok(bytes.freeze())
     }
 
-    /// Writes `data` into memory and sends complete parts. Sets the modification time to now.
+    /// Writes `data` into memory and sends complete parts. Sets the modification time to the current time.
     ///
     /// # Errors
     /// `TooLarge` beyond 10,000 parts; the errors of `commit`.
@@ -379,7 +379,7 @@ impl FileContent {
         Ok(())
     }
 
-    /// Makes everything durable that was written before the call.
+    /// Makes all earlier writes durable.
     ///
     /// # Errors
     /// The errors of the store. Everything written since the last commit is then lost.
@@ -535,10 +535,10 @@ impl FileContent {
         if !state.is_written && !state.has_new_attributes {
             return Ok(());
         }
-        // Mark the file as failed until the commit ends. If this future is dropped, the parts that it has removed from
-        // `state` are lost, so the file must remain failed.
+        // Mark the file as failed until the commit ends. The commit removes parts from `state`. If this future is
+        // dropped before the commit ends, those parts are lost, so the file must remain failed.
         state.failed = Some(FileError::Failed("storing the file was interrupted".to_owned()));
-        // Read this before the commit, because a failure resets it.
+        // Read `is_written` before the commit, because a failure resets the flag.
         let is_written = state.is_written;
         let outcome = match is_written {
             false => self.commit_attributes(state).await,
@@ -646,7 +646,7 @@ impl FileContent {
         stream::iter(sent).buffer_unordered(scattered.sending_max()).try_collect().await
     }
 
-    /// Stores a part that was not written since the last commit.
+    /// Adds an unmodified part to the upload. No write has touched this part since the last commit.
     async fn unwritten_part(&self, state: &State, upload: &str, index: u32) -> Result<UploadedPart, FileError> {
         let start = u64::from(index) * self.config.part_size;
         let end = (start + self.config.part_size).min(state.size);
@@ -672,7 +672,7 @@ impl FileContent {
         Part { data: Vec::new(), written: Extents::default(), reservation }
     }
 
-    /// Gives a part its final length, and fills its gaps with what is stored.
+    /// Gives a part its final length, and fills its gaps from the stored version.
     async fn completed(&self, state: &State, index: u32, mut part: Part) -> Result<Part, FileError> {
         let part_size = self.config.part_size;
         let start = u64::from(index) * part_size;
@@ -686,7 +686,8 @@ impl FileContent {
         Ok(part)
     }
 
-    /// Copies the stored bytes of `range` into `bytes`. The rest of `bytes` is zero or will be overwritten.
+    /// Copies the stored bytes of `range` into `bytes`. If the stored bytes end before `range` does, the rest of
+    /// `bytes` is left unchanged.
     async fn fill(&self, state: &State, range: Range<u64>, bytes: &mut [u8]) -> Result<(), FileError> {
         let end = range.end.min(state.stored_end);
         if let Some(stored) = state.stored.as_ref().filter(|_| range.start < end) {
@@ -725,12 +726,12 @@ impl FileContent {
         error
     }
 
-    /// Aborts an upload. The parts that it has sent are lost.
+    /// Aborts an upload. The parts that were already sent are lost.
     async fn abort(&self, key: &str, upload: Option<Upload>) {
         let Some(mut upload) = upload else { return };
         upload.sealed.values().for_each(JoinHandle::abort);
         for sent in upload.sealed.values_mut() {
-            drop(sent.await); // wait, so that no part is sent after the abort and its memory is released
+            drop(sent.await); // wait until the task has ended: it then sends nothing and holds no memory
         }
         let id = upload.id.clone();
         let ending = self.config.client.abort_upload((&self.config.bucket, key), &id);
@@ -754,7 +755,7 @@ impl State {
         self.failed.is_none() && self.has_parts() && self.written_at.elapsed() >= IDLE_AFTER
     }
 
-    /// Whether bytes are in memory that are not stored yet.
+    /// Whether the file has buffered parts or pages in memory.
     fn has_parts(&self) -> bool {
         !self.buffered.is_empty() || self.scattered.is_some()
     }

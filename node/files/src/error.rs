@@ -13,7 +13,7 @@ pub enum FileError {
     IsDirectory,
     #[error("it is not a directory")]
     NotDirectory,
-    /// A policy or a lock forbids it.
+    /// A policy or a lock forbids the operation.
     #[error("access denied: {0}")]
     Denied(String),
     /// The quota of the bucket or of its owner is used up, or the disks are full.
@@ -36,7 +36,7 @@ pub enum FileError {
     /// The object changed while it was used.
     #[error("the file was changed meanwhile")]
     Changed,
-    /// No endpoint responded in time, or the store refused for a reason that a file system has no error for.
+    /// No endpoint responded in time, or the store returned an error that has no POSIX equivalent.
     #[error("{0}")]
     Failed(String),
 }

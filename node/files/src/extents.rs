@@ -1,4 +1,5 @@
-//! A set of byte ranges that merges adjacent and overlapping ranges. It records which bytes of a part were written.
+//! A set of byte ranges that merges adjacent and overlapping ranges. It records which bytes of an upload part were
+//! written.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -54,7 +55,7 @@ impl Extents {
             .collect()
     }
 
-    /// How many pages of this size have a byte in the set.
+    /// The number of pages of `page_size` bytes that overlap the set.
     pub fn pages(&self, page_size: u64) -> u64 {
         let (mut count, mut counted_to) = (0, 0);
         for (start, end) in &self.0 {
@@ -99,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn extents_are_a_set_of_bytes(
+        fn extents_match_a_model_with_one_flag_per_byte(
             ranges in proptest::collection::vec((0u64..60, 0u64..20), 0..20),
             cut in 0u64..80,
             (from, length) in (0u64..60, 0u64..30),

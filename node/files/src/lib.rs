@@ -1,9 +1,10 @@
-//! The file layer: objects of a bucket as files in directories, with POSIX attributes, random writes and locks. The
-//! mount and WebDAV use it.
+//! The file layer presents the objects of a bucket as files in directories, with POSIX attributes, random writes and
+//! locks. The mount and WebDAV use this layer.
 //!
-//! It sends S3 requests that are signed with the user's credentials (`client`). So policies, quotas, encryption and a
-//! bucket's home datacenter apply as for any other S3 client. A file is the same object that S3 clients see (ADR 0206).
-//! Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory connection inside a node.
+//! The file layer sends S3 requests that are signed with the user's credentials (`client`). So policies, quotas,
+//! encryption and a bucket's home datacenter apply as for any other S3 client. A file is the same object that S3
+//! clients see (ADR 0206). Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory
+//! connection inside a node.
 //!
 //! ```text
 //!   mount (FUSE) · WebDAV

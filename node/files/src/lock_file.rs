@@ -2,10 +2,10 @@
 //! changed with conditional writes.
 //!
 //! Conditional writes are linearizable within a datacenter, so a lock is exclusive there. Mounts in other datacenters
-//! see it only after replication, too late to exclude them (docs/consistency.md).
+//! see the lock only after it has been replicated, so the lock does not exclude those mounts (docs/consistency.md).
 //!
-//! Invariants: a lock is reported as acquired only after its object was written; the locks that this mount holds are
-//! renewed three times per lease period; this mount changes the locks of a file one at a time.
+//! Invariants: a lock is reported as acquired only after it was written to the store; the locks that this mount holds
+//! are renewed three times per lease period; for each file, this mount makes only one change to the locks at a time.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,8 +23,8 @@ use crate::error::FileError;
 use crate::lock_table::{HeldLock, LEASE_MS, LockKind, LockOwner, LockRange, LockTable};
 use crate::tree::RESERVED;
 
-/// The maximum number of attempts to change the locks of a file. An attempt fails if another mount changes them at the
-/// same time.
+/// The maximum number of attempts to change the locks of a file. An attempt fails if another mount changes the same
+/// file's locks at the same time.
 const ATTEMPTS_MAX: u32 = 100;
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS / 3);
 /// The maximum number of files whose locks are renewed concurrently.
@@ -43,8 +43,8 @@ struct Inner {
     mount: String,
     /// Files in which this mount has locks.
     files: Mutex<BTreeSet<String>>,
-    /// Held while the locks of a file are changed. Without it, two concurrent changes could be written to the store in
-    /// one order and recorded in `files` in the opposite order.
+    /// Held while the locks of a file are changed. Without this mutex, two concurrent changes could be written to the
+    /// store in one order and recorded in `files` in the opposite order.
     turns: [tokio::sync::Mutex<()>; TURNS],
 }
 
@@ -207,8 +207,8 @@ impl Locks {
     }
 }
 
-/// The key of the object that stores the locks of a file. The file's key is hashed, because it may already have the
-/// maximum length, which leaves no room for a prefix.
+/// The key of the object that stores the locks of a file. The file's key may already have the maximum length, with no
+/// room for a prefix, so its hash is used instead.
 fn lock_key(key: &str) -> String {
     format!("{RESERVED}locks/{}", hex::encode(Sha256::digest(key.as_bytes())))
 }

@@ -1,10 +1,11 @@
-//! Byte-range locks of one file, as POSIX defines them, between the mounts of a datacenter. Pure.
+//! The POSIX byte-range locks of one file. The locks apply across all mounts of a datacenter. This module performs no
+//! I/O.
 //!
 //! Each lock expires unless its mount renews it, so the locks of a failed machine expire after `LEASE_MS`. Times come
 //! from the store's clock, so that the clocks of the machines do not matter.
 //!
-//! Invariants: two owners can lock the same byte only if both locks are shared; an owner has one kind of lock on each
-//! byte.
+//! Invariants: two owners can lock the same byte only if both locks are shared; an owner has at most one kind of lock
+//! on each byte.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +37,7 @@ pub struct HeldLock {
     pub owner: LockOwner,
     pub range: LockRange,
     pub kind: LockKind,
-    /// The process that acquired the lock. The id is valid only on its own machine.
+    /// The id of the process that acquired the lock. The id is valid only on the machine that runs the process.
     pub process: u32,
     /// When the lock expires, in milliseconds since 1970.
     pub until_unix_ms: u64,
@@ -55,7 +56,7 @@ impl LockRange {
 }
 
 impl LockTable {
-    /// A lock of another owner that conflicts with the requested lock.
+    /// Finds a lock that conflicts with the requested lock and belongs to another owner.
     pub fn conflict(&self, owner: &LockOwner, range: LockRange, kind: LockKind, now_unix_ms: u64) -> Option<&HeldLock> {
         self.held.iter().find(|held| {
             let excludes = kind == LockKind::Exclusive || held.kind == LockKind::Exclusive;
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_of_a_failed_machine_end() {
+    fn locks_of_a_failed_machine_expire() {
         let mut table = LockTable::default();
         assert!(table.lock(lock(1, (0, u64::MAX), LockKind::Exclusive), 0));
         assert!(!table.lock(lock(2, (5, 5), LockKind::Shared), 999));
@@ -149,7 +150,7 @@ mod tests {
     proptest! {
         /// Compares the table with a model that has one entry for each byte and owner.
         #[test]
-        fn locks_are_those_of_each_byte(
+        fn lock_table_matches_a_per_byte_model(
             steps in proptest::collection::vec((0u64..3, 0u64..12, 0u64..6, 0u8..3), 0..60),
             probe in (0u64..3, 0u64..12, any::<bool>()),
         ) {

@@ -1,11 +1,11 @@
 //! An in-memory cache of object data, shared by all files of a process. This module also decides which blocks to read
 //! ahead.
 //!
-//! A block belongs to one version of one object, so it never becomes stale. Blocks of versions that are no longer read
-//! are evicted like all others, least recently used first.
+//! A block belongs to one version of one object, so it never becomes stale. Blocks of old versions need no special
+//! handling: all blocks are evicted in least-recently-used order.
 //!
 //! Random reads load small blocks, so that few unneeded bytes are transferred. Long sequential reads load large blocks,
-//! because each request costs the server processor time.
+//! because each request costs CPU time on the server.
 //!
 //! Invariants: the total size of the cached blocks is at most the limit (blocks that are still loading do not count);
 //! readers that need the same block at the same time share one request.
@@ -168,7 +168,8 @@ impl CachedReader {
     pub fn read_ahead(&self, ahead: &mut ReadAhead, range: Range<u64>) {
         let limit_bytes = self.cache.0.lock().limit_bytes;
         let previous = Block::containing(ahead.at, LARGE_SIZE);
-        // Use at most half of the cache, or the new blocks would evict those that the reader needs first.
+        // Use at most half of the cache, because otherwise the blocks that are read ahead would evict the blocks that
+        // the reader needs next.
         let next = ahead.after(range, AHEAD_MAX.min(limit_bytes / 2));
         let is_long_read = ahead.window >= 2 * LARGE_SIZE;
         self.load(next.start..next.end.min(self.size), if is_long_read { LARGE_SIZE } else { SMALL_SIZE });
@@ -249,8 +250,9 @@ impl ReadAhead {
     /// Records a read of `range`, and returns the range to read ahead. That range ends at most `window_max` bytes after
     /// the reader's position, and may extend past the end of the file.
     ///
-    /// Each byte is returned only once. If many readers share a small cache, they evict each other's blocks. Requesting
-    /// these blocks again with every read would multiply the traffic.
+    /// The returned ranges of one series never overlap, so an evicted block is not read ahead again. This matters if
+    /// many readers share a small cache and evict each other's blocks. Requesting the evicted blocks again with every
+    /// read would multiply the traffic.
     fn after(&mut self, range: Range<u64>, window_max: u64) -> Range<u64> {
         if range.start.abs_diff(self.at) > self.window.clamp(SMALL_SIZE, REORDERING_MAX) {
             *self = Self { at: range.end, window: 0, requested_to: range.end };
@@ -323,8 +325,8 @@ mod tests {
         assert!(requested <= content.len() + LARGE_SIZE as usize, "{requested} bytes were requested");
     }
 
-    /// Lets readers take turns at reading 128 KiB, each `distance` bytes after the previous one. Returns how many bytes
-    /// were requested from the store for each byte that was read.
+    /// Lets the readers take turns at reading 128 KiB. Each reader stays `distance` bytes behind the previous reader.
+    /// Returns how many bytes were requested from the store for each byte that was read.
     async fn traffic_of(store: &Store, readers: &[CachedReader], distance: u64) -> f64 {
         const PIECE_SIZE: u64 = 128 << 10;
         let (mut aheads, mut read) = (vec![ReadAhead::default(); readers.len()], 0);
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn the_block_that_was_not_used_for_longest_is_evicted() {
+    fn the_least_recently_used_block_is_evicted() {
         let cache = ReadCache::new(20);
         let id = |index| (Block::containing(index * SMALL_SIZE, SMALL_SIZE), Arc::from("k"), Arc::from("e"));
         let mut blocks = cache.0.lock();

@@ -114,7 +114,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoded_texts_come_back(text in "\\PC{0,20}") {
+        fn percent_encoding_and_xml_escaping_round_trip(text in "\\PC{0,20}") {
             prop_assert_eq!(percent_decoded(&percent_encoded(&text, "/")), Some(text.clone()));
             prop_assert_eq!(unescaped(&escaped(&text)), text);
         }

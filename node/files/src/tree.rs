@@ -6,7 +6,8 @@
 //!
 //! Renaming a file changes its key. In the datacenter that wrote the file, no bytes are copied. A directory is renamed
 //! key by key, so during the rename readers see some files in the old directory and some in the new one. A record of
-//! the rename exists until it completes, so that repeating an interrupted rename continues it.
+//! the rename is stored until all keys have moved. If a rename is interrupted and then repeated, this record allows it
+//! to continue.
 //!
 //! Invariants: paths map to keys without escaping; keys below `.meridian/` belong to this layer and are not shown.
 
@@ -22,7 +23,7 @@ use crate::attributes::{FileAttributes, FileKind, Owner};
 use crate::client::{Client, ObjectHead, Page};
 use crate::error::FileError;
 
-/// The prefix of internal keys, which store, for example, locks and files that were deleted while they were open.
+/// The prefix of internal keys. These keys store, for example, locks, and files that were deleted while still open.
 pub(crate) const RESERVED: &str = ".meridian/";
 /// The maximum number of concurrent requests of one directory operation.
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;

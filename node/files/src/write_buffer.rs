@@ -1,7 +1,7 @@
 //! Limits the memory for buffered writes: a writer waits until the write budget has room for its bytes.
 //!
-//! Invariant: a `Reservation` releases its bytes when it is dropped, wherever that happens: after an upload, a
-//! truncate, an error, or when the future that waits for it is cancelled.
+//! Invariant: a `Reservation` releases its bytes when it is dropped, whatever the cause: a finished upload, a truncate,
+//! an error, or the cancellation of `reserve`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ struct Shared {
     waiting: BTreeMap<BudgetId, oneshot::Sender<()>>,
 }
 
-/// Bytes that may be held in memory until this is dropped.
+/// The right to hold a number of bytes in memory. It ends when this value is dropped.
 pub struct Reservation {
     buffer: WriteBuffer,
     id: BudgetId,
@@ -52,7 +52,8 @@ impl WriteBuffer {
             (Reservation { buffer: self.clone(), id: grant.id() }, granted)
         };
         if let Some(granted) = granted {
-            // The sender is dropped only after the grant or with this reservation, so the result can be ignored.
+            // The result can be ignored: while this reservation exists, the sender is dropped only after the request
+            // has been granted.
             let _ = granted.await;
         }
         reservation
@@ -78,7 +79,8 @@ impl Drop for Reservation {
         shared.waiting.remove(&self.id);
         for granted in shared.budget.release(self.id) {
             if let Some(waiting) = shared.waiting.remove(&granted) {
-                // If the receiver no longer exists, the grant is withdrawn when its reservation is dropped.
+                // The send fails if the writer has stopped waiting. The granted bytes are then released when that
+                // writer's reservation is dropped.
                 let _ = waiting.send(());
             }
         }

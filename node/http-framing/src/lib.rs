@@ -10,11 +10,11 @@
 //! it parses nothing of a request but its framing, and leaves everything else to hyper.
 //!
 //! Invariants: memory use is constant; body bytes are counted, not inspected; every HTTP/1.1 request of a connection is
-//! checked, and a request whose end can't be determined is refused. HTTP/2, which can start only with the first line of
-//! a connection, has no such framing and passes through.
+//! checked, and a request whose end can't be determined is refused. HTTP/2 has no such framing and is not checked. It
+//! is recognized only by the first line of a connection.
 
-/// Only this many bytes of a line are kept. A `Content-Length` or `Transfer-Encoding` line can be longer only if it is
-/// padded, and is then refused.
+/// Only this many bytes of a line are kept. Only padding can make a `Content-Length` or `Transfer-Encoding` line longer
+/// than this. Such a padded line is refused.
 const LINE_KEPT_MAX: usize = 128;
 /// The maximum size of the request line and headers together. Signed headers take up to 8 KiB, and an object key and a
 /// presigned query take a few KiB more.
@@ -233,7 +233,7 @@ impl Framing {
     }
 }
 
-/// A value without the one space that is allowed on either side of it.
+/// Removes at most one space from each end of a header value. No other padding is allowed.
 fn without_padding(value: &[u8]) -> &[u8] {
     let value = value.strip_prefix(b" ").unwrap_or(value);
     value.strip_suffix(b" ").unwrap_or(value)
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_are_reported_in_headers_only() {
+    fn control_characters_are_marked_in_headers_only() {
         let head = b"PUT /\x07 HTTP/1.1\r\nA: \x07\tb\x7f\x00\r\nContent-Length: 2\r\n\r\n\x07\x08GET";
         let mut bytes = head.to_vec();
         assert_eq!(Framing::new().feed(&mut bytes), Ok(()));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn header_size_is_limited_while_it_arrives() {
+    fn the_size_of_a_request_head_is_tracked_and_limited() {
         let mut framing = Framing::new();
         framing.feed(&mut b"GET / HTTP/1.1\r\nA: ".to_vec()).unwrap();
         assert_eq!(framing.unfinished_head(), 19);

@@ -4,7 +4,7 @@
 //! query are not written (`redacted`), and the only header that is written is the user agent. A line is at most a few
 //! KiB long.
 //!
-//! The log can be rotated. If the file was renamed or removed, a new one is created within `LOOK_INTERVAL`, or
+//! The log can be rotated. If the file was renamed or removed, a new file is created within `LOOK_INTERVAL`, or
 //! immediately on SIGHUP.
 
 use std::fs::{File, OpenOptions};
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The maximum number of records that wait for the writer.
+/// The maximum number of records in the queue of the writer thread.
 const QUEUE_MAX: usize = 8192;
 /// How often the path is checked for a renamed or removed file, and how often buffered lines are flushed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ pub(crate) struct AccessRecord {
     /// Whether the response was sent completely.
     pub whole: bool,
     pub user_agent: Option<String>,
-    /// Set if the request is traced, here or by its client.
+    /// Set if this node or the client traces the request.
     pub trace_id: Option<String>,
 }
 
@@ -78,14 +78,14 @@ enum Note {
 #[derive(Debug, Default)]
 pub struct AccessCounts {
     pub written: AtomicU64,
-    /// Lost because the queue was full, or the file could not be written.
+    /// The number of records that were lost because the queue was full or the file could not be written.
     pub dropped: AtomicU64,
 }
 
-/// The access log. All added records are in the file once the log is dropped.
+/// The access log. Dropping this value waits until all queued records are written to the file.
 #[derive(Debug)]
 pub struct AccessLog {
-    /// None only while the log is being dropped.
+    /// `None` only during `drop`.
     queue: Option<SyncSender<Note>>,
     writer: Option<JoinHandle<()>>,
     pub counts: Arc<AccessCounts>,

@@ -21,8 +21,8 @@ impl Connection {
         Self { unread_body, place: Some(place) }
     }
 
-    /// Call this when a request on this connection was authenticated: the connection is then no longer closed to make
-    /// room for others.
+    /// Call this when a request on this connection was authenticated. From then on, the server does not close this
+    /// connection to make room for other connections.
     ///
     /// Returns false if the only free connection slots of the port are reserved for administrators.
     #[must_use]

@@ -9,7 +9,7 @@ pub struct ListenerCounts {
     pub connections: AtomicU64,
     /// Connections that were refused because the limit was reached.
     pub connections_refused: AtomicU64,
-    /// Unauthenticated connections that were closed at the limit to make room for newer ones.
+    /// Unauthenticated connections that were closed to make room for newer ones, because the limit was reached.
     pub connections_evicted: AtomicU64,
     pub handshakes_ok: AtomicU64,
     /// The client did not use TLS, shared no version or cipher suite with us, or does not trust the certificate.

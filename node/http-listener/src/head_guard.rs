@@ -20,7 +20,8 @@ use tokio::time::{Instant, Sleep};
 
 use crate::places::Place;
 
-/// Passed to hyper after a violation. hyper refuses it, because no header name may contain NUL.
+/// Passed to hyper after a violation. These bytes make hyper refuse the request, because no header name may contain
+/// NUL.
 const POISON: &[u8] = b"\r\n\0\r\n\r\n";
 
 /// Wraps the stream `S`, checks the framing of its requests, and fails reads and writes that stall.
@@ -33,7 +34,8 @@ pub(crate) struct HeadGuard<S> {
     /// hyper detects whether the connection uses HTTP/1 or HTTP/2.
     first_head: Option<Pin<Box<Sleep>>>,
     write_stall: Stall,
-    /// The connection's slot (see `places`). The bytes of an incomplete request head are charged to it.
+    /// The connection's slot (see `places`). The bytes of an incomplete request head count as buffered bytes of this
+    /// slot.
     place: Arc<Place>,
     held: usize,
 }
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_do_not_read_time_out_and_slow_ones_do_not() {
+    async fn writes_time_out_for_a_stalled_reader_but_not_for_a_slow_reader() {
         let (mut client, server) = tokio::io::duplex(8);
         let mut guard = guard(server, LONG, Duration::from_secs(5));
         let slow = tokio::spawn(async move {

@@ -1,8 +1,8 @@
 //! Limits the number of concurrent authenticated requests. A limit per access key ensures that one busy client leaves
 //! capacity for the others. There is also a total limit, part of which is reserved for administrators.
 //!
-//! Invariants: an access key without a running request has no entry, so the table is never longer than the number of
-//! running requests; a request slot is released exactly once, when its permit is dropped. Slots are taken after the
+//! Invariants: an access key without a running request has no entry, so the table never has more entries than there are
+//! running requests. A request slot is released exactly once, when its permit is dropped. Slots are taken after the
 //! signature was verified, so no client can use up another client's slots.
 
 use std::collections::HashMap;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 /// The maximum number of authenticated requests at both client ports together. A request counts from the verification
 /// of its signature to the end of the response's body. One HTTP/2 connection can carry many requests.
 pub const REQUESTS_MAX: usize = 16_384;
-/// One in this many request slots is reserved for administrators.
+/// The total number of request slots divided by this value is the number reserved for administrators.
 const RESERVED_PART: usize = 64;
 
 /// Counts running requests by access key.

@@ -1,6 +1,6 @@
-//! The code that the client ports (S3, REST) share: accepting connections within limits, TLS with certificates that are
-//! reloaded without a restart, checks of the HTTP framing, the access log, limits per access key, and tight limits for
-//! clients that are not authenticated yet.
+//! The code that is shared by the S3 port and the REST port: accepting connections within limits, TLS with certificates
+//! that are reloaded without a restart, checks of the HTTP framing, the access log, limits per access key, and tight
+//! limits for clients that are not authenticated yet.
 //!
 //! The path of a connection: `listener` (accept, limits) → `tls` (handshake, if configured) → `head_guard` (framing on
 //! the wire) → hyper (HTTP/1.1 and HTTP/2) → `requests` (one log line per request) → the gateway's handler.

@@ -1,15 +1,15 @@
 //! Closes a connection whose client may still be sending, so that the client can read its response.
 //!
-//! A gateway that refuses a request early responds and closes. If more of the client's bytes arrive after that, our
-//! kernel resets the connection, and the client's kernel discards the response that it had received: the client sees a
-//! broken pipe. So the sending half is closed first, and the remaining input is read and discarded for a while (RFC
-//! 9112 §9.6).
+//! A gateway that refuses a request early sends its response and closes the connection. If more of the client's bytes
+//! arrive after that, the server's kernel resets the connection. The client's kernel then discards the response that it
+//! had received, and the client sees a broken pipe. To avoid this, the server first closes only its sending half. It
+//! then reads and discards the remaining input for a while (RFC 9112 §9.6).
 //!
 //! This delayed close is called lingering. It happens only if the request handler has reported through `UnreadBody`
 //! that it left a body unread.
 //!
-//! Invariants: after `LINGER_TIME_MAX` or `LINGER_SIZE_MAX` bytes the connection ends, whatever the client does;
-//! nothing that is read is kept; a connection without an unread body ends at once.
+//! Invariants: whatever the client does, the connection ends when `LINGER_TIME_MAX` has passed or `LINGER_SIZE_MAX`
+//! bytes have been read; nothing that is read is kept; a connection without an unread body ends at once.
 
 use std::future::Future;
 use std::io;
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_lingering_such_a_client_reads_nothing() {
+    async fn without_lingering_a_client_that_keeps_sending_loses_the_response() {
         let (response, _) = exchange(32 << 20, false, true).await;
         assert!(response.is_err(), "the response arrived even without lingering");
     }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lingering_ends_at_its_deadline_or_when_nothing_is_pending() {
+    async fn lingering_ends_at_its_deadline_and_is_skipped_without_an_unread_body() {
         let (client, server) = tokio::io::duplex(64);
         let unread_body = UnreadBody::default();
         let mut waiting = Linger::new(server, unread_body.clone());

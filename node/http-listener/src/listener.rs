@@ -4,7 +4,7 @@
 //! Invariants: at most `connections_max` connections are open, and at most `handshakes_max` handshakes are in progress.
 //! A handshake counts as in progress once the client's hello has arrived. At either limit, the oldest unauthenticated
 //! connection or handshake is closed to make room for a new one. A failure of one connection does not affect others.
-//! After the shutdown future resolves no connection is accepted, and no task is left when `serve` returns.
+//! After the shutdown future resolves, no connection is accepted. No task is left when `serve` returns.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -45,11 +45,11 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Once a connection or an HTTP/2 stream has buffered this many bytes, hyper takes no further piece of the response
 /// body. Otherwise a slow client would keep several pieces in memory.
 const BUFFER_SIZE_MAX: usize = 2 * HEAD_SIZE_MAX;
-/// HTTP/2: flow-control windows that keep a long link busy, and pings that detect dead peers.
+/// HTTP/2: flow-control windows that keep a high-latency link busy, and pings that detect dead peers.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// One in this many connections is reserved for administrators.
+/// `connections_max` divided by this value is the number of connections that are reserved for administrators.
 const RESERVED_PART: usize = 64;
 /// The maximum size of incomplete request heads in bytes, summed over all connections without an authenticated request.
 const HEADS_SIZE_MAX: usize = 16 << 20;
@@ -71,7 +71,7 @@ pub struct ListenerLimits {
     /// The time limit from the start of a connection to the end of its handshake.
     pub handshake_timeout: Duration,
     /// The time limit for receiving a request's headers, counted from when the server starts to wait for the request.
-    /// So it is also how long an idle connection is kept.
+    /// An idle connection is therefore also closed after this time.
     pub header_timeout: Duration,
     /// A connection is closed if its client reads no byte of a response for this long.
     pub write_stall_timeout: Duration,
@@ -104,13 +104,13 @@ impl Default for ListenerLimits {
 /// One client port.
 #[derive(Debug, Clone)]
 pub struct Listener {
-    /// Its name in logs.
+    /// The name of the port in logs.
     pub name: &'static str,
     pub limits: ListenerLimits,
     /// None: plain HTTP.
     pub tls: Option<Arc<ClientTls>>,
-    /// The complete HTTP response that a new connection gets if the limit is reached and all open connections are
-    /// authenticated. It is sent only on ports without TLS.
+    /// The complete HTTP response that a new connection gets if `connections_max` is reached and all open connections
+    /// are authenticated. It is sent only on ports without TLS.
     pub refusal: &'static [u8],
     pub counts: Arc<ListenerCounts>,
     /// The access log, which gets one line per request.
@@ -308,7 +308,7 @@ where
     }
 }
 
-/// Copies the `:authority` of an HTTP/2 request to the `host` header, which request signatures cover.
+/// Copies the `:authority` of an HTTP/2 request to the `host` header, because request signatures include that header.
 fn name_host<B>(request: &mut Request<B>) {
     if request.version() != Version::HTTP_2 || request.headers().contains_key(header::HOST) {
         return;

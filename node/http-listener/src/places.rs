@@ -2,12 +2,13 @@
 //! handshake, or one request whose signature is still to be verified. The number of places and the bytes buffered for
 //! them are both tightly limited.
 //!
-//! An honest client needs such a place for about a round trip. So when all places or all bytes are taken, the oldest
-//! place is evicted: no client can keep others out by holding places. Once a request on a connection is authenticated,
-//! the place is *kept*: it can no longer be evicted, and is released when the connection ends.
+//! An honest client is authenticated after about one round trip. So when all places are taken or the byte limit is
+//! exceeded, the oldest place is evicted. This ensures that no client can block others by holding places. Once a
+//! request on a connection is authenticated, the place is *kept*: it can no longer be evicted, and is released when the
+//! connection ends.
 //!
-//! Invariants: at most `max` places; a kept place is never evicted; only administrators can keep the last `reserved`
-//! places; the bytes of all places that are not kept stay within `bytes_max`.
+//! Invariants: at most `max` places; a kept place is never evicted; the last `reserved` places can become kept places
+//! only for administrators; the bytes of all places that are not kept stay within `bytes_max`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,7 +140,7 @@ impl Place {
         true
     }
 
-    /// Keeps the place until it is dropped, because its holder was authenticated.
+    /// Marks the place as kept, so that it can't be evicted. Call this when its holder has been authenticated.
     ///
     /// Returns false if the remaining places are reserved for administrators, or this place was evicted.
     pub fn keep(&self, is_admin: bool) -> bool {
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn buffered_bytes_are_limited_and_the_newest_requests_keep_them() {
+    fn the_oldest_requests_are_evicted_when_buffered_bytes_exceed_the_limit() {
         let places = places(10, 100, 0);
         let (first, first_lost) = places.enter().unwrap();
         let (second, second_lost) = places.enter().unwrap();

@@ -1,5 +1,6 @@
 //! Tracks every request at a client port. This module generates request ids, counts the bytes of bodies, and collects
-//! the gateway's information about the request. After the response has been sent, it adds a line to the access log.
+//! the gateway's information about the request. After the response has been sent, the module adds a line to the access
+//! log.
 //!
 //! Invariants:
 //! - Each request has exactly one log line, even if the client disconnects before or during the response.
@@ -27,7 +28,7 @@ use crate::head_guard::Stall;
 use crate::listener::Listener;
 use crate::peer::Peer;
 
-/// After a response piece of at least this size, the next piece is produced only when that piece has been sent.
+/// A piece of a response that has at least this size must be sent before the next piece is produced.
 const UNSENT_SIZE_MIN: usize = 16 << 10;
 
 /// Generates ids that are unique in this process and hard to predict.
@@ -48,7 +49,7 @@ impl RequestIds {
     }
 }
 
-/// A gateway's information about a request. It is passed with the response, in its extensions.
+/// A gateway's information about a request. The gateway passes it in the extensions of the response.
 #[derive(Clone, Default)]
 pub struct AccessNote {
     /// The id in the response.
@@ -83,7 +84,7 @@ pub struct Metered<B> {
 }
 
 impl<B> Metered<B> {
-    /// For a body that did not arrive through a client port.
+    /// Wraps a body that did not arrive through a client port.
     pub fn unmeasured(body: B) -> Self {
         Self { body, bytes: Arc::default(), idle: None }
     }
@@ -123,7 +124,7 @@ where
     }
 }
 
-/// One request from its head to the end of its response.
+/// Tracks one request, from the arrival of its headers to the end of its response.
 pub(crate) struct Entry {
     log: Option<Arc<AccessLog>>,
     record: AccessRecord,
@@ -180,7 +181,7 @@ impl Drop for Entry {
     }
 }
 
-/// The body of a response. The request is logged and its resources are released when this is dropped.
+/// The body of a response. The request is logged and its resources are released when this body is dropped.
 pub(crate) struct ResponseBody<B> {
     body: B,
     length: Option<u64>,

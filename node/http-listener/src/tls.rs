@@ -1,10 +1,11 @@
-//! TLS for clients: certificates and keys from files, selected by the requested server name (SNI) and reloaded when
-//! they change.
+//! TLS for client connections. Certificates and keys are read from files, and are reloaded when the files change. The
+//! requested server name (SNI) selects the certificate.
 //!
 //! The files are checked every few seconds and at SIGHUP. New connections get the new certificate, and open connections
-//! are not affected. If any certificate or key can't be used, all previous certificates stay in use. This happens, for
-//! example, if only one of the files was renewed, the key belongs to another certificate, or other users can read the
-//! key. The failure is logged and counted once, and the files are loaded again when one of them changes, or at SIGHUP.
+//! are not affected. If any certificate or key can't be used, all previous certificates stay in use. For example, only
+//! one of the two files may have been renewed, the key may belong to another certificate, or the key may be readable by
+//! other users. The failure is logged and counted once, and the files are loaded again when one of them changes, or at
+//! SIGHUP.
 //!
 //! Invariants: a handshake always uses a certificate together with its matching key; if no certificate covers the
 //! requested name, the first certificate is used; a file larger than `FILE_SIZE_MAX` is refused.
@@ -31,7 +32,7 @@ use crate::counts::{TlsCounts, add_one};
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// The largest file that is read: a chain of certificates takes a few KiB.
 const FILE_SIZE_MAX: u64 = 1 << 20;
-/// The maximum number of identities (a certificate with its key) of one port.
+/// The maximum number of identities on one port. An identity is a certificate together with its key.
 const IDENTITIES_MAX: usize = 64;
 /// The HTTP versions offered, in order of preference (RFC 7301).
 const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -130,15 +131,15 @@ impl ClientTls {
         }
     }
 
-    /// Checks the files for as long as the future is polled: every `LOOK_INTERVAL`, and at SIGHUP even if they look
-    /// unchanged.
+    /// Checks the files every `LOOK_INTERVAL`, and reloads them if they have changed. At SIGHUP, reloads them even if
+    /// they look unchanged. Runs until the future is dropped.
     pub async fn follow(self: Arc<Self>) {
         let mut hangups = match signal(SignalKind::hangup()) {
             Ok(hangups) => Some(hangups),
             Err(failure) => {
                 tracing::warn!(
                     %failure,
-                    "can't listen for SIGHUP; certificate files are reloaded when their times change"
+                    "can't listen for SIGHUP; certificate files are reloaded only when they change"
                 );
                 None
             }
@@ -252,7 +253,8 @@ mod tests {
 
         fn write(&self, certificate: &str, key: &str) {
             for (path, text) in [(&self.certificate, certificate), (&self.key, key)] {
-                // Replaces the file, because two writes within one clock tick would have the same time.
+                // Replace the file, so that its inode changes. Two writes to the same file within one clock tick would
+                // have the same modification time.
                 let partial = path.with_extension("partial");
                 std::fs::write(&partial, text).unwrap();
                 std::fs::rename(&partial, path).unwrap();

@@ -2,8 +2,8 @@
 //!
 //! The source is the S3 store that the bucket is imported from. "Here" means this cluster.
 //!
-//! Invariants: bytes that do not match the source's checksum are never stored. A second request confirms that a version
-//! is gone before it is removed here, because the first response may have come from a broken source.
+//! Invariants: bytes that do not match the source's checksum are never stored. A version is removed here only after a
+//! second request confirms that the source no longer has it. The first response may have come from a broken source.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +35,7 @@ const WRITE_BACK_SIZE_MAX: u64 = 5 << 30;
 
 /// What the source returns for a version.
 enum Opened {
-    /// The body, and whether its bytes are verified. That is known only after the last byte.
+    /// The body, and a flag that says whether its bytes are verified. The flag is final only after the last byte.
     Body(Box<ImportedBody>, Arc<AtomicBool>),
     Gone,
     /// This import wrote the version to the source.
@@ -84,7 +84,8 @@ impl Copier {
         })
     }
 
-    /// Imports one version of a key, or its current version, for a client that needs it now.
+    /// Imports one version of a key immediately, because a client needs it. Without `version`, imports the current
+    /// version.
     ///
     /// # Errors
     /// `BadDigest` for damaged bytes; `Unavailable` with the reason for other failures, including a version that exists
@@ -98,8 +99,8 @@ impl Copier {
             Some("null") => source.iter().find(|version| version.id.is_none()),
             Some(id) => source.iter().find(|version| version.id.as_deref() == Some(id)),
         };
-        // Import only the wanted version. The background passes import the other versions. They also do all removals,
-        // because they enforce the limit on removals.
+        // Import only the wanted version. The background passes import the other versions. Removals are also left to
+        // the passes, because the passes enforce the limit on removals.
         for step in reconcile(&source, &here, false) {
             let Step::Import { source, slot } = step else { continue };
             if Some(&source) != wanted {
@@ -117,8 +118,8 @@ impl Copier {
 
     async fn import(&self, key: &ObjectKey, version: &SourceVersion, slot: ImportedSlot) -> Result<Done, CopyError> {
         match self.import_with(key, version, slot, false).await {
-            // The part sizes were inferred from the first two parts, and may be wrong. Retry with the size of each part
-            // from the source.
+            // The part sizes were inferred from the first two parts, and may be wrong. Retry, and this time query the
+            // source for the size of each part.
             Err(CopyError::Here(ObjectError::BadDigest)) if version.is_in_parts() => {
                 self.import_with(key, version, slot, true).await
             }
@@ -237,8 +238,7 @@ impl Copier {
     }
 
     /// Writes the current object to the source. `is_newer` is true if the local object is newer than the source's. If
-    /// it is false, the object is written only if the source's current object is an earlier version that this import
-    /// wrote back.
+    /// `is_newer` is false, the write may replace only an earlier version that this import wrote back.
     async fn write_back(&self, key: &ObjectKey, is_newer: bool) -> Result<Done, CopyError> {
         let request = GetRequest {
             bucket: self.bucket.name.clone(),
@@ -291,14 +291,14 @@ impl Copier {
         }
     }
 
-    /// If this import wrote the source's object, returns the stamp of the local version that it was copied from.
+    /// If this import wrote the object at the source, returns the stamp of the local version that was written back.
     fn written_there<'h>(&self, key: &ObjectKey, head: &'h ObjectHead) -> Option<&'h str> {
         head.written_back.as_deref()?.strip_prefix(&*self.mark(key))
     }
 
-    /// Identifies objects that this import wrote back: their `WRITTEN_BACK` metadata is this mark followed by a stamp.
-    /// The mark depends on the import and the key. So if a client copies such an object to another key, the copy counts
-    /// as written by a client. Objects that an earlier import wrote back also count as written by a client.
+    /// Returns the mark for objects that this import writes back. Their `WRITTEN_BACK` metadata is the mark followed by
+    /// a stamp. The mark depends on the import and the key. So if a client copies such an object to another key, the
+    /// copy counts as written by a client. Objects that an earlier import wrote back also count as written by a client.
     fn mark(&self, key: &ObjectKey) -> String {
         let mut hasher = Hasher::new(ChecksumAlgorithm::Md5);
         hasher.update(format!("{}\n{}\n{key}", self.import, self.bucket.name).as_bytes());
@@ -394,8 +394,8 @@ pub fn part_sizes(sizes: &[u64]) -> Vec<PartSize> {
     numbered.map(|(size, number)| PartSize { number, size: *size, checksum: None }).collect()
 }
 
-/// Wraps the final check of a body whose part sizes are only guessed, so that a mismatch marks the body as unverified
-/// instead of failing. A mismatch is attributed to a wrong guess, not to damaged bytes.
+/// Wraps the final check of a body whose part sizes are only guessed. On a mismatch, the check does not fail, but marks
+/// the body as unverified. A mismatch is attributed to a wrong guess, not to damaged bytes.
 fn lenient(finish: BodyFinish, is_checked: Arc<AtomicBool>) -> BodyFinish {
     Box::new(move || match finish() {
         Err(ObjectError::BadDigest) => {

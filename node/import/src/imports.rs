@@ -1,7 +1,7 @@
-//! The imports of a cluster as one node sees them, and reads of objects that are not imported yet.
+//! Tracks the imports of the cluster on one node, and serves reads of objects that are not imported yet.
 //!
-//! Every node of every datacenter has one `Imports`. It learns from the bucket rows which buckets are imported, and
-//! from which S3 store (the source).
+//! Every node of every datacenter has one `Imports`. It learns from the bucket rows which buckets are being imported,
+//! and from which S3 store (the source).
 //!
 //! Invariants: after a request to a source has timed out, reads do not contact that source for `DOWN_FOR`; objects that
 //! clients wrote here are never looked up at the source (import-yields).
@@ -38,7 +38,7 @@ const LOOK_WAIT: Duration = Duration::from_secs(3);
 const BRING_WAIT: Duration = Duration::from_secs(5);
 /// How long a source is not contacted after it failed to respond.
 const DOWN_FOR: Duration = Duration::from_secs(5);
-/// The maximum number of objects that this node imports at the same time because clients read them.
+/// A client's read can import an object on demand. This is the maximum number of such concurrent imports on this node.
 const READS_IMPORTING_MAX: usize = 64;
 const RETRY_AFTER_S: u32 = 2;
 const OTHER_ORDER: &str =
@@ -77,7 +77,8 @@ impl Imports {
     /// The source of a bucket; `None` if it is not being imported.
     ///
     /// # Errors
-    /// `Storage` for a link that can't be read, `Unavailable` for one that can't be used.
+    /// `Storage` if the bucket's `ImportLink` can't be read; `Unavailable` if no client for the source can be created
+    /// from the link.
     pub(crate) fn linked(&self, bucket: &BucketRow) -> Result<Option<Arc<Linked>>, ObjectError> {
         let Some(document) = bucket.settings.document(DocumentKind::Import) else {
             self.linked.lock().remove(&bucket.name);
@@ -140,8 +141,8 @@ impl Linked {
     }
 }
 
-/// Whether the source's object differs from the imported one and is not older. Times are compared in whole seconds,
-/// because that is the resolution of the `Last-Modified` header.
+/// Whether the source's object differs from the imported version and is not older than that version. Times are compared
+/// in whole seconds, because that is the resolution of the `Last-Modified` header.
 fn differs(here: &Here, head: &ObjectHead) -> bool {
     match here {
         Here::Written => false,
@@ -188,7 +189,7 @@ impl OldBytes for OldBody {
     }
 }
 
-/// An object of the source that is not here.
+/// An object that exists at the source and is not imported yet.
 struct Found {
     /// The version id for requests to the source; `None`: the current version.
     id: Option<String>,
@@ -212,9 +213,9 @@ impl Imports {
                 None => Some(None),
                 Some(VersionName::Original(id)) => Some(Some(id.clone())),
                 Some(VersionName::Own(VersionId::Null)) => Some(source.null_id().await?.map(str::to_owned)),
-                // If Meridian can't use the source's id for a version, it derives a local id from the version's slot,
-                // which is its position among the versions of the key. The request names such a local id. Find the
-                // source's version that gets this id.
+                // The request names a local version id. A version gets a local id if Meridian can't use the id from the
+                // source. The local id is derived from the version's slot (its position among the versions of the key).
+                // Find the version at the source whose slot yields the requested id.
                 Some(VersionName::Own(id)) => {
                     let versions = source.versions_of(key.as_str()).await?;
                     let mut slots = versions.iter().zip(slots(&versions, &[]));
@@ -227,7 +228,7 @@ impl Imports {
         if version.is_some() || bucket.settings.versioning == Versioning::Off {
             return Ok(Some(Found { id, head }));
         }
-        // A client may have removed the newest version here. Then the one before it is the current one.
+        // A client may have removed the newest version here. The previous version is then current.
         let removed = self.objects.removed_versions(bucket, key).await?;
         let is_removed = |id: Option<&str>| removed.iter().any(|removed| removed == id.unwrap_or("null"));
         if !is_removed(head.version_id.as_deref()) {
@@ -252,9 +253,9 @@ impl Imports {
     ) -> Result<Option<ObjectHead>, ObjectError> {
         match linked.call_source(wait, linked.source.head(key.as_str(), id)).await {
             Ok(head) => Ok(Some(head).filter(|head| differs(here, head))),
-            // A read does not import deletions or delete markers from the source. The background passes do that. A
-            // response to HEAD does not show whether the object or the whole bucket is missing, so check the bucket if
-            // there is no local object.
+            // A read does not import deletions or delete markers from the source. The background passes do that. The
+            // response to HEAD is the same for a missing object and for a missing bucket. So if there is no local
+            // object, check that the bucket still exists at the source.
             Err(error) if error.is_missing() || error.is_delete_marker() => {
                 if *here == Here::Nothing
                     && !linked.call_source(wait, linked.source.has_bucket()).await.map_err(unavailable)?
@@ -344,7 +345,7 @@ impl OldStore for Imports {
         let Some(linked) = self.linked(bucket)? else { return Ok(None) };
         let fetch = async {
             let (source, mut page) = (&linked.source, VersionsThere::default());
-            // The previous page may have ended within a key. Fetch the versions of that key again.
+            // The previous page may have ended in the middle of a key's versions. Fetch the versions of that key again.
             if let (Some(after), Some(_)) = (&request.after_key, &request.after_version) {
                 page.keys.push((after.clone(), source.versions_of(after).await?));
             }
@@ -430,7 +431,7 @@ fn versions_page(request: &ListVersionsRequest, there: VersionsThere) -> Version
     VersionsPage { versions, common_prefixes, truncated: next.is_some(), next_key: next, next_version: None }
 }
 
-/// The position that a version has here among the versions of its key.
+/// The position of a version among the versions of its key, in the order that Meridian uses.
 fn place_of((version, slot): (&SourceVersion, ImportedSlot)) -> Stamp {
     match slot.version_id(version.modified_ms) {
         VersionId::Stamp(place) => place,
@@ -508,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_of_whole_seconds_is_the_same_as_what_was_imported() {
+    fn source_and_imported_versions_are_compared_by_etag_and_time_in_whole_seconds() {
         let head = |etag: &str, modified_ms| ObjectHead { etag: etag.to_owned(), modified_ms, ..ObjectHead::default() };
         let here = Here::Imported { etag: Some("a".to_owned()), modified_ms: 5_123 };
         assert!(!differs(&here, &head("a", 5_000)) && differs(&here, &head("b", 5_000)));
@@ -539,6 +540,6 @@ mod tests {
         assert!(page.truncated && page.next_key.as_deref() == Some("c"));
         let after_version = Some(VersionName::Original("3".to_owned()));
         let page = versions_page(&ListVersionsRequest { after_version, ..request }, there());
-        assert_eq!(page.versions.len(), 3, "a marker that exists only at the source must work");
+        assert_eq!(page.versions.len(), 3, "a page must continue after a version that only the source has");
     }
 }

@@ -1,18 +1,19 @@
-//! The import of one bucket as a state machine. It makes passes over the source store, page by page. It ends when a
-//! pass finds nothing new after the cut-over, the moment when clients have stopped using the source. Operators control
-//! the import through the bucket's link (`ImportLink`), a document in the catalog that names the source.
+//! The import of one bucket as a state machine. It makes passes over the source store, page by page. The cut-over is
+//! the moment when clients have stopped using the source. After the cut-over, the import ends as soon as a pass finds
+//! nothing new. Operators control the import through the bucket's link (`ImportLink`), a document in the catalog that
+//! names the source.
 //!
-//! `step` takes the time and an event, and returns effects. It reads no clock and does no I/O. `worker` performs the
-//! effects and returns their results as events. The saved progress is all that a restart needs: the machine continues
-//! after the last finished key.
+//! `Job::step` takes the time and an event, and returns effects. It reads no clock and does no I/O. `worker` performs
+//! the effects and returns their results as events. The saved progress is all that a restart needs: the machine
+//! continues after the last finished key.
 //!
 //! Invariants:
-//! - Each page yields a list of steps (`Step`), such as importing or removing one version. A page is finished only when
-//!   all of its steps have ended. A restart skips a page only if its completion was saved.
+//! - Each page yields a list of steps. A `Step` is one action, such as importing or removing one version. A page is
+//!   finished only when all of its steps have ended. A restart skips a page only if its completion was saved.
 //! - A pass with errors never ends an import.
 //! - Until the machine has ended, some effect is always pending, so it never stalls.
-//! - A pass removes a limited number of objects (`REMOVALS_MAX`), because a source that lists few objects may be
-//!   broken. Once that limit was exceeded, objects are removed only after an operator's decision.
+//! - A pass removes a limited number of objects (`REMOVALS_MAX`), because a faulty source may omit objects from its
+//!   listing. After a pass has exceeded that limit, further removals need an operator's confirmation.
 
 use crate::link::{Amount, ImportLink, ImportProgress};
 use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
@@ -24,7 +25,7 @@ const PAUSE_SHARE: u64 = 4;
 /// The pause after a failed page doubles from the minimum up to the maximum.
 const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 60_000;
-/// How often the machine checks its `ImportLink` for changes by an operator while it waits.
+/// While the machine waits, it checks at this interval whether an operator has changed the `ImportLink`.
 const LOOK_MS: u64 = 1_000;
 /// After a page, the progress is saved if the last save is older than this.
 const SAVE_MS: u64 = 5_000;
@@ -42,21 +43,21 @@ pub struct KeyState {
     pub here: Vec<HereVersion>,
 }
 
-/// A page of the source, compared with what is here.
+/// A page of the source's listing, together with the local versions in the same key range.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Page {
     pub keys: Vec<KeyState>,
     /// The last key of the page; `None`: it is the last page.
     pub next: Option<String>,
-    /// Set if the page's key range has more local-only keys than one page can hold. The next page lists the local-only
-    /// keys after this key.
+    /// Local-only keys exist here but not at the source. This field is set if the page's key range has more such keys
+    /// than one page can hold. The next page lists the local-only keys after this key.
     pub here_next: Option<String>,
 }
 
 /// The result of one step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
-    /// `is_verified`: the source reports a checksum of the bytes, and they match it.
+    /// `is_verified`: the source reports a checksum, and the imported bytes match that checksum.
     Imported {
         bytes: u64,
         is_verified: bool,
@@ -68,7 +69,7 @@ pub enum Done {
     Unneeded,
     Removed,
     WrittenBack,
-    /// The version can't be imported, now or later. It does not keep the import from ending.
+    /// The version can't be imported, now or later. The import can end without this version.
     Skipped {
         reason: String,
     },
@@ -99,9 +100,9 @@ pub enum Event {
 pub enum Effect {
     /// Return `Woke` at this time.
     Wait { until_ms: u64 },
-    /// List the source after this key, and the local keys in the same range. If `here_after` is set, list just the
-    /// local-only keys after `here_after`. This is needed because the key range of one source page may contain any
-    /// number of local-only keys.
+    /// List the source's keys that follow `after`, and the local keys in the same range. If `here_after` is set, list
+    /// just the local-only keys after `here_after`. `here_after` is needed because the key range of one source page may
+    /// contain any number of local-only keys.
     List { after: Option<String>, here_after: Option<String> },
     /// Perform the steps of one key, in order. Several keys may be processed at the same time.
     Perform { key: String, steps: Vec<Step> },
@@ -109,8 +110,8 @@ pub enum Effect {
     Save,
     /// Store this progress for display while the steps of a page are still running. This effect produces no event.
     Show(Box<ImportProgress>),
-    /// Remove the link, wait until every datacenter has seen the removal, and remove delete markers from a bucket
-    /// without versions.
+    /// Remove the link, wait until every datacenter has seen the removal, and then remove the delete markers if the
+    /// bucket has no versioning.
     Clean,
     /// The import has ended.
     End,
@@ -188,7 +189,7 @@ impl Job {
                 self.state = State::Ended;
                 vec![self.save(now_ms), Effect::End]
             }
-            // Ignore other events, such as `Saved` after a save that nothing waits for.
+            // Ignore other events, such as `Saved` when the machine did not wait for the save to finish.
             (state, _) => {
                 self.state = state;
                 Vec::new()
@@ -202,7 +203,8 @@ impl Job {
             // The link was removed by an operator, or by this machine before a restart.
             return self.clean(now_ms);
         };
-        // The link exists, so the import continues. An operator's change may have raced with the removal of the link.
+        // The link exists, so the import continues even if it had begun to clean up or had finished. This can happen if
+        // an operator changed the link while it was being removed.
         (self.progress.cleaning, self.progress.finished) = (false, false);
         let is_new = self.progress.began_ms == 0;
         let has_failed = self.progress.last_errors + self.progress.held_removals > 0;

@@ -1,5 +1,5 @@
-//! Imports buckets from other S3 stores while clients already use them here. In this crate, "the source" is the other
-//! store, and "here" is this cluster.
+//! Imports buckets from other S3 stores. Clients can already use a bucket in this cluster while it is being imported.
+//! In this crate, "the source" is the other store, and "here" is this cluster.
 //!
 //! ```text
 //! link       what is stored about an import, in the rows of its buckets

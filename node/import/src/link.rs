@@ -1,9 +1,9 @@
-//! The stored state of an import. Each bucket has a link to its source, which operators change, and a progress
-//! document, which the importing node writes. Both are documents of the bucket's row in the catalog, so every
-//! datacenter has them.
+//! The stored state of an import. Each imported bucket has two documents. The *link* describes the source of the
+//! bucket, and is changed by operators. The *progress* document is written by the importing node. Both documents are
+//! stored in the bucket's row in the catalog, so every datacenter has them.
 //!
-//! Invariants: the importing node changes the link only when it removes it at the end; unknown fields are ignored, and
-//! new ones have defaults, so that different releases of Meridian can read each other's documents.
+//! Invariants: the importing node never changes the link, except to remove it at the end of the import. Unknown fields
+//! are ignored, and new fields have defaults, so that different releases of Meridian can read each other's documents.
 
 use meridian_types::DatacenterId;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub const ERRORS_KEPT_MAX: usize = 20;
 /// The source of one bucket, and how it is imported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportLink {
-    /// The name of the import. All buckets of one import have the same name here.
+    /// The name of the import. This field is the same for all buckets of one import.
     pub name: String,
     /// Such as `https://minio.example.com:9000`.
     pub endpoint: String,
@@ -42,19 +42,20 @@ pub struct ImportLink {
     /// Clients no longer use the source: the import ends when a pass finds nothing new.
     #[serde(default)]
     pub cut_over: bool,
-    /// Passes up to this number remove all versions that were deleted at the source, without a limit.
+    /// The number of the last pass for which an operator has lifted the limit on removals. Up to and including that
+    /// pass, all versions that were deleted at the source are removed here too.
     #[serde(default)]
     pub deletes_accepted: u64,
-    /// The pass with this number begins without a pause. Used by `verify`.
+    /// The pass with this number begins without the usual pause between passes. Used by `verify`.
     #[serde(default)]
     pub pass_wanted: u64,
-    /// The totals of a listing of the source before the import began.
+    /// The versions and bytes that were counted at the source before the import began.
     #[serde(default)]
     pub expected: Amount,
 }
 
 impl ImportLink {
-    /// A link without limits, for a bucket that has the same name here.
+    /// A link without limits, for a bucket that has the same name in Meridian as at the source.
     pub fn new(endpoint: &str, region: &str, access_key: &str, bucket: &str, datacenter: DatacenterId) -> Self {
         Self {
             name: String::new(),
@@ -107,10 +108,11 @@ pub struct ImportProgress {
     pub began_ms: u64,
     /// The last key that the running pass has finished.
     pub after: Option<String>,
-    /// The last processed key that exists here but not at the source. It is set only if the key range of the current
-    /// page, which begins after the key `after`, has too many such keys to process at once.
+    /// The last local-only key that was processed. A local-only key exists here but not at the source. This field is
+    /// set only if the key range of the current page contains too many local-only keys to process at once.
     pub here_after: Option<String>,
-    /// `seen` is the amount that the running pass has seen at the source. `here` is the part of it that exists here.
+    /// `seen` is the amount that the running pass has seen at the source. `here` is the part of that amount that also
+    /// exists in Meridian.
     pub seen: Amount,
     pub here: Amount,
     /// The amount imported so far from the current page. Only for display: a restart lists that page again.
@@ -126,8 +128,9 @@ pub struct ImportProgress {
     /// The number of changes by the running pass, and by the last complete pass.
     pub changes: u64,
     pub last_changes: u64,
-    /// These two fields count versions that were deleted at the source. The running pass removes `removals` of them
-    /// here, and keeps `held_removals` because they exceed the limit on removals.
+    /// These two fields count versions that were deleted at the source. `removals` counts the versions that the running
+    /// pass removes here too. `held_removals` counts the versions that the pass keeps because it has reached the limit
+    /// on removals.
     pub removals: u64,
     pub held_removals: u64,
     /// Set if the previous pass kept versions because it exceeded the limit on removals. No version is then removed
@@ -137,7 +140,7 @@ pub struct ImportProgress {
     /// Failures of the running pass, and of the last complete one.
     pub errors: u64,
     pub last_errors: u64,
-    /// Versions that can't be imported, such as those that only a client's own key can decrypt.
+    /// Versions that can't be imported, such as versions that are encrypted with a client's own key.
     pub skipped: u64,
     /// The first failures and skipped versions of the running pass, or of the last one.
     pub failures: Vec<ImportFailure>,
@@ -148,7 +151,8 @@ pub struct ImportProgress {
     pub after_cut_over: bool,
     /// Why the import is blocked: the source can't be reached, or an operator must decide. Empty if it is not blocked.
     pub problem: String,
-    /// The link is removed, and the delete markers that only the import needed are being removed.
+    /// The link has been removed. The import is now removing the delete markers that were needed only during the
+    /// import.
     pub cleaning: bool,
     /// Nothing is left to do.
     pub finished: bool,

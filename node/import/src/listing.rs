@@ -2,8 +2,8 @@
 //! order, and have common prefixes as S3 defines them.
 //!
 //! Sources differ. If the delimiter is not `/`, MinIO and SeaweedFS do not continue a listing after a common prefix. If
-//! a page should begin after a common prefix, Garage returns that prefix again. SeaweedFS lists directories before
-//! their neighbours (`b/1` before `b-1`). This module uses only behaviour that all of them implement correctly.
+//! a page should begin after a common prefix, Garage returns that prefix again. SeaweedFS does not list in byte order:
+//! it returns `b/1` before `b-1`. This module uses only behaviour that all these sources implement correctly.
 
 use meridian_object::ListRequest;
 
@@ -18,7 +18,7 @@ const LAST: char = char::MAX;
 const SORTED_PAGES_MAX: usize = 20;
 const PAGE_MAX: usize = 1000;
 
-/// Current objects and common prefixes after a request's start, in byte order.
+/// A page of a listing: the current objects and common prefixes after the requested start key, in byte order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Listed {
     pub objects: Vec<(String, SourceVersion)>,
@@ -27,7 +27,7 @@ pub struct Listed {
     pub next: Option<String>,
 }
 
-/// The common prefix of a key; `None` if the key itself is listed.
+/// The common prefix of a key; `None` if the key has no common prefix and appears in the listing as an object.
 pub fn common_prefix<'k>(prefix: &str, delimiter: Option<&str>, key: &'k str) -> Option<&'k str> {
     let delimiter = delimiter.filter(|delimiter| !delimiter.is_empty())?;
     let end = key.strip_prefix(prefix)?.find(delimiter)?;
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listed_prefix_is_passed_as_a_whole() {
+    fn the_next_page_skips_all_keys_under_a_listed_prefix() {
         let start = |delimiter, after| start_after("a/", delimiter, Some(after));
         assert_eq!(start(Some("/"), "a/b/").as_deref(), Some("a/b/\u{10ffff}"));
         assert_eq!(start(Some("/"), "a/b/c/d").as_deref(), Some("a/b/\u{10ffff}"));

@@ -24,8 +24,8 @@ const DIRECTORY: &str = "iam-assets/";
 const KNOWN_ACTIONS: [&str; 2] = ["s3:", "sts:"];
 /// The policy of access keys that have all rights of the root user.
 const ROOT_POLICY: &str = "minio-root";
-/// Claims of an access key of a local user or of the root user. Keys of external identity providers, such as LDAP, have
-/// more claims.
+/// The claims that an access key can have if it belongs to a local user or to the root user. Keys from external
+/// identity providers, such as LDAP, have additional claims.
 const LOCAL_CLAIMS: [&str; 5] = ["accessKey", "parent", "sa-policy", "sessionPolicy", "sessionPolicy-extracted"];
 
 #[derive(Debug, thiserror::Error)]
@@ -190,9 +190,9 @@ impl MinioIam {
         self.left_out.push(format!("access key {access_key} of {parent}: {reason}; create a user for it"));
     }
 
-    /// Whether a user has unrestricted access to objects. In MinIO, an access key with its own policy has only the
-    /// rights that both this policy and its user allow. So the policy alone describes the key's rights only if the user
-    /// is unrestricted.
+    /// Whether a user has unrestricted access to objects. In MinIO, an access key can have its own policy. A request
+    /// with that key must be allowed both by the key's policy and by the user's policies. If the user is unrestricted,
+    /// the key's policy fully describes the key's rights.
     fn may_everything(&self, user: usize, all: &BTreeMap<String, Value>) -> bool {
         let user = &self.users[user];
         let groups = self.groups.iter().filter(|group| user.groups.contains(&group.name));
@@ -259,7 +259,7 @@ fn texts(field: &Value) -> Vec<&str> {
     }
 }
 
-/// A policy without MinIO's own actions; `None` if nothing is left.
+/// Returns the policy without its MinIO-specific actions, or `None` if no statement is left.
 fn policy_of(document: &Value) -> Option<String> {
     let mut kept = Vec::new();
     for mut statement in statements(document) {
@@ -284,8 +284,8 @@ fn policy_of(document: &Value) -> Option<String> {
     (!kept.is_empty()).then(|| json!({ "Version": version, "Statement": kept }).to_string())
 }
 
-/// The quota of each bucket that has one, in bytes, from the archive of `mc admin cluster bucket export`. The other
-/// settings in it are also available over S3.
+/// Reads the bucket quotas, in bytes, from the archive of `mc admin cluster bucket export`. Buckets without a quota are
+/// omitted. The other settings in the archive are ignored, because they can be read through the S3 API.
 ///
 /// # Errors
 /// `MinioError` if the file is not such an archive.

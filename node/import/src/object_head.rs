@@ -1,4 +1,4 @@
-//! Parses the metadata of an object at the source from the headers of a response to GET or HEAD.
+//! Parses an object's metadata from the headers that the source of an import returns for GET or HEAD.
 //!
 //! Invariants: everything that clients set on the object is kept; a header that can't be understood is left out, never
 //! changed.
@@ -30,7 +30,7 @@ pub struct ObjectHead {
     /// The attributes do not include tags, because the headers contain only the number of tags.
     pub attributes: Attributes,
     pub tag_count: u32,
-    /// Bytes. In a response for one part, the size of that part.
+    /// The size of the object in bytes. In a response for one part, the size of that part.
     pub size: u64,
     /// Without quotes.
     pub etag: String,
@@ -40,10 +40,11 @@ pub struct ObjectHead {
     pub checksum: Option<Checksum>,
     /// The number of parts of a multipart object. Set only if a part was requested.
     pub parts: Option<u16>,
-    /// Whether the ETag is the MD5 of the object's bytes, or the MD5 of its parts' MD5s.
+    /// True if the ETag is based on MD5: it is either the MD5 of the object's bytes, or the MD5 of the MD5s of the
+    /// parts.
     pub has_md5: bool,
-    /// The value of the `WRITTEN_BACK` metadata. It is set if a client wrote the object here and an import then copied
-    /// it to the source. It is not included in `attributes`.
+    /// The value of the `WRITTEN_BACK` metadata. It is set if a client wrote the object to Meridian and an import then
+    /// copied it to the source. It is not included in `attributes`.
     pub written_back: Option<String>,
 }
 
@@ -128,7 +129,7 @@ fn checksum(algorithm: ChecksumAlgorithm, text: &str) -> Option<Checksum> {
     Some(Checksum { algorithm, value: BASE64.decode(value).ok()?, composite })
 }
 
-/// Decodes `=?UTF-8?B?…?=` and `=?UTF-8?Q?…?=`, in which S3 returns metadata that is not ASCII (RFC 2047).
+/// Decodes `=?UTF-8?B?…?=` and `=?UTF-8?Q?…?=` (RFC 2047). S3 returns non-ASCII metadata in these forms.
 fn decode_words(value: &str) -> String {
     let decoded = || {
         let word = value.strip_prefix("=?")?.strip_suffix("?=")?;
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn etags_of_encrypted_objects_are_no_md5() {
+    fn the_etag_of_a_kms_encrypted_object_is_not_an_md5() {
         assert!(head(&[("x-amz-server-side-encryption", "AES256")]).has_md5);
         assert!(!head(&[("x-amz-server-side-encryption", "aws:kms")]).has_md5);
         let composite = head(&[("x-amz-checksum-sha256", "AAAA-3")]).checksum.unwrap();

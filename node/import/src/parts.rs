@@ -1,9 +1,9 @@
-//! Determines the part sizes of a multipart object at the source. They are needed to verify its ETag.
+//! Determines the part sizes of a multipart object at the source. The sizes are needed to verify the object's ETag.
 
 use crate::source::{Source, SourceError};
 
 const MIB: u64 = 1 << 20;
-/// Part sizes that clients use, for sources that do not report them.
+/// Part sizes that clients commonly use. They are tried if the source does not report part sizes.
 const USUAL_PART_SIZES: [u64; 11] =
     [5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 25 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB];
 
@@ -26,8 +26,9 @@ pub struct Parts {
     pub certainty: Certainty,
 }
 
-/// The `count` parts of an object of `size` bytes; `None` if they can't be determined. With `each`, the size of every
-/// part is requested from the source. This is needed for the few clients that upload parts of varying sizes.
+/// Returns the part sizes of an object that has `count` parts and `size` bytes, or `None` if they can't be determined.
+/// If `each` is true, the size of every part is requested from the source. This is needed for the few clients that
+/// upload parts of varying sizes.
 ///
 /// # Errors
 /// `Unreachable`.
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_parts_have_a_smaller_last_one() {
+    fn only_the_last_part_may_be_smaller() {
         assert_eq!(equal_parts(16, 2, 20), Some(vec![16, 4]));
         assert_eq!(equal_parts(10, 2, 20), Some(vec![10, 10]));
         assert_eq!(equal_parts(5, 1, 5), Some(vec![5]));

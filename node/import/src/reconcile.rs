@@ -1,18 +1,20 @@
-//! Decides what to do for one key: a pure function of the versions at the source and here.
+//! Decides what an import must do for one key. The decision is a pure function of the key's versions at the source and
+//! its local versions. In this module, "here" refers to Meridian.
 //!
-//! Invariants (import-yields): no step changes a version that was written here; once all steps are performed, another
-//! call returns no steps (property test). Versions keep the order that the source lists them in.
+//! Invariants (import-yields): no step changes a version that a client wrote here. Once all steps are performed,
+//! another call returns no steps (checked by a property test). Imported versions have the same order as in the source's
+//! listing.
 
 use meridian_object::{ImportedSlot, ImportedVersion, VersionId, imported_place};
 
 /// A version or delete marker at the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceVersion {
-    /// `None`: the null version, or a source without versions.
+    /// `None` for the null version, or if the source has no versioning.
     pub id: Option<String>,
     /// In Unix milliseconds. Some sources report only whole seconds.
     pub modified_ms: u64,
-    /// Without quotes; `None`: a delete marker.
+    /// The ETag without quotes. `None` for a delete marker.
     pub etag: Option<String>,
     /// Bytes.
     pub size: u64,
@@ -35,12 +37,13 @@ pub struct HereVersion {
     pub size: u64,
     /// No client has written or deleted this version here.
     pub is_imported: bool,
-    /// The version id at the source. It is kept unless it has the format of Meridian's own ids or is invalid here.
+    /// The version id at the source. `None` if that id is not valid in Meridian, or if it has the format of Meridian's
+    /// own ids.
     pub id: Option<String>,
 }
 
 impl HereVersion {
-    /// Its rank among the versions with the same modification time.
+    /// The rank of this version among the versions with the same modification time.
     fn rank(&self) -> u16 {
         let VersionId::Stamp(place) = self.version else { return 0 };
         let first = imported_place(self.modified_ms, 0).timestamp.raw();
@@ -55,14 +58,15 @@ pub enum Step {
         source: SourceVersion,
         slot: ImportedSlot,
     },
-    /// The source no longer has the version. This must be confirmed at the source, because a listing alone does not
-    /// prove a deletion.
+    /// The source no longer has the version. The deletion must first be confirmed at the source, because a listing
+    /// alone does not prove a deletion.
     Remove {
         version: VersionId,
     },
-    /// Writes the current object to the source. `is_newer`: the object is newer than the source's. If `is_newer` is
-    /// false, the object is written only if the source has an earlier version that this import wrote back. Such a
-    /// version can look newer, because its modification time at the source is the time of the write-back.
+    /// Writes the current object to the source. `is_newer` is true if the local object has a later modification time
+    /// than the source's object. Otherwise the local object is written only if the source's object came from an earlier
+    /// write-back of this import. Such an object can look newer than it is, because its modification time is the time
+    /// of that write-back.
     WriteBack {
         size: u64,
         is_newer: bool,
@@ -98,8 +102,8 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
         let last = if before == Some(version.modified_ms) { rank } else { 0 };
         before = Some(version.modified_ms);
         // The version may already be imported. It must then keep its slot, even if older versions were removed at the
-        // source, so search the local versions first. If Meridian can't use the source's id for a version, the version
-        // is matched by content. If several match, take the oldest one ranked above `last`.
+        // source. So search the local versions first. If Meridian can't use the source's id for a version, the version
+        // is matched by content. If several local versions match, take the oldest one whose rank is above `last`.
         let id = ImportedVersion::kept_id(id);
         let of_time = here.iter().rev().filter(|there| there.modified_ms == version.modified_ms && there.id == id);
         let mut known = of_time.filter(|there| there.version != VersionId::Null).filter(|there| match id {
@@ -128,7 +132,8 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
             Some(there) => {
                 let is_unchanged = there.modified_ms == version.modified_ms && is_same_content(version, there);
                 let is_here = !there.is_imported || kept_id.is_some() || is_unchanged;
-                // A changed null version is overwritten by its import, so it must not be removed as well.
+                // If the null version has changed at the source, the import overwrites the local null version. No
+                // `Remove` step may be added for that version.
                 known.extend((is_here || id == VersionId::Null).then_some(id));
                 is_here
             }
@@ -159,8 +164,9 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
     steps
 }
 
-/// Whether a listed version has the same content as a local one. SeaweedFS lists large objects with a multipart ETag
-/// that differs from the ETag of the object itself.
+/// Whether a version in the source's listing has the same content as a local version. If the listed version has a
+/// multipart ETag and the local version does not, only the sizes are compared. This is needed for SeaweedFS: its
+/// listings show a multipart ETag for a large object, although the object itself has a different ETag.
 fn is_same_content(listed: &SourceVersion, here: &HereVersion) -> bool {
     let (Some(listed_etag), Some(etag)) = (&listed.etag, &here.etag) else { return listed.etag == here.etag };
     listed.size == here.size && (listed_etag == etag || (listed_etag.contains('-') && !etag.contains('-')))

@@ -31,8 +31,8 @@ pub struct ImportReport {
     pub rate: u64,
     /// The remaining time at the present rate; `None` if it is not known.
     pub left_ms: Option<u64>,
-    /// The number of failures in each bucket's running pass, or in its last pass if none is running. Failed operations
-    /// are retried.
+    /// The number of failures, summed over all buckets. For each bucket, this counts the running pass, or the last pass
+    /// if no pass is running. Failed operations are retried.
     pub errors: u64,
     /// Versions that can't be imported.
     pub skipped: u64,
@@ -69,7 +69,7 @@ pub struct BucketReport {
     pub passes: u64,
     /// The pass that `verify` waits for.
     pub pass_wanted: u64,
-    /// The number of changes by the last complete pass; 0 if the bucket and its source were equal.
+    /// The number of changes that the last complete pass made; 0 if the bucket and its source were equal.
     pub last_changes: u64,
     pub last_errors: u64,
     /// The numbers of versions that were imported, removed and written back.
@@ -121,17 +121,17 @@ pub struct ChangeRequest {
     pub without_source: bool,
 }
 
-/// How long `start` waits for every gateway to learn of the import. A timeout is harmless, because the worker waits
-/// again, without a limit, before it copies anything.
+/// How long `start` waits for every gateway to learn of the import. A timeout is harmless: the import worker also waits
+/// for the gateways before it copies anything, and that wait has no time limit.
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
 const KNOWN_PAUSE: Duration = Duration::from_millis(100);
 
 impl Imports {
-    /// Begins to import buckets that exist here. A repeated request replaces the access key and the CA certificate of
-    /// the running import.
+    /// Starts an import. Its buckets must already exist in this cluster. A repeated request replaces the access key and
+    /// the CA certificate of the running import.
     ///
     /// # Errors
-    /// `InvalidArgument` for a bucket that is being imported, or a source that does not respond; the errors of
+    /// `InvalidArgument` if a bucket belongs to another import, or if the source does not respond; the errors of
     /// `set_import`.
     pub async fn start(&self, request: &StartRequest) -> Result<(), ObjectError> {
         let invalid = |reason: String| ObjectError::InvalidArgument { argument: "import", reason };
@@ -188,12 +188,12 @@ impl Imports {
             if !reached {
                 return Err(invalid(format!("{} has no bucket {name}", request.endpoint)));
             }
-            // Remove the progress of an earlier import. It would make this import look finished.
+            // Remove the progress document of an earlier import. That document would make the new import look finished.
             self.objects.change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None)).await?;
             let row = self.objects.set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
-            // Create a progress document now. An operator may end the import, which removes its `ImportLink`, before
-            // the worker has stored any progress. Without this document, such an import would leave no record, and
-            // would be neither reported nor cleaned up.
+            // Create a progress document now. An operator may end the import before the worker has stored any progress,
+            // and ending an import removes its `ImportLink`. Without the progress document, such an import would leave
+            // no record, and would be neither reported nor cleaned up.
             let (name, datacenter) = (request.name.clone(), Some(datacenter));
             let progress = ImportProgress { name, datacenter, ..ImportProgress::default() };
             let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;
@@ -234,8 +234,7 @@ impl Imports {
                 is_there = true;
                 continue;
             }
-            // A running pass began before this request and may miss changes, so the request applies to the pass after
-            // it.
+            // A running pass began before this request and may miss changes, so the request applies to the next pass.
             let progress = progress_of(&row).unwrap_or_default();
             let next_pass = progress.passes + 1 + u64::from(progress.began_ms > 0);
             let revise = |text: &str| {
@@ -262,7 +261,7 @@ impl Imports {
         }
     }
 
-    /// All imports by name, including those that have ended.
+    /// All imports, sorted by name, including those that have ended.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
@@ -389,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_pass_counts_down_from_what_was_expected() {
+    fn the_first_pass_computes_remaining_work_from_the_expected_totals() {
         let amount = |versions, bytes| Amount { versions, bytes };
         let progress =
             ImportProgress { began_ms: 1, seen: amount(40, 400), here: amount(30, 300), ..Default::default() };
@@ -404,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_is_as_far_as_its_last_bucket() {
+    fn an_import_has_the_state_of_its_least_advanced_bucket() {
         let finished = ImportProgress { finished: true, passes: 2, complete_ms: 1, ..Default::default() };
         let mut all = report(None, finished);
         assert_eq!((all.state, all.behind_ms, all.objects_left), (ImportState::Finished, Some(0), 0));

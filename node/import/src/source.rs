@@ -4,8 +4,8 @@
 //! are URL-decoded only if the response declares that encoding, and a bucket without versions is listed with
 //! `ListObjectsV2`.
 //!
-//! Invariants: every request has a deadline, and every body ends if no byte arrives for `IDLE_MAX`; a page contains all
-//! versions of each of its keys.
+//! Invariants: every request has a deadline, and reading a body fails if no byte arrives for `IDLE_MAX`; a page of a
+//! listing contains all versions of each of its keys.
 
 use std::ops::Range;
 use std::path::Path;
@@ -53,7 +53,8 @@ const PAGE_MAX: usize = 1000;
 const PAGE_OF_KEY: usize = 50;
 /// How long the client caches whether the bucket has versions.
 const TRAITS_KNOWN_FOR: Duration = Duration::from_secs(60);
-/// The maximum number of versions of one key. The limit exists because they are compared in memory.
+/// The maximum number of versions of one key. The limit exists because the import compares all versions of a key in
+/// memory.
 const VERSIONS_OF_KEY_MAX: usize = 100_000;
 /// The paths at which Linux distributions keep the system's CA certificates.
 const TRUSTED: [&str; 3] =
@@ -93,7 +94,7 @@ impl SourceError {
         matches!(self, Self::Refused { status, .. } if unknown.contains(status))
     }
 
-    /// Only a client with its own key can read the object (SSE-C).
+    /// Whether the object is encrypted with a customer-provided key (SSE-C), and can't be read without that key.
     pub fn needs_customer_key(&self) -> bool {
         // The error codes differ, but every store mentions encryption in its message.
         let is_about_key = |message: &str| message.to_ascii_lowercase().contains("encrypt");
@@ -104,7 +105,7 @@ impl SourceError {
 /// A page of keys, each with all of its versions, in the order of the source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourcePage {
-    /// The keys with their versions, the newest first.
+    /// The keys. Each key comes with its versions, the newest version first.
     pub keys: Vec<(String, Vec<SourceVersion>)>,
     /// The last key, if more follow.
     pub next: Option<String>,
@@ -115,7 +116,7 @@ pub struct SourcePage {
 pub struct Selection {
     pub prefix: String,
     pub delimiter: Option<String>,
-    /// Exclusive.
+    /// The listing begins after this key.
     pub after: Option<String>,
     /// The continuation token of the previous page.
     pub token: Option<String>,
@@ -128,7 +129,7 @@ pub struct CurrentPage {
     pub objects: Vec<(String, SourceVersion)>,
     pub common_prefixes: Vec<String>,
     pub truncated: bool,
-    /// Continues a truncated page.
+    /// The continuation token for the next page, if this page is truncated.
     pub token: Option<String>,
 }
 
@@ -267,8 +268,8 @@ impl Source {
                 let server = response.headers().get(SERVER).and_then(|server| server.to_str().ok());
                 let is_tree_ordered = server.is_some_and(|server| server.starts_with("SeaweedFS"));
                 let has_versions = !Element::parse(&read_text(response).await?)?.text_of("Status").is_empty();
-                // SeaweedFS skips keys between the pages of a version listing. Its object listings are complete, so
-                // treat its buckets as unversioned.
+                // SeaweedFS skips keys between the pages of a version listing, but its object listings are complete.
+                // Treat its buckets as unversioned, so that the object listing is used.
                 Traits { has_versions: has_versions && !is_tree_ordered, is_tree_ordered }
             }
             Err(error) if error.is_unknown_request() => Traits { has_versions: false, is_tree_ordered: false },
@@ -333,7 +334,7 @@ impl Source {
             let found = page.keys.into_iter().find(|(found, _)| found == key);
             return Ok(found.map(|(_, versions)| versions).unwrap_or_default());
         }
-        // Use a listing, because a request for the object returns its date only in whole seconds.
+        // Use a listing, because HEAD and GET return the modification time only in whole seconds.
         let selection = Selection { prefix: key.to_owned(), limit: PAGE_OF_KEY, ..Selection::default() };
         let page = self.list_current(&selection).await?;
         Ok(page.objects.into_iter().find(|(found, _)| found == key).map(|(_, version)| version).into_iter().collect())
@@ -470,7 +471,7 @@ impl Source {
         let (parts, body) = response.into_parts();
         let head = ObjectHead::of(&parts.headers);
         if length.is_some_and(|length| length != head.size) {
-            return Err(SourceError::Invalid(format!("the source sent {} bytes instead of a range", head.size)));
+            return Err(SourceError::Invalid(format!("the source sent {} bytes instead of the range", head.size)));
         }
         Ok((head, paced(body, Arc::clone(self))))
     }
@@ -575,7 +576,7 @@ pub(crate) fn encode(text: &str, slashes_too: bool) -> String {
     encoded
 }
 
-/// The text of an error with its causes, which hyper's own message omits.
+/// The text of an error, followed by its causes. The messages of hyper omit the causes.
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

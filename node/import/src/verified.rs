@@ -1,8 +1,8 @@
-//! Verifies the bytes of an object against the source's ETag and checksum, while they are streamed.
+//! Verifies the bytes of an object while they are streamed. The bytes must match the source's ETag and checksum.
 //!
-//! The ETag of a single-part object is its MD5, which is checked by the code that stores the object. This module
-//! verifies the ETags of objects that were uploaded in parts (the MD5 of the parts' MD5s), and the checksums that
-//! clients selected.
+//! The ETag of a single-part object is its MD5, which is checked by the code that stores the object. The ETag of a
+//! multipart object is the MD5 of the parts' MD5s, and this module verifies it. This module also verifies the checksum
+//! that the client selected when it uploaded the object.
 
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ struct Hashers {
 }
 
 /// Hashes the bytes while they stream through. The returned `BodyFinish` fails with `BadDigest` or `ChecksumMismatch`
-/// if they differ from what is expected.
+/// if the bytes do not match `expected`.
 pub fn verified(body: ByteStream, expected: Expected) -> (ByteStream, BodyFinish) {
     let parts = (!expected.part_sizes.is_empty()).then(|| PartHasher::new(&expected.part_sizes));
     let whole = expected.checksum.as_ref().filter(|checksum| !checksum.composite);
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_match_the_etag_of_their_parts_and_their_checksum() {
+    async fn bytes_are_verified_against_the_multipart_etag_and_the_checksum() {
         let data: Vec<u8> = (0..100).collect();
         let md5 = |bytes: &[u8]| digest(ChecksumAlgorithm::Md5, bytes);
         let parts_md5 = md5(&[md5(&data[..40]), md5(&data[40..80]), md5(&data[80..])].concat());

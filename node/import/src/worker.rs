@@ -1,9 +1,9 @@
-//! Runs the imports of a datacenter on the node that leads its catalog. The worker performs the effects that `Job`
-//! returns.
+//! Runs the imports of a datacenter. The worker runs on the node that leads the catalog, and performs the effects that
+//! the state machine `Job` returns.
 //!
 //! Invariants: at most `STEPS_IN_FLIGHT_MAX` keys of a bucket are copied at a time; a node that no longer leads the
 //! catalog stops within a second, and the next leader continues from the saved progress. It is harmless if two nodes
-//! briefly copy the same version, because a version is stored once.
+//! briefly copy the same version, because a version is stored only once.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -27,13 +27,14 @@ use crate::source::SourcePage;
 const LOOK: Duration = Duration::from_secs(1);
 /// The maximum number of keys of a bucket that are copied at a time.
 const STEPS_IN_FLIGHT_MAX: usize = 32;
-/// The maximum number of local-only keys on one page. Without this limit, all local keys would be on one page if the
-/// source lists nothing.
+/// The maximum number of local-only keys (keys that the source does not list) on one page. Without this limit, all
+/// local keys would be on one page if the source lists nothing.
 const ONLY_HERE_MAX: usize = 10_000;
-/// How long the nodes of a datacenter may take to apply a change of the catalog. The import waits this long at its
-/// start and end, so that every node has begun or stopped writing delete markers for it.
+/// How long the nodes of a datacenter may take to apply a change of the catalog. An import waits this long when it
+/// starts, so that every node has begun to record deletes with delete markers. The import waits again when it ends, so
+/// that every node has stopped doing so.
 pub(crate) const NODES_LAG_MAX: Duration = Duration::from_secs(2);
-/// The pause after the catalog did not accept a change.
+/// The pause before a retry, if the catalog did not accept a change.
 const RETRY: Duration = Duration::from_secs(1);
 /// After waiting this long for other datacenters, an import reports the wait in its status.
 const SHOW_WAIT: Duration = Duration::from_secs(5);
@@ -41,7 +42,7 @@ const SHOW_WAIT: Duration = Duration::from_secs(5);
 const PAGE_MAX: usize = 1000;
 const REMOVED: &str = "the import was removed";
 
-/// A running import; it ends when this is dropped.
+/// The task of a running import. Dropping this value aborts the task.
 struct Running(JoinHandle<()>);
 
 impl Drop for Running {
@@ -86,8 +87,8 @@ impl Imports {
         let buckets = self.objects.list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
             Ok(Some(linked)) => linked.link.datacenter == self.objects.datacenter(),
-            // The bucket has no link to a source. The link is removed when an import ends, and the import may still
-            // have to clean up after that. The saved progress shows whether it has finished.
+            // The bucket has no link to a source. An ending import removes the link first, and cleans up afterwards.
+            // The saved progress shows whether the cleanup has finished.
             Ok(None) => progress_of(bucket)
                 .is_some_and(|progress| !progress.finished && progress.datacenter == Some(self.objects.datacenter())),
             Err(error) => {
@@ -151,8 +152,8 @@ impl Imports {
     }
 
     /// Waits until the gateways of all datacenters know that the import has begun or ended. During an import, a gateway
-    /// records each delete of a client with a delete marker. Nothing may be copied before all gateways do so, or the
-    /// import could restore a deleted object (import-yields).
+    /// writes a delete marker whenever a client deletes an object. Nothing may be copied before all gateways do so, or
+    /// the import could restore a deleted object (import-yields).
     async fn wait_until_known(&self, bucket: &BucketRow, progress: &ImportProgress) -> Result<(), ObjectError> {
         let mut waited = Duration::ZERO;
         while !self.objects.knows_import_everywhere(bucket).await? {
@@ -181,8 +182,8 @@ impl Imports {
         Ok(self.linked(&row)?.map(|linked| (self.copier(&row, &linked), linked)))
     }
 
-    /// Lists a page of the source, and the local keys in the same range. If `here_after` is set, returns just the
-    /// local-only keys of that range that follow `here_after`.
+    /// Lists a page of the source, and the local keys in the same range. If `here_after` is set, the result contains
+    /// only keys that sort after `here_after` and are not in the source.
     async fn page(&self, name: &BucketName, after: Option<String>, here_after: Option<String>) -> Result<Page, String> {
         let Some((copier, linked)) = self.with_source(name).await.map_err(|error| error.to_string())? else {
             return Err(REMOVED.to_owned());
@@ -290,8 +291,8 @@ impl Imports {
         }
     }
 
-    /// Ends the import for all gateways. Then removes the delete markers from an unversioned bucket, because only the
-    /// import needed them.
+    /// Ends the import for all gateways. If the bucket is unversioned, this then removes its delete markers, because
+    /// only the import needed them.
     async fn clean(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
         let mut row = self.objects.head_bucket(name).await?;
         if row.settings.document(DocumentKind::Import).is_some() {

@@ -1,7 +1,7 @@
 //! Reads the XML of S3 responses: elements and text, without attributes, comments and namespaces.
 //!
-//! The sources of an import are trusted as little as clients. A response is at most `RESPONSE_SIZE_MAX` long, and is
-//! refused if it is nested deeper than `DEPTH_MAX`.
+//! The source of an import is not trusted, just as clients are not. A response is at most `RESPONSE_SIZE_MAX` long, and
+//! is refused if it is nested deeper than `DEPTH_MAX`.
 
 /// S3's documents have at most six levels.
 const DEPTH_MAX: usize = 16;
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_that_are_cut_or_too_deep_are_refused() {
+    fn malformed_or_too_deeply_nested_documents_are_refused() {
         let deep = "<a>".repeat(40) + &"</a>".repeat(40);
         for document in ["", "text", "<a>", "<a><b></a></b>", "</a>", "<a>&nbsp;</a>", "<a", "<a>&lt</a>", &deep] {
             assert!(Element::parse(document).is_err(), "{document:.20}");

@@ -1,7 +1,8 @@
-//! Reads the files of a ZIP archive in memory: stored or deflated, as Go's `archive/zip` writes them.
+//! Reads the files of a ZIP archive that is held in memory. A file can be uncompressed or compressed with deflate.
+//! These are the two methods that Go's `archive/zip` writes.
 //!
-//! It reads the directory at the end of the archive, which has the sizes even if the files' own headers omit them.
-//! Encrypted and split archives, and those above 4 GiB, are refused.
+//! The file sizes are read from the central directory at the end of the archive, because the header of a file may omit
+//! them. Encrypted and split archives, and those above 4 GiB, are refused.
 //!
 //! Source: <https://pkware.cachefly.net/webdocs/casestudies/APPNOTE.TXT>
 
@@ -27,7 +28,7 @@ pub struct ZipError(&'static str);
 /// The files of an archive by name, without directories.
 ///
 /// # Errors
-/// `ZipError` for an archive that is truncated, encrypted or compressed with another method.
+/// `ZipError` for an archive that is truncated, encrypted or compressed with a method other than deflate.
 pub fn files(archive: &[u8]) -> Result<BTreeMap<String, Vec<u8>>, ZipError> {
     let end = archive.windows(END.len()).rposition(|window| window == END).ok_or(ZipError("it has no directory"))?;
     let end = slice(archive, end, END_LENGTH)?;

@@ -125,7 +125,7 @@ struct Apply<'v, 'b, P: Plant> {
     view: &'v mut Overlay<'b>,
     state: PartitionState,
     usage: UsageChanges,
-    /// A row that a local proposal creates must not refer to a needle that is stamped at or below this timestamp
+    /// A local proposal must not create a reference to a needle that is stamped at or below this timestamp
     /// (horizon-before-sweep). The field is zero for all commands except `Command::Local`.
     horizon: Timestamp,
     /// The trace context of the proposal that is being applied.
@@ -151,7 +151,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.state.incarnation = self.state.incarnation.max(to);
     }
 
-    /// The position in this datacenter's log that the next entry gets.
+    /// The position of the next entry in this datacenter's log.
     fn next_place(&self) -> OriginCursor {
         OriginCursor { incarnation: self.state.incarnation, sequence: self.state.next }
     }
@@ -179,8 +179,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.stamped(stamp);
     }
 
-    /// Records that a local stamp was used. Later stamps must be above it (stamps-only-rise), so its timestamp is
-    /// closed as well.
+    /// Records that a local stamp was used. Later stamps must be greater (stamps-only-rise), so this also advances the
+    /// closed timestamp to the time of `stamp`.
     fn stamped(&mut self, stamp: Stamp) {
         self.close(stamp.timestamp);
     }

@@ -4,7 +4,7 @@
 //! [`Attributes`] holds the values that are set with the write, and never changes. [`Annotations`] holds the values
 //! that are changed later, each with the stamp of its change. An annotation does not change the stamp of the write, and
 //! only the stamps of the writes decide which version is current. So a change of tags in one datacenter can't undo a
-//! new write of the key in another. Within one version, the latest change of each annotation wins.
+//! new write of the same key in another datacenter. Within one version, the latest change of each annotation wins.
 //!
 //! Invariants: `Annotations::join` is commutative, associative and idempotent (property test in `merge`); a merge never
 //! shortens a retention date that was set in COMPLIANCE mode.
@@ -42,9 +42,9 @@ pub struct Attributes {
 /// The strictness of a retention (S3 Object Lock). Discriminants are on disk: never reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetentionMode {
-    /// Callers with the permission to bypass it may shorten or ignore it.
+    /// Callers with the bypass permission may shorten or ignore the retention.
     Governance,
-    /// It can never be shortened.
+    /// The retention can never be shortened.
     Compliance,
 }
 
@@ -71,7 +71,7 @@ pub struct Annotations {
     pub retention: Option<Stamped<Option<Retention>>>,
     pub legal_hold: Option<Stamped<bool>>,
     pub acl: Option<Stamped<Option<String>>>,
-    /// The latest date ever set under COMPLIANCE; it holds regardless of `retention`.
+    /// The latest retention date that was ever set in COMPLIANCE mode. It applies regardless of `retention`.
     pub compliance_until_unix_ms: u64,
     /// Changed user metadata. `stored_annotations` serializes it separately, because rows of older releases do not have
     /// this field.
@@ -86,7 +86,7 @@ pub enum Change {
     Retention(Option<Retention>),
     LegalHold(bool),
     Acl(Option<String>),
-    /// Replaces the user metadata. From feature level 2 on.
+    /// Replaces the user metadata. Requires feature level 2 or higher.
     Metadata(Vec<(String, String)>),
 }
 
@@ -159,7 +159,8 @@ impl Attributes {
     }
 }
 
-/// The effective retention: the write's own or the one set later. A concurrent change cannot shorten a COMPLIANCE date.
+/// The effective retention. A retention that was set after the write replaces the retention in `written`. A concurrent
+/// change cannot shorten a COMPLIANCE date.
 fn effective_retention(written: Option<Retention>, annotations: Option<&Annotations>) -> Option<Retention> {
     let floor = annotations.map_or(0, |annotations| annotations.compliance_until_unix_ms);
     let set = annotations.and_then(|annotations| annotations.retention.as_ref());

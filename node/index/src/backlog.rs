@@ -1,7 +1,8 @@
-//! Lists the writes in one datacenter's log that another datacenter does not have yet, with their keys.
+//! Lists the writes in one datacenter's log that another datacenter (the destination) does not have yet.
 //!
-//! The destination reports up to which time it has everything (status-from-destination). This module lists the writes
-//! in the log after that time. Invariant: the writes are listed in log order, which is also the order of their stamps.
+//! The destination reports the time up to which it has every write (status-from-destination). This module lists the
+//! writes in the log after that time. Invariant: the writes are listed in log order, which is also the order of their
+//! stamps.
 
 use meridian_types::{BucketId, DatacenterId, Stamp, Timestamp};
 
@@ -16,9 +17,9 @@ use crate::rows::VersionKind;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unarrived {
     pub stamp: Stamp,
-    /// `None` in the catalog.
+    /// `None` if the write changed the catalog.
     pub bucket: Option<BucketId>,
-    /// The key of the object; in the catalog, the name of the bucket, user, group or datacenter.
+    /// The key of the object. For a write to the catalog, this is the name of the bucket, user, group or datacenter.
     pub key: String,
     /// Whether the write is a delete or a delete marker.
     pub is_delete: bool,
@@ -26,7 +27,8 @@ pub struct Unarrived {
     pub bytes: u64,
 }
 
-/// Up to `limit` writes of an origin's log that are stamped above a time, the oldest first.
+/// Returns up to `limit` writes from the log of `origin`, oldest first. Only writes stamped later than `above` are
+/// included.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -46,9 +48,10 @@ pub fn unarrived(
         let (stamp, mutation) = (entry.stamp, entry.mutation.clone());
         let write = match version_in(entry) {
             Some((bucket, key, version)) => {
-                // A change of annotations (attributes that are changed after the write) counts as 0 bytes, because the
-                // object's bytes are replicated with the original write. Such a change is recognized by its stamps: the
-                // row keeps the stamp of the original write, which differs from the entry's stamp.
+                // Annotations are attributes that are changed after the object was written. A change of annotations
+                // counts as 0 bytes, because the object's bytes are replicated with the original write. Such a change
+                // is recognized by its stamps: the row keeps the stamp of the original write, but the log entry has a
+                // different stamp.
                 let body = version.body().filter(|_| version.stamp == stamp);
                 Unarrived {
                     stamp,

@@ -1,9 +1,9 @@
-//! The catalog's rows of buckets. The catalog is a partition like any other, but it has its own kinds of rows. The rows
-//! of users and groups are in `user_rows`.
+//! The bucket rows of the catalog. The catalog is a partition like any other, but it has its own kinds of rows. The
+//! rows of users and groups are in `user_rows`.
 //!
-//! Invariants: a bucket's id derives from its name and its count of completed deletions (bucket-id-from-name), and a
-//! row with another id is refused; each setting that was ever set carries the stamp and the log position of its last
-//! change, so that settings of two datacenters merge individually.
+//! Invariants: a bucket's id is derived from its name and from the number of completed deletions of that name
+//! (bucket-id-from-name). A row with any other id is refused. Each setting that was ever set carries the stamp and the
+//! log position of its last change, so changes from two datacenters are merged setting by setting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -48,8 +48,8 @@ pub enum DocumentKind {
     ExpiringObjects,
     /// The limit on the writes that may be lost with a datacenter (`loss-within-budget`). From feature level 2 on.
     LossBudget,
-    /// The store that the bucket is imported from; present until the import is finished (import-yields). From feature
-    /// level 2 on.
+    /// The store that the bucket is imported from. This document is present until the import is finished
+    /// (import-yields). From feature level 2 on.
     Import,
     /// The progress of that import. From feature level 2 on.
     ImportProgress,
@@ -106,11 +106,11 @@ pub enum SettingChange {
     Code(Option<ReplicaCode>),
     /// `None` removes the document.
     Document(DocumentKind, Option<String>),
-    /// The home changes only while all member datacenters have frozen the bucket, so that they refuse writes to it
-    /// (home-takes-all-writes). With `None`, the bucket has no home, and every datacenter accepts writes.
+    /// The home changes only while the bucket is frozen in all member datacenters (home-takes-all-writes). A frozen
+    /// bucket refuses writes. With `None`, the bucket has no home, and every datacenter accepts writes.
     Home(Option<DatacenterId>),
     ObjectLock(ObjectLock),
-    /// Like `Document`, but conditional: sets the document to `text` only if it still equals `read`.
+    /// Like `Document`, but conditional: sets the document to `text` only if the stored document still equals `read`.
     Revision {
         kind: DocumentKind,
         read: Option<String>,
@@ -134,23 +134,24 @@ impl SettingChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketSettings {
     pub versioning: Versioning,
-    /// The replica code of volumes for its objects; `None` uses the cluster's default (code-fits-machines).
+    /// The replica code of the volumes that store the bucket's objects; `None` uses the cluster's default
+    /// (code-fits-machines).
     pub code: Option<ReplicaCode>,
     /// The region named at creation, if any.
     pub region: Option<DatacenterName>,
     /// Set if versions may be locked. Once Object Lock is enabled, neither it nor versioning can be disabled (S3).
     pub object_lock: Option<ObjectLock>,
-    /// Policy, ACL and the other documents of its configuration, in the gateway's format.
+    /// Policy, ACL and the other documents of the bucket's configuration, in the gateway's format.
     pub documents: BTreeMap<DocumentKind, String>,
-    /// The only datacenter that accepts the bucket's writes (home-takes-all-writes); `None`: all of them do. Each
-    /// partition checks writes against its own copy of this value, which is in its `WriteFreezeRow`.
+    /// The only datacenter that accepts the bucket's writes (home-takes-all-writes). With `None`, all datacenters
+    /// accept them. Each partition checks writes against its own copy of this value, which is in its `WriteFreezeRow`.
     pub home: Option<DatacenterId>,
 }
 
 /// A bucket's Object Lock configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectLock {
-    /// The retention of versions that are written without one.
+    /// The retention that a new version gets if the write specifies no retention.
     pub default: Option<DefaultRetention>,
 }
 
@@ -283,12 +284,13 @@ pub struct BucketRow {
     pub id: BucketId,
     /// The number of completed deletions of this name.
     pub deletions: u32,
-    /// The stamp of the bucket's creation; the earliest one if it was created concurrently.
+    /// The stamp of the bucket's creation. If several datacenters created the bucket concurrently, this is the earliest
+    /// of their stamps.
     pub created: Stamp,
     /// The last change of the row.
     pub updated: Stamp,
-    /// The canonical id of the user who created the bucket. If it was created concurrently, the first creator is the
-    /// owner.
+    /// The canonical id of the user who created the bucket. If several users created it concurrently, the first of them
+    /// is the owner.
     pub owner: String,
     pub state: BucketState,
     pub settings: BucketSettings,
@@ -319,7 +321,7 @@ impl BucketRow {
     }
 }
 
-/// A bucket row with the log position of its last change, which is used to detect concurrency
+/// A bucket row with the log position of its last change. The position is used to detect concurrency
 /// (concurrency-without-clocks).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredBucket {

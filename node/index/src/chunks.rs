@@ -1,14 +1,15 @@
-//! The location of an object's bytes: references to chunks, each a needle of some volume, and to runs of chunks.
+//! The location of an object's bytes: references to single chunks and to runs of chunks. Each chunk is stored as one
+//! needle in a volume.
 //!
-//! An object of 5 TiB has 1.3 million chunks, far more than a row can name individually. So chunks that are in one
-//! volume and have consecutive keys and the same cookie form a run. One reference names the whole run, and is no larger
-//! than the reference to a single chunk.
+//! An object of 5 TiB has 1.3 million chunks, far more than a row can name individually. So chunks are grouped into
+//! runs. The chunks of a run are in the same volume, and have consecutive needle keys and the same cookie. One
+//! reference names the whole run, and is no larger than the reference to a single chunk.
 //!
 //! Invariants:
 //! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` plain bytes).
-//! - A run never crosses a horizon. A horizon is a point in time: needles that are older may be deleted if no row
-//!   refers to them (horizon-before-sweep). Horizons lie at multiples of `HORIZON_STEP`, so the stamps of all needles
-//!   of a run lie between two consecutive horizons.
+//! - A run never crosses a horizon. A horizon is a point in time: a needle that is older than the horizon may be
+//!   deleted if no row refers to the needle (horizon-before-sweep). Horizons lie at multiples of `HORIZON_STEP`, so the
+//!   stamps of all needles of a run lie between two consecutive horizons.
 //! - The stored form of a reference to one chunk is the same as before runs existed.
 
 use std::time::Duration;
@@ -16,12 +17,13 @@ use std::time::Duration;
 use meridian_types::{Fid, NeedleKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Bit position of the count of full chunks in a stored length. The length of a chunk needs far fewer bits.
+/// `StoredRef::length` holds the number of full chunks in the bits from this position upwards. The lower bits are
+/// enough for the length of a chunk.
 const COUNT_SHIFT: u32 = 24;
 /// The maximum number of chunks that one reference can name.
 pub const CHUNKS_IN_RUN_MAX: usize = 1 << (u32::BITS - COUNT_SHIFT);
 
-/// The base-2 logarithm of the time between two horizons in milliseconds. That time is about 33 s.
+/// The time between two horizons is `1 << HORIZON_STEP_BITS` milliseconds, which is about 33 s.
 const HORIZON_STEP_BITS: u32 = 15;
 /// The time between two horizons.
 pub const HORIZON_STEP: Duration = Duration::from_millis(1 << HORIZON_STEP_BITS);
@@ -40,7 +42,7 @@ fn step_of(at: Timestamp) -> u64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredRef", into = "StoredRef")]
 pub struct ChunkRef {
-    /// The first needle. The other needles of a run have the consecutive needle keys after it.
+    /// The first needle. Each further needle of a run has the next higher needle key.
     pub fid: Fid,
     /// The number of full chunks before the last one.
     pub whole_before: u8,
@@ -64,9 +66,9 @@ impl ChunkRef {
         usize::from(self.whole_before) + 1
     }
 
-    /// Appends this chunk to `chunks`, the references to the preceding chunks of its object. If the chunk continues the
-    /// last run, that run is extended. Otherwise the chunk gets a new reference. `whole_length` is the stored length of
-    /// a full chunk.
+    /// Appends this chunk to `chunks`, which holds the references to the preceding chunks of the same object. If the
+    /// chunk continues the last run, that run is extended. Otherwise the chunk gets a new reference. `whole_length` is
+    /// the stored length of a full chunk.
     pub fn append_to(self, chunks: &mut Vec<ChunkRef>, whole_length: u32) {
         if let Some(last) = chunks.last_mut()
             && last.is_followed_by(&self, whole_length)
@@ -137,7 +139,7 @@ mod tests {
         let run = ChunkRef { whole_before: 2, length: 7, end_offset: first.end_offset + 99, ..first };
         assert_eq!(chunks, [run]);
         assert_eq!((run.count(), run.fids().map(|fid| fid.key.0 - first.fid.key.0).collect()), (3, vec![0, 1, 2]));
-        // A chunk that follows a short one, skips a key or has another cookie starts a new reference.
+        // A chunk starts a new reference if it follows a short chunk, skips a key or has another cookie.
         let skipped = follower(&first, 4, WHOLE);
         let odd = follower(&first, 5, WHOLE);
         let odd = ChunkRef { fid: Fid { cookie: meridian_types::Cookie(odd.fid.cookie.0 ^ 1), ..odd.fid }, ..odd };

@@ -41,15 +41,15 @@ pub enum Command {
     /// Promises that no later local entry is stamped at or below this timestamp (stamps-only-rise). The response is
     /// `Response::Closed`.
     Close(Timestamp),
-    /// Raises or lifts one attempt's write freeze of a bucket (freeze-bucket-everywhere). The response is
-    /// `Response::Done`, or `TooManyWriteFreezes`.
+    /// Sets or lifts a write freeze of a bucket (freeze-bucket-everywhere). The freeze belongs to one attempt to delete
+    /// the bucket or to move its home. The response is `Response::Done`, or `TooManyWriteFreezes`.
     WriteFreeze { bucket: BucketId, attempt: WriteFreezeAttempt, raised: bool },
     /// Starts a new incarnation of this datacenter's log (rollback-detected). Changes nothing unless `to` is greater
     /// than the current incarnation. The response is `Response::Done`.
     RaiseIncarnation { to: Incarnation },
-    /// Reports that every member has everything stamped at or below these times, and deletes what is no longer needed
-    /// up to these times: tombstones, and the cursors that rows keep to detect concurrent writes
-    /// (reclaim-after-all-members, concurrency-without-clocks). Lower times change nothing. The response is
+    /// Reports that every member has everything stamped at or below these times. Up to these times, the command deletes
+    /// tombstones (reclaim-after-all-members). It also deletes the cursors that are stored in rows to detect concurrent
+    /// writes (concurrency-without-clocks). Times that are lower than the stored times change nothing. The response is
     /// `Response::Stable`.
     Stable(StableTimes),
     /// Adopts a bucket's home from the catalog and lifts one attempt's write freeze, atomically
@@ -62,9 +62,9 @@ pub enum Command {
     /// volumes that it owns. A row stays if it was superseded after the stable-data time, or if its chunks are lent to
     /// another key (reclaim-after-all-members). From feature level 2 on. The response is `Response::Done`.
     Reclaimed { rows: Vec<ReclaimName> },
-    /// Removes entries of a log up to this position, but only those that are released, which means that every member
-    /// has applied them (trim-the-released). The newest entry of the log always stays. From feature level 2 on. The
-    /// response is `Response::Stable`.
+    /// Removes entries of a log up to this position, but only entries that every member has applied
+    /// (trim-the-released). The newest entry of the log always stays. From feature level 2 on. The response is
+    /// `Response::Stable`.
     TrimLog { origin: DatacenterId, through: OriginCursor },
     /// From now on tombstones are written where listings do not scan them. From feature level 2 on. The response is
     /// `Response::Done`.
@@ -87,7 +87,8 @@ pub enum Command {
     EndCopyPhase { began: Timestamp, phase: CopyPhase },
     /// Removes entries of a log up to this position even if some members have not applied them. The newest entry of the
     /// log always stays. Members that need the removed entries must copy the partition. Tombstones are kept until those
-    /// members have them (trim-the-released). From feature level 2 on. The response is `Response::Stable`.
+    /// members have received the tombstones (trim-the-released). From feature level 2 on. The response is
+    /// `Response::Stable`.
     CutLog { origin: DatacenterId, through: OriginCursor },
     /// Replaces rows that a comparison with another datacenter has found wrong. From feature level 2 on. The response
     /// is `Response::Done`.
@@ -95,8 +96,8 @@ pub enum Command {
     /// Records up to which position each webhook has received the events of this partition (events-wait-for-accept).
     /// From feature level 2 on. The response is `Response::Done`.
     MoveEvents { moves: Vec<EventMove> },
-    /// Drops the `RenameRow`s with these stamps, after every member has removed the old names that they list (see the
-    /// module `old_names`). From feature level 2 on. The response is `Response::Done`.
+    /// Drops the `RenameRow`s with these stamps. Before that, every member must have removed the old names in these
+    /// rows (see the module `old_names`). From feature level 2 on. The response is `Response::Done`.
     ForgetRenames { stamps: Vec<Stamp> },
 }
 
@@ -105,8 +106,8 @@ pub enum Command {
 pub struct Correction {
     pub row: ComparedRow,
     /// This datacenter's settled time when the row was compared. Tombstones up to the settled time may be removed. If
-    /// the settled time has advanced since, a missing row is not restored: it may have been deleted, and its tombstone
-    /// removed.
+    /// the settled time has advanced since the comparison, a missing row is not restored. The row may have been
+    /// deleted, and its tombstone may already have been removed.
     pub settled: Timestamp,
 }
 
@@ -156,7 +157,7 @@ pub enum Operation {
         number: u16,
         part: Part,
     },
-    /// `apply` checks the order, ETags and sizes of the parts, because no part can change while `apply` runs
+    /// The order, ETags and sizes of the parts are checked in `apply`, because no part can change while `apply` runs
     /// (upload-has-one-datacenter).
     CompleteUpload {
         bucket: BucketId,
@@ -223,15 +224,15 @@ pub enum Operation {
         change: GroupChange,
     },
     /// Catalog only: commits a change that all members have agreed on. It is refused unless the attempt holds the
-    /// bucket's write freeze in the catalog. The same entry lifts that freeze, so the remaining freezes show which
-    /// attempts are undecided (freeze-bucket-everywhere).
+    /// bucket's write freeze in the catalog. The same raft entry lifts that freeze. So any freeze that remains in the
+    /// catalog belongs to an undecided attempt (freeze-bucket-everywhere).
     UnderWriteFreeze {
         bucket: BucketId,
         attempt: WriteFreezeAttempt,
         operation: Box<Operation>,
     },
-    /// Stores a version that was imported, with the id and modification time that it had at its source, unless clients
-    /// have changed its row (import-yields). From feature level 2 on.
+    /// Stores an imported version, with the id and modification time that it had at its source. Does nothing if clients
+    /// have changed the row of that version (import-yields). From feature level 2 on.
     Import {
         bucket: BucketId,
         key: ObjectKey,
@@ -247,8 +248,9 @@ pub enum Operation {
         row: Box<DatacenterRow>,
         before: Option<Stamp>,
     },
-    /// The bytes of the version stamped `lost` were lost with their datacenter. Restores the key from the reclaim queue
-    /// row `to`, or deletes the key if there is none (`forgotten-leaves-last`). From feature level 2 on.
+    /// Replaces a version whose bytes were lost with their datacenter. `lost` is the stamp of that version. Restores
+    /// the key from the row `to` of the reclaim queue, or deletes the key if there is no such row
+    /// (`forgotten-leaves-last`). From feature level 2 on.
     FallBack {
         bucket: BucketId,
         key: ObjectKey,
@@ -289,8 +291,8 @@ pub enum Operation {
         condition: Condition,
         name: LoanName,
     },
-    /// Returns whether the partition of the new key has taken the chunks of a loan. If it has not, it refuses to take
-    /// them from now on.
+    /// Returns whether the partition of the new key has taken the chunks of a loan. If the chunks have not been taken
+    /// yet, the partition refuses to take them from now on.
     DecideLoan {
         name: LoanName,
     },
@@ -320,8 +322,8 @@ pub enum Operation {
         name: LoanName,
         old_names: Vec<OldName>,
     },
-    /// Removes the old name of a renamed object whose new name has reached this datacenter. Does nothing if the old
-    /// name is already removed (`old_names`).
+    /// Removes the old name of a renamed object, after the new name has been replicated to this datacenter. Does
+    /// nothing if the old name is already removed (`old_names`).
     RemoveOldName {
         bucket: BucketId,
         name: OldName,
@@ -338,8 +340,7 @@ impl Operation {
         }
     }
 
-    /// Whether the operation adds objects or makes them larger. A node whose disk is full accepts only other
-    /// operations.
+    /// Whether the operation adds objects or makes them larger. A node whose disk is full refuses these operations.
     pub fn adds_data(&self) -> bool {
         matches!(
             self.untraced(),
@@ -386,8 +387,8 @@ pub struct Wanted {
     pub size: Option<u64>,
     /// The modification time, in whole seconds since the Unix epoch.
     pub last_modified_unix_s: Option<u64>,
-    /// Matches only the write with this stamp. When a specific version is removed, it may also be the stamp of a delete
-    /// marker.
+    /// Matches only the write with this stamp. If the request removes a specific version, that write may also be a
+    /// delete marker.
     pub stamp: Option<Stamp>,
 }
 
@@ -467,15 +468,16 @@ pub enum Outcome {
     InvalidPart(u16),
     InvalidPartOrder,
     PartTooSmall(u16),
-    /// The bucket is frozen: it is being deleted or moved, or it is deleted.
+    /// The bucket is frozen: it is being deleted, it has been deleted, or its home is being moved.
     Frozen,
-    /// The bucket is deleted, or a later bucket has its name.
+    /// The bucket is deleted, or its name now belongs to a newer bucket.
     BucketGone,
     NoSuchBucket,
     /// The object or part has too many chunks for one row, or the mutation is too large for a log entry.
     TooLarge,
     /// The proposal was sent to the wrong raft group. For example, a catalog operation was sent to a partition of the
-    /// object index or the reverse, or the stamp or the upload belongs to another datacenter.
+    /// object index, or an object operation was sent to the catalog. This is also the outcome if the stamp or the
+    /// upload belongs to another datacenter.
     Misdirected,
     UserRefused(UserRefusal),
     /// The version that was changed.
@@ -522,7 +524,7 @@ pub enum RemoteOutcome {
     },
 }
 
-/// A change in the replication log, which can be merged into any state.
+/// One change, as recorded in the replication log. A mutation can be merged into any state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mutation {
     Object {
@@ -623,8 +625,8 @@ impl Mutation {
         matches!(self, Self::Bucket(_) | Self::User(_) | Self::Group(_) | Self::Datacenter(_))
     }
 
-    /// Whether an encoded mutation writes an object or a delete marker, which stays until something supersedes it.
-    /// Decodes only the start.
+    /// Whether an encoded mutation writes an object or a delete marker. Such a row stays until it is superseded.
+    /// Decodes only the start of the mutation.
     pub(crate) fn is_lasting(bytes: &[u8]) -> bool {
         let Some((&MUTATION_VERSION, body)) = bytes.split_first() else { return false };
         let front = postcard::take_from_bytes(body);

@@ -3,11 +3,11 @@
 //! Versions of objects, tombstones, buckets, users, groups and datacenters are compared. Uploads, conflicts, usage, the
 //! reclaim queue, logs and cursors are local to each datacenter and are not compared. Within a row, only the fields
 //! that replication keeps equal are compared. The comparison ignores the cursors that are stored in a row, because a
-//! datacenter may already have removed them. It ignores the position of the row's log entry. It also ignores under
-//! which key a tombstone is stored.
+//! datacenter may already have removed these cursors. It ignores the position of the row's log entry. It also ignores
+//! under which key a tombstone is stored.
 //!
 //! Invariants: datacenters that have applied the same entries have equal contents, in whatever order the entries
-//! arrived; `judge` reports no difference that a log entry in transit will remove.
+//! arrived; `judge` does not report a difference if a log entry that is still in transit will resolve it.
 
 use bytes::Bytes;
 use meridian_replicator::{ComparisonPoint, ReplicaPosition};
@@ -46,7 +46,7 @@ pub(crate) enum Stored {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Equal,
-    /// One of the datacenters has not yet applied a write that the other one shows.
+    /// The row of one datacenter contains a write that the other datacenter has not applied yet.
     InFlight,
     /// The rows differ. Contains the row that both datacenters should have, or `None` if the two rows alone do not show
     /// which one is right.
@@ -54,8 +54,8 @@ pub(crate) enum Verdict {
 }
 
 impl ComparedRow {
-    /// Decodes `value`, which is stored under the key `row`. For a tombstone, pass the key of its object's row, even if
-    /// the tombstone is stored separately.
+    /// Decodes `value`, which is stored under the key `row`. A tombstone may be stored under a separate key. Even then,
+    /// `row` must be the key of the object's row.
     pub(crate) fn decode(row: &[u8], value: &[u8]) -> Result<Self, IndexError> {
         match row.first() {
             Some(b'o') => {
@@ -106,7 +106,7 @@ impl ComparedRow {
         encoded.expect("our types serialise into memory")
     }
 
-    /// The stamps of all writes that the row shows.
+    /// The stamps of all writes that the row contains.
     fn stamps(&self) -> Vec<Stamp> {
         fn of<T>(registers: &Registers<T>) -> impl Iterator<Item = Stamp> + '_ {
             registers.values().map(|register| register.changed)
@@ -141,8 +141,8 @@ impl ComparedRow {
     }
 
     /// The row as it was at a comparison point. If the row has changed since, `superseded` is the version that was the
-    /// newest at that point. Returns `None` if the row did not exist then, or is a tombstone that either datacenter may
-    /// have removed.
+    /// newest at that point. Returns `None` if the row did not exist then, or if it is a tombstone that may already
+    /// have been removed in either datacenter.
     pub(crate) fn at(self, point: &ComparisonPoint, superseded: Option<&ObjectVersion>) -> Option<Self> {
         let Self::Version { bucket, key, version } = self else { return Some(self) };
         let version = match point.includes(version.stamp) {
@@ -192,8 +192,8 @@ impl Stored {
     }
 }
 
-/// Compares the values of two datacenters under one key. Each value is given with the position that its datacenter had
-/// applied.
+/// Compares the values that two datacenters store under the same key. Each value comes with the position up to which
+/// its datacenter had applied the logs.
 pub(crate) fn judge(
     plant: impl Plant,
     (one, one_at): (Stored, &ReplicaPosition),
@@ -235,13 +235,14 @@ fn judge_missing(
     missing: &ReplicaPosition,
     is_missing_in: impl Fn(&ComparedRow, &ReplicaPosition) -> bool,
 ) -> Verdict {
-    // The row may not have reached the other datacenter yet. Or that datacenter has applied a delete that has not yet
-    // reached the datacenter with the row, and has already removed the tombstone.
+    // Two kinds of change may be in transit. The row may not have reached the other datacenter yet. Or the other
+    // datacenter has deleted the row and removed the tombstone, but the delete has not yet reached the datacenter that
+    // has the row.
     if is_missing_in(&row, missing) || !having.has_settled_of(missing) {
         return Verdict::InFlight;
     }
     // If the row is stamped at or below the other datacenter's `settled` time, that datacenter may have applied a later
-    // delete and removed its tombstone. The row alone then does not show which datacenter is wrong.
+    // delete and removed the tombstone of that delete. The row alone then does not show which datacenter is wrong.
     let is_certain = match &row {
         ComparedRow::Version { version, .. } => version.stamp.timestamp > missing.settled,
         _ => true, // rows of the catalog are never removed

@@ -1,16 +1,17 @@
-//! Compares a partition of two datacenters row by row, while both are written to.
+//! Compares a partition between two datacenters, row by row, while both datacenters accept writes.
 //!
-//! The datacenter that compares reads its own rows in ranges and requests fingerprints of the same ranges from the
-//! other one. Each datacenter computes its fingerprints as of the comparison point: it includes only the writes that
-//! both datacenters have applied. A range that differs is divided, until few enough rows are left to be listed. The
-//! rows themselves then show whether a change is in transit, or which row is right (`compared_rows`). If the rows are
-//! not sufficient, the retained replication logs are consulted (`logged`).
+//! One datacenter runs the comparison. It reads its own rows in ranges, and requests fingerprints of the same ranges
+//! from the other datacenter. Each datacenter computes its fingerprints as of the comparison point, which means that
+//! the fingerprints cover only the writes that both datacenters have applied. If the fingerprints of a range differ,
+//! the range is divided repeatedly, until it is small enough to request the rows themselves. The rows then show whether
+//! a change is still in transit and, if not, which row is correct (`compared_rows`). If the rows are not sufficient,
+//! the retained replication logs are consulted (`logged`).
 //!
 //! [`Comparison`] makes the requests, and [`respond`] computes the replies. Neither uses the network: the callers
 //! transport [`ComparisonRequest`] and [`ComparisonReply`] between them.
 //!
-//! Invariants: requests and replies have a bounded size. If one datacenter reads from a snapshot that is far behind the
-//! other, the comparison needs more requests, but it never reports a false difference.
+//! Invariants: requests and replies have a bounded size. One datacenter may read from a snapshot that is far behind the
+//! other datacenter. The comparison then needs more requests, but it never reports a false difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,31 +35,32 @@ use crate::rows::{ObjectVersion, ReclaimRow, Row, row};
 /// The number of rows in each range that is compared.
 const ROWS_IN_RANGE: usize = 4096;
 /// The maximum number of rows that a fingerprint covers. The comparing datacenter chooses ranges in which it has at
-/// most `ROWS_IN_RANGE` rows. So a range that exceeds this limit in the other datacenter differs anyway.
+/// most `ROWS_IN_RANGE` rows. If the other datacenter has more than `ROWS_IN_FINGERPRINT_MAX` rows in such a range, the
+/// range differs anyway, so the remaining rows need not be read.
 const ROWS_IN_FINGERPRINT_MAX: u64 = 65_536;
-/// Most ranges in a request.
+/// The maximum number of ranges in a request.
 const RANGES_MAX: usize = 64;
-/// The limits for the number of rows in one reply and for their total size. A single row is listed even if it exceeds
-/// the size limit.
+/// The limits for the number of rows in one reply and for their total size. The first row is always included, even if
+/// it exceeds the size limit.
 const ROWS_IN_REPLY_MAX: usize = 256;
 const ROW_BYTES_IN_REPLY_MAX: usize = 2 << 20;
-/// Most superseded rows that are read to reconstruct an earlier state of a partition. Beyond this limit, the
-/// fingerprints of equal ranges may differ, and their rows are then listed unnecessarily.
+/// The maximum number of superseded rows that are read to reconstruct an earlier state of a partition. Beyond this
+/// limit, equal ranges may get different fingerprints. The rows of such ranges are then requested unnecessarily.
 const SUPERSEDED_MAX: usize = 65_536;
-/// Most keys that are remembered for `Comparison::repeat`, because they were repaired or a change to them was in
-/// transit.
+/// The maximum number of keys that are remembered for `Comparison::repeat`. A key is remembered if its row was
+/// repaired, or if a change to its row was in transit.
 const KEYS_AGAIN_MAX: usize = 256;
 
 const CORRECTIONS_VERSION: u8 = 1;
 
-/// A request to the other datacenter, with the position that this datacenter had applied.
+/// A request to the other datacenter. `position` states how far the sender has applied the log of each datacenter.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ComparisonRequest {
     pub(crate) position: ReplicaPosition,
     pub(crate) wanted: Wanted,
 }
 
-/// The data that a request wants: the fingerprints of some ranges, or the rows of one range.
+/// The requested data: the fingerprints of some ranges, or the rows of one range.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Wanted {
     Fingerprints(Vec<KeyRange>),
@@ -118,7 +120,7 @@ pub fn decode_corrections(bytes: &[u8]) -> Result<Vec<Correction>, RecordError> 
     decode_record(RecordKind::Corrections, CORRECTIONS_VERSION, bytes)
 }
 
-/// A row that differs between the two datacenters, and not because a change is in transit: both datacenters have
+/// A row that differs between the two datacenters. The cause is not a change in transit, because both datacenters have
 /// applied the writes that produced the two versions of the row.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Difference {
@@ -129,7 +131,8 @@ pub struct Difference {
     /// Whether the row is wrong in this datacenter, and whether it is wrong in the other one.
     pub is_wrong_here: bool,
     pub is_wrong_there: bool,
-    /// The times up to which this and the other datacenter may have removed tombstones when the rows were read.
+    /// The settled times of this datacenter and of the other datacenter, recorded when the rows were read. A datacenter
+    /// may have removed the tombstones up to its settled time.
     pub settled_here: Timestamp,
     pub settled_there: Timestamp,
 }
@@ -176,7 +179,7 @@ fn compared_ranges(partition: PartitionId) -> Vec<KeyRange> {
     letters.iter().map(|letter| KeyRange { start: letter.to_vec(), end: keys::successor(letter.to_vec()) }).collect()
 }
 
-/// The position that this datacenter has applied in a partition.
+/// How far this datacenter has applied the log of each datacenter, in one partition.
 fn replica_position(kv: &dyn KvRead, own: DatacenterId) -> Result<ReplicaPosition, IndexError> {
     let others = queries::cursors(kv)?.into_iter().filter(|cursor| cursor.position.origin != own);
     let others = others.map(|cursor| (cursor.position.origin, cursor.applied_through));
@@ -184,10 +187,10 @@ fn replica_position(kv: &dyn KvRead, own: DatacenterId) -> Result<ReplicaPositio
     Ok(ReplicaPosition { applied, settled: queries::stable(kv)?.settled })
 }
 
-/// Responds to another datacenter that compares its rows with those of this one.
+/// Computes the reply to a comparison request from another datacenter.
 ///
 /// # Errors
-/// `IndexError` when the store fails, or the request names rows that are not compared.
+/// `IndexError` when the store fails, or the request names a range outside `compared_ranges`.
 pub fn respond(
     machine: &IndexMachine,
     kv: &dyn KvRead,
@@ -277,9 +280,9 @@ impl<P: Plant> Comparison<P> {
         Ok(Some(ComparisonRequest { position: replica_position(kv, self.machine.datacenter)?, wanted }))
     }
 
-    /// Processes the reply to the last request, and returns the rows that differ. `kv` must be the view that the
-    /// request was made from, so that changes which the other datacenter has applied since are recognised as in
-    /// transit.
+    /// Processes the reply to the last request, and returns the rows that differ. `kv` must be the snapshot that was
+    /// passed to `next`. The other datacenter may have applied more changes since that call, and with the same snapshot
+    /// these changes are recognised as in transit.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
@@ -360,7 +363,7 @@ impl<P: Plant> Comparison<P> {
                 Verdict::Differs(None) => logged_row(kv, self.machine.datacenter, (&one, &other))?,
             };
             let is_right = |stored: &Stored, settled: Timestamp| match (stored, &right) {
-                // The right row is unknown, so neither side is called wrong.
+                // The right row is unknown, so neither side is reported as wrong.
                 (_, None) => true,
                 (Stored::Row(row), Some(right)) => row.content() == right.content(),
                 (Stored::Nothing, Some(right)) => right.tombstone().is_some_and(|it| it.timestamp <= settled),
@@ -390,15 +393,16 @@ impl<P: Plant> Comparison<P> {
     }
 }
 
-/// The location of a row: under its own key or, for a tombstone, outside the range that listings scan.
+/// Where a row is stored. Most rows are stored under their own key. Tombstones are stored in a separate key range,
+/// which listings do not scan.
 #[derive(Clone, Copy)]
 enum Place {
     Own,
     Tombstones,
 }
 
-/// Visits those compared rows of a range that are stored in `place`. A tombstone is passed to `visit` under the key of
-/// its object's row.
+/// Visits the rows of `range` that are stored in `place`. A tombstone is passed to `visit` under the key of its
+/// object's row.
 fn visit_place(
     kv: &dyn KvRead,
     range: &KeyRange,
@@ -415,7 +419,8 @@ fn visit_place(
     }
 }
 
-/// Visits the compared rows of a range: first those under their own keys, then the separately stored tombstones.
+/// Visits all rows of `range`: first the rows that are stored under their own keys, then the separately stored
+/// tombstones.
 fn visit_rows(
     kv: &dyn KvRead,
     range: &KeyRange,
@@ -425,7 +430,8 @@ fn visit_rows(
     visit_place(kv, range, Place::Tombstones, visit)
 }
 
-/// The keys of up to `count_max` rows of a range in their order, and the key up to which this list is complete.
+/// Returns the sorted keys of the first rows in `range`, at most `count_max` keys. Also returns the key up to which
+/// this list is complete.
 fn row_keys(kv: &dyn KvRead, range: &KeyRange, count_max: usize) -> Result<(Vec<Vec<u8>>, Vec<u8>), IndexError> {
     let (mut found, mut reached) = (BTreeSet::new(), range.end.clone());
     for place in [Place::Own, Place::Tombstones] {
@@ -471,7 +477,7 @@ fn stored_rows(kv: &dyn KvRead, range: &KeyRange) -> Result<(StoredRows, Vec<u8>
     Ok((rows, reached))
 }
 
-/// The fingerprints of some ranges as they were at a point.
+/// The fingerprints of `ranges` as of the comparison point.
 fn fingerprints(kv: &dyn KvRead, point: &ComparisonPoint, ranges: &[KeyRange]) -> Result<Vec<Fingerprint>, IndexError> {
     let superseded = superseded_since(kv, point, ranges)?;
     let mut prints = Vec::with_capacity(ranges.len());

@@ -29,7 +29,7 @@ pub fn kept_loser(
 ) -> Result<Option<ObjectVersion>, IndexError> {
     let conflict = read(kv, &keys::conflict(loser, bucket, key.as_str()))?;
     let Some(ConflictRow::Object { winner, lost: LostWrite::Object { .. }, .. }) = conflict else { return Ok(None) };
-    let superseding = winner.max(loser); // an imported version loses to older writes too
+    let superseding = winner.max(loser); // an imported loser can be newer than the winner
     let has_object = version_row(kv, bucket, key, VersionId::Null)?.is_some_and(|row| row.body().is_some());
     if !has_object || now.ms_since(superseding.timestamp) > LOSERS_KEPT_MS {
         return Ok(None);
@@ -42,7 +42,7 @@ pub fn kept_loser(
         if version.stamp == loser {
             kept = Some(version);
         } else if version.stamp.datacenter == loser.datacenter {
-            // The loser's own datacenter had overwritten it, and has deleted its bytes.
+            // The datacenter that wrote the loser later overwrote it, and has deleted the loser's bytes.
             kept = None;
         }
         Ok(if kept.is_some() { Step::Next } else { Step::Stop })

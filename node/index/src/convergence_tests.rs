@@ -1,6 +1,6 @@
 //! Several datacenters write and delete objects, retry requests and advance their closed timestamps. They exchange
 //! their logs in random batches, which may be late, duplicated, relayed by a third datacenter, or separated by gaps. A
-//! model that records every mutation defines the expected state after each step and at the end.
+//! model records every mutation. It defines the expected state after each step and at the end.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 
@@ -17,7 +17,7 @@ use crate::{
 const KEYS: [&str; 4] = ["a", "a/b", "a\u{1}", "\u{10ffff}"];
 const STEPS: usize = 160;
 const SEEDS: u64 = 120;
-/// Most rounds until everything has been exchanged; more means that a stream is stuck.
+/// The maximum number of rounds for exchanging all logs. If more rounds are needed, a stream is stuck.
 const ROUNDS_TO_HEAL_MAX: usize = 400;
 
 /// splitmix64: a generator with the same output on every platform.
@@ -140,9 +140,9 @@ impl World {
         assert_eq!(self.groups[group].kv, before, "seed {}: a retry changed something", self.seed);
     }
 
-    /// `source` sends a batch of a random origin's log to a random destination. The batch usually begins at the
-    /// destination's current cursor. Sometimes it begins at the start of the log, or at the cursor of another
-    /// datacenter.
+    /// Picks a random origin datacenter and a random destination. `source` sends a batch from its copy of the origin's
+    /// log to the destination. The batch usually begins at the destination's current cursor. Sometimes it begins at the
+    /// start of the log, or at the cursor of another datacenter.
     fn send(&mut self, source: usize) {
         let to = self.random.below(self.groups.len());
         let origin = self.random.below(self.groups.len());
@@ -198,8 +198,8 @@ impl World {
         self.happened.keys().copied().filter(|stamp| stamp.datacenter.get() == datacenter).collect()
     }
 
-    /// Each group shows, for each key, the greatest stamp that it has applied, and that stamp never decreases: no
-    /// visible delete is undone (C4 in docs/rules.md).
+    /// Checks that in each group, the row of a key has the greatest stamp that the group has applied to that key. The
+    /// stamp of the row must never decrease, so a visible delete is never undone (C4 in docs/rules.md).
     fn check_shown(&mut self) {
         for (index, group) in self.groups.iter().enumerate() {
             for text in KEYS {
@@ -244,8 +244,8 @@ impl World {
         }
     }
 
-    /// Every superseded row is kept completely in the reclaim queue, under a stamp that superseded it
-    /// (reclaim-after-all-members).
+    /// Checks that the reclaim queue holds every superseded row, together with the stamp of a later mutation of the
+    /// same key (reclaim-after-all-members).
     fn check_superseded(&self, group: &Group) {
         let queue = queries::superseded_after(&group.kv, None, Timestamp::MAX, usize::MAX).unwrap();
         let mut queued = BTreeSet::new();
@@ -265,8 +265,8 @@ impl World {
     }
 
     /// Every recorded conflict is real: each of the two writes was made before its datacenter had applied the other one
-    /// (concurrency-without-clocks). If two datacenters wrote once each to a key without knowing of each other, the
-    /// loser is recorded.
+    /// (concurrency-without-clocks). Conversely, if a key has exactly two writes and they were concurrent, the losing
+    /// write must be recorded.
     fn check_conflicts(&self, group: &Group) {
         let mut recorded = BTreeSet::new();
         for conflict in queries::conflicts(&group.kv, None, usize::MAX).unwrap() {
@@ -314,7 +314,7 @@ fn datacenters_converge_whatever_the_order_of_log_exchange() {
 }
 
 #[test]
-fn exactly_the_concurrent_losers_are_recorded() {
+fn conflicts_are_recorded_for_concurrent_writes_and_for_no_others() {
     let mut conflicts = 0;
     for seed in 10_000..10_000 + 20 * SEEDS {
         conflicts += run(seed, 12).groups[0].rows_of(b'k').len();

@@ -3,9 +3,9 @@
 //!
 //! The copied rows are merged into the local rows (`apply::adopt`), so they do not have to come from a single view (a
 //! snapshot of the source). A copy may read several views, one after the other. Each view contains the writes of each
-//! replication log up to some position. At the end of the copy, the local cursor of each log moves to the lowest of
-//! these positions. The rows of a later view may already contain writes after that position. Those writes are applied
-//! again from the logs, which changes nothing (absence-is-merged).
+//! replication log up to some position. At the end of the copy, the local cursor of each log moves to the lowest
+//! position that any view had for that log. The rows of a later view may already contain writes after that position.
+//! Those writes are applied again from the logs, which changes nothing (absence-is-merged).
 //!
 //! Invariants: `CopyRow::after` only increases within a copy; every view that was read contains all writes up to the
 //! positions in `CopyRow::logs`.
@@ -21,15 +21,16 @@ use crate::kv::{KvRead, Step};
 use crate::queries::{cursors, decode, entry_stamp_at, log_head, read, scan};
 use crate::rows::{ReclaimRow, row};
 
-/// Why a datacenter copies the state of another one. Variants are stored by their index, so add new ones at the end.
+/// Why a datacenter copies the state of another datacenter. Variants are stored by their index, so add new ones at the
+/// end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CopyReason {
     /// The datacenter is new.
     Joining,
     /// All of its disks were lost.
     DisksLost,
-    /// The other datacenters have removed log entries that this one still needs. It continues to serve the data that it
-    /// has.
+    /// The other datacenters have removed log entries that this datacenter still needs. This datacenter continues to
+    /// serve the data that it has.
     AwayTooLong,
 }
 
@@ -49,7 +50,7 @@ impl CopyReason {
     }
 }
 
-/// The end of one origin's log as a view contains it.
+/// The position at which the log of one origin ends in a view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedLog {
     pub cursor: Cursor,
@@ -87,7 +88,7 @@ pub struct CopyRow {
     pub phase: CopyPhase,
     /// The last key that was merged; empty before the first part, and `COPY_END` after the last one.
     pub after: Bytes,
-    /// The log positions that every view read so far covers, by origin.
+    /// For each origin, the log position that is covered by all views that were read so far.
     pub logs: Vec<CopiedLog>,
     /// The number of rows merged so far, and their total size in bytes.
     pub rows: u64,
@@ -147,15 +148,15 @@ pub struct CopiedPart {
 }
 
 impl CopiedPart {
-    /// The greatest stamp in the view's logs. No row of the view has a greater one, because a log entry wrote each row.
-    /// The closed timestamps of the logs are ignored, because they say nothing about rows. They also advance while a
-    /// datacenter is idle. If the clock of that datacenter is ahead, they would move the clock of the copying
-    /// datacenter forward.
+    /// The greatest stamp in the view's logs. No row of the view has a greater stamp, because each row was written by a
+    /// log entry. The closed timestamps of the logs are ignored, because they say nothing about rows. Moreover, closed
+    /// timestamps advance even while a datacenter is idle. If the clock of that datacenter were ahead, its closed
+    /// timestamps would move the clock of the copying datacenter forward.
     pub fn greatest(&self) -> Timestamp {
         self.logs.iter().map(|log| log.last).max().unwrap_or(Timestamp::ZERO)
     }
 
-    /// Splits a part into several of at most `rows_max` rows, which follow each other.
+    /// Splits a part into consecutive parts of at most `rows_max` rows each.
     pub fn split(self, rows_max: usize) -> Vec<CopiedPart> {
         let Self { began, mut after, through, rows, logs } = self;
         let count = rows.len().div_ceil(rows_max).max(1);
@@ -172,7 +173,7 @@ impl CopiedPart {
 }
 
 /// The key prefixes (see `keys`) of the rows that are copied, in ascending order. All other rows are local to a
-/// datacenter, or derive from these.
+/// datacenter, or are derived from the copied rows.
 const COPIED: &[u8] = b"DMRbdfgkoqwz";
 
 /// The last copy of this partition, finished or not; `None` if it was never copied.
@@ -183,8 +184,9 @@ pub fn copy_row(kv: &dyn KvRead) -> Result<Option<CopyRow>, IndexError> {
     read(kv, keys::COPY)
 }
 
-/// The rows after the key `after` that another datacenter needs, as many as fit into `size_max` bytes, but at least
-/// one. The second value is the key of the last returned row, or `COPY_END` if no more rows follow.
+/// Returns the next rows to copy to another datacenter, starting after the key `after`. The result has as many rows as
+/// fit into `size_max` bytes, but at least one row. The second value is the key of the last returned row, or `COPY_END`
+/// if no more rows follow.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -215,7 +217,7 @@ pub fn copied_rows(kv: &dyn KvRead, after: &[u8], size_max: usize) -> Result<(Ve
     Ok((rows, last.unwrap_or_else(|| Bytes::from_static(COPY_END))))
 }
 
-/// The ends of all logs as a view contains them, including the log of its own datacenter.
+/// The position at which each log ends in a view. The result includes the log of the local datacenter, `own`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -231,7 +233,8 @@ pub fn copied_logs(kv: &dyn KvRead, own: DatacenterId) -> Result<Vec<CopiedLog>,
     logs.collect()
 }
 
-/// The log positions that two views both cover: the lower position of each log that both have.
+/// The log positions that are covered by both views. For each log that occurs in both views, this is the lower of the
+/// two positions.
 pub(crate) fn contained_in_both(first: &[CopiedLog], second: &[CopiedLog]) -> Vec<CopiedLog> {
     let lower = |one: &CopiedLog| {
         let other = second.iter().find(|other| other.origin() == one.origin())?;

@@ -1,11 +1,10 @@
 //! The catalog rows that record which datacenters belong to the cluster.
 //!
-//! The datacenters that a cluster was founded with are listed in `node.toml`; each of them counts as a member until a
-//! row is written for it. Every change of membership writes a row, which reaches the other datacenters through the
-//! catalog's log.
+//! The initial datacenters of a cluster are listed in `node.toml`. An initial datacenter that has no row is a member.
+//! Every change of membership writes a row, which reaches the other datacenters through the catalog's log.
 //!
-//! Invariants: a row is never removed, so that its id is never issued again (ids-issued-once); a forgotten datacenter
-//! stays forgotten; `merge_datacenter` is commutative, associative and idempotent (property tests).
+//! Invariants: a row is never removed, so that a datacenter id is never issued again (ids-issued-once); a forgotten
+//! datacenter stays forgotten; `merge_datacenter` is commutative, associative and idempotent (property tests).
 
 use std::collections::BTreeMap;
 
@@ -16,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use crate::rows::{Row, row};
 
 /// The maximum number of initial nodes that a row lists. Other datacenters only need to find one node that responds,
-/// because its cluster map then lists all nodes.
+/// because the cluster map of that node lists all nodes.
 pub const DATACENTER_NODES_MAX: usize = 128;
 
-/// Discriminants are on disk: never reuse one, add new ones at the end.
+/// The discriminants are stored on disk. Never reuse a discriminant, and add new variants at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DatacenterState {
     /// Its copy of the metadata is not complete. Its watermarks count as zero (silent-member-counts-zero).
@@ -37,12 +36,13 @@ pub enum DatacenterState {
 }
 
 impl DatacenterState {
-    /// Whether the others pull its logs, and wait for it before they release tombstones and bytes.
+    /// Whether other datacenters pull the logs of a datacenter in this state, and wait for that datacenter before they
+    /// release tombstones and bytes.
     pub fn takes_part(self) -> bool {
         self != Self::Forgotten
     }
 
-    /// Whether its nodes may connect to others.
+    /// Whether the nodes of a datacenter in this state may connect to other datacenters.
     pub fn is_accepted(self) -> bool {
         !matches!(self, Self::Forgotten | Self::Lost)
     }
@@ -65,7 +65,7 @@ impl std::fmt::Display for DatacenterState {
     }
 }
 
-/// A node with which the datacenter started. Nodes that were added later are in its cluster map.
+/// A node with which the datacenter started. Nodes that were added later are in the datacenter's cluster map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterNode {
     pub id: NodeId,
@@ -85,7 +85,8 @@ pub struct DatacenterNode {
 pub struct ForgottenAt {
     /// The last incarnation of its logs.
     pub incarnation: Incarnation,
-    /// The last entry that any survivor has, by partition; a partition that is not listed had no entries.
+    /// For each partition, the last entry that any remaining datacenter has. A partition that is not listed had no
+    /// entries.
     pub ends: BTreeMap<PartitionId, OriginCursor>,
 }
 
@@ -113,7 +114,7 @@ impl DatacenterRow {
         Self::from_record(bytes)
     }
 
-    /// Whether `apply` may store it.
+    /// Whether `apply` may store this row.
     pub fn is_valid(&self) -> bool {
         self.nodes.len() <= DATACENTER_NODES_MAX
             && (self.forgotten.is_none() || self.state == DatacenterState::Forgotten)
@@ -127,7 +128,7 @@ pub enum DatacenterRefusal {
     Changed,
     #[error("another datacenter has or had this name")]
     NameTaken,
-    #[error("the datacenter was given up as lost, which is final; add it as a new one")]
+    #[error("the datacenter was given up as lost, which is final; add it as a new datacenter")]
     Forgotten,
     #[error("the row of the datacenter is not valid")]
     Malformed,
@@ -206,8 +207,8 @@ mod tests {
         assert_eq!(row.state, DatacenterState::Forgotten);
         let bytes = row.to_record();
         assert_eq!(bytes[..2], [RecordKind::DatacenterRow as u8, 1]);
-        // The fields are: id, name, state, no nodes, forgotten at incarnation 1 with partition 3 at entry 2 of
-        // incarnation 0, stamp
+        // The fields are `id`, `name`, `state`, `nodes` (empty), `forgotten` and `changed`. In `forgotten`, the last
+        // incarnation is 1, and the log of partition 3 ends at entry 2 of incarnation 0.
         assert_eq!(hex::encode(&bytes[2..bytes.len() - 4]), "040464632d6403000101010300020201");
     }
 }

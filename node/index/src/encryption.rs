@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encryption {
     pub method: EncryptionMethod,
-    /// The sealed data key. It is bound to the object's bucket, the object's key and `method` (docs/formats/sealed.md).
+    /// The sealed data key. It is bound to the bucket, the object's name and `method` (docs/formats/sealed.md).
     pub sealed_key: Vec<u8>,
 }
 

@@ -1,5 +1,5 @@
-//! Webhook events, derived from the entries of this datacenter's own replication log, and the delivery progress of each
-//! webhook (events-wait-for-accept).
+//! Derives webhook events from the entries of this datacenter's own replication log, and tracks the delivery progress
+//! of each webhook (events-wait-for-accept).
 //!
 //! The local log contains exactly the writes that this datacenter accepted, in order. So each write is reported by one
 //! datacenter only. Events are not stored separately: a webhook needs only one progress row in each partition.
@@ -77,8 +77,8 @@ pub struct ObjectEvent {
 pub struct EventPage {
     /// In the order of the log.
     pub events: Vec<ObjectEvent>,
-    /// The position after which reading began. This is the requested position, unless later entries were already
-    /// trimmed. It is then the last trimmed entry.
+    /// The position after which reading began. This is normally the requested position. If entries after the requested
+    /// position were already trimmed, it is the position of the last trimmed entry.
     pub after: OriginCursor,
     /// The last entry that was read.
     pub through: OriginCursor,
@@ -96,8 +96,8 @@ pub struct EventBacklog {
     pub oldest: Option<Timestamp>,
 }
 
-/// Returns the events after a position of this datacenter's log for which `wanted` is true. Stops after `events_max`
-/// events or `ENTRIES_READ_MAX` log entries.
+/// Reads this datacenter's log after the position `after`, and returns the events for which `wanted` is true. Stops
+/// after `events_max` events or `ENTRIES_READ_MAX` log entries.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -144,7 +144,7 @@ pub fn event_backlog(
     })
 }
 
-/// The position before the first entry that is stamped above a time.
+/// The log position just before the first entry whose stamp is later than `time`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -206,8 +206,8 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
         Some(ObjectEvent { kind, bucket, key, stamp, version, size, etag })
     };
     match Mutation::decode(&entry.mutation).ok()? {
-        // The import of an object from its old store causes no event. A client's removal of the object during the
-        // import does cause one.
+        // Importing an object from its old store causes no event. But if a client removes the object during the import,
+        // the removal causes an event.
         Mutation::Imported { bucket, key, mode, kind: VersionKind::Tombstone, original }
             if !original.is_withdrawn() =>
         {
@@ -241,8 +241,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
     }
 }
 
-/// The event for the change of tags or of the ACL that has this stamp. Returns `None` if the change was of another
-/// kind.
+/// The event for the change that was made at `stamp`. Returns `None` if that change set neither the tags nor the ACL.
 fn annotation_of(row: &ObjectVersion, stamp: Stamp) -> Option<EventKind> {
     let annotations = row.body()?.annotations.as_ref()?;
     if let Some(tags) = annotations.tags.as_ref().filter(|tags| tags.stamp == stamp) {
@@ -305,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_other_datacenters_are_left_to_them() {
+    fn writes_replicated_from_other_datacenters_cause_no_events() {
         let (mut here, mut there) = (Group::new(1), Group::new(2));
         there.propose(put("a", 1));
         here.pull(&there);
@@ -313,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_webhook_begins_behind_a_time() {
+    fn a_webhook_starts_with_the_first_entry_after_a_given_time() {
         let mut group = Group::new(1);
         assert_eq!(events_since(&group.kv, dc(1), time(0)).unwrap(), place(0));
         let mut times = vec![time(0)];
@@ -345,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_webhook_holds_a_limited_number_of_entries() {
+    fn the_log_keeps_a_limited_number_of_entries_for_a_webhook() {
         let hold = |received| EventHold { received: place(received), limit: Sequence(100) };
         assert!(hold(150).keeps(place(151)) && !hold(150).keeps(place(150)));
         assert!(!hold(50).keeps(place(100)) && hold(50).keeps(place(101)));
@@ -355,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_counts_what_is_wanted() {
+    fn a_backlog_counts_only_events_that_match_the_filter() {
         let mut group = Group::new(1);
         (1..=3).for_each(|number| drop(group.propose(put("a", number))));
         group.propose(put("b", 4));

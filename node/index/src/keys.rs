@@ -41,9 +41,9 @@
 //! C                                                 the row up to which usage is counted
 //! ```
 //!
-//! Numbers are big-endian, so that rows sort by their fields. An object key contains no NUL, so a NUL can terminate it.
-//! Rows then sort in the byte order of their object keys, which allows LIST to seek. Invariant: only this file builds
-//! and parses row keys.
+//! Numbers are big-endian, so that rows sort by their fields. An object key contains no NUL, so a NUL can mark the end
+//! of the object key. Rows then sort in the byte order of their object keys, which allows LIST to seek. Invariant: only
+//! this file builds and parses row keys.
 
 use meridian_types::{
     BucketId, BucketName, DatacenterId, Incarnation, ObjectKey, PartitionId, RequestId, Sequence, Stamp, Timestamp,
@@ -88,9 +88,9 @@ pub(crate) const MOVED_AT: &[u8] = b"N";
 pub(crate) const DECISIONS: &[u8] = b"A";
 pub(crate) const USAGE: &[u8] = b"B";
 pub(crate) const COUNTED: &[u8] = b"C";
-/// The first of the rows that usage counts: objects and, directly after them, parts.
+/// The start of the rows that are included in the usage counts. These are the object rows, followed by the part rows.
 pub(crate) const OBJECTS: &[u8] = b"o";
-/// The end of the rows that usage counts.
+/// The end of the rows that are included in the usage counts.
 pub(crate) const PARTS_END: &[u8] = b"q";
 
 fn join(letter: u8, fields: &[&[u8]]) -> Vec<u8> {
@@ -102,7 +102,7 @@ fn join(letter: u8, fields: &[&[u8]]) -> Vec<u8> {
     key
 }
 
-/// The first key after all that start with `prefix`, which must contain a byte below 0xff.
+/// The first key that sorts after all keys that start with `prefix`. The prefix must contain a byte below 0xff.
 pub(crate) fn successor(mut prefix: Vec<u8>) -> Vec<u8> {
     while let Some(last) = prefix.pop() {
         if last < u8::MAX {
@@ -122,8 +122,8 @@ pub(crate) fn object_version(bucket: BucketId, key: &ObjectKey, stamp: Stamp) ->
     join(b'o', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END, SLOT_VERSION], &stamp.to_inverted_bytes()])
 }
 
-/// The row key of a version. If its tombstone is stored separately, `tombstone` converts this key to the tombstone's
-/// key.
+/// The row key of a version. A tombstone may be stored under a separate key. The function `tombstone` derives that key
+/// from this row key.
 pub(crate) fn object_row(bucket: BucketId, key: &ObjectKey, version: VersionId) -> Vec<u8> {
     match version {
         VersionId::Null => object_null(bucket, key),
@@ -131,13 +131,13 @@ pub(crate) fn object_row(bucket: BucketId, key: &ObjectKey, version: VersionId) 
     }
 }
 
-/// The range of a key's versions without the null one, newest first: `[start, end)`.
+/// The range `[start, end)` of a key's versions, newest first. The range does not include the null version.
 pub(crate) fn object_versions(bucket: BucketId, key: &ObjectKey) -> (Vec<u8>, Vec<u8>) {
     let start = join(b'o', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END, SLOT_VERSION]]);
     (start, objects_after(bucket, key.as_str()))
 }
 
-/// The key under which the tombstone of an object row is stored, outside the range that listings scan.
+/// The key under which the tombstone of an object row is stored. This key is outside the range that listings scan.
 pub(crate) fn tombstone(object_row: &[u8]) -> Vec<u8> {
     join(b'z', &[&object_row[1..]])
 }
@@ -259,7 +259,7 @@ pub(crate) fn parts_end(bucket: BucketId, key: &ObjectKey, upload: UploadId) -> 
     successor(join(b'p', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], upload.as_bytes()]))
 }
 
-/// The number of a part's row.
+/// The part number in the key of a part row.
 pub(crate) fn parse_part_number(row: &[u8]) -> Option<u16> {
     let (_, number) = row.split_at_checked(row.len().checked_sub(2)?)?;
     Some(u16::from_be_bytes(number.try_into().ok()?))
@@ -281,13 +281,13 @@ pub(crate) fn reclaim_part(
     join(b'q', &[&stamp, &bucket.0, key.as_str().as_bytes(), &end, upload.as_bytes(), &number])
 }
 
-/// The key that marks a tombstone which no log entry refers to. Tombstones are normally released through their log
-/// entries; the marker ensures that this one is released too.
+/// The key of the marker for a tombstone without a log entry. A tombstone that is due for removal is normally found
+/// through its log entry. A tombstone without a log entry is found through this marker.
 pub(crate) fn due_tombstone(stamp: Stamp, object_row: &[u8]) -> Vec<u8> {
     join(b'T', &[&stamp.to_bytes(), object_row])
 }
 
-/// The start of the markers of tombstones that are stamped above `through`.
+/// The start of the `due_tombstone` markers whose stamps are above `through`.
 pub(crate) fn due_tombstones_behind(through: Timestamp) -> Vec<u8> {
     match through.raw().checked_add(1) {
         Some(next) => join(b'T', &[&next.to_be_bytes()]),
@@ -295,13 +295,13 @@ pub(crate) fn due_tombstones_behind(through: Timestamp) -> Vec<u8> {
     }
 }
 
-/// The stamp and the object's row key in a marker of `due_tombstone`.
+/// Parses a key that `due_tombstone` built. Returns the stamp and the key of the object row.
 pub(crate) fn parse_due_tombstone(row: &[u8]) -> Option<(Stamp, &[u8])> {
     let (stamp, object_row) = row.get(1..)?.split_first_chunk::<{ Stamp::LENGTH }>()?;
     Some((Stamp::from_bytes(*stamp).ok()?, object_row))
 }
 
-/// The first key of the reclaim queue whose superseding stamp is above `through`. The superseding stamp is the stamp of
+/// The start of the reclaim rows whose superseding stamps are above `through`. The superseding stamp is the stamp of
 /// the write that replaced the version or part.
 pub(crate) fn reclaim_behind(through: Timestamp) -> Vec<u8> {
     match through.raw().checked_add(1) {
@@ -357,7 +357,7 @@ pub(crate) fn decision(lent: Stamp, from: PartitionId) -> Vec<u8> {
     join(b'A', &[&lent.to_bytes(), &from.0.to_be_bytes()])
 }
 
-/// The key at which the decisions about loans that are stamped above `through` begin.
+/// The start of the `decision` rows whose loans are stamped above `through`.
 pub(crate) fn decisions_behind(through: Timestamp) -> Vec<u8> {
     join(b'A', &[&through.raw().saturating_add(1).to_be_bytes()])
 }

@@ -1,5 +1,5 @@
-//! A small ordered key-value trait, the storage of every state machine: RocksDB in a node, an ordered map in
-//! simulation. Keys and values are bytes and are ordered bytewise; a value is read as a whole.
+//! A small trait for the ordered key-value store of every state machine. The store is RocksDB in a node, and an ordered
+//! map in a simulation. Keys and values are bytes and are ordered bytewise; a value is read as a whole.
 //!
 //! The trait has no transactions: while a state machine applies a raft entry, it reads and writes through an
 //! [`Overlay`], which collects the writes. The caller then commits them as one atomic batch together with
@@ -23,8 +23,8 @@ pub struct KvError(pub String);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     Next,
-    /// Continue at the first key at or above this one; in a reverse scan at the last key at or below it. If the scan
-    /// has already passed this key, the step has the same effect as `Next`.
+    /// Continue at the smallest key at or above the given key. A reverse scan continues at the greatest key at or below
+    /// the given key. If the scan has already passed the given key, the step has the same effect as `Next`.
     Seek(Vec<u8>),
     Stop,
 }
@@ -129,7 +129,7 @@ fn own_writes<'w>(
     found.peekable()
 }
 
-/// State of an overlay's scan: the target of the last seek, and whether the visitor has stopped it.
+/// State of an overlay's scan: the target of the last seek, and whether the visitor has stopped the scan.
 struct Merging<'w, 'v, 'f> {
     writes: &'w WriteSet,
     own: OwnWrites<'w>,
@@ -169,8 +169,8 @@ impl<'w, 'v, 'f> Merging<'w, 'v, 'f> {
         }
     }
 
-    /// Handles one row of the base. The overlay's writes before `key` are visited first. An overlay write of the same
-    /// key replaces the row.
+    /// Handles one row of the base. The overlay's writes before `key` are visited first. If the overlay has a write for
+    /// `key` itself, that write replaces the row.
     fn base_at(&mut self, key: &[u8], value: &[u8]) -> Step {
         let step = self.step_after(key);
         if step != Step::Next {

@@ -6,9 +6,9 @@
 //! the functions of [`queries`]. The crate uses no I/O, clock or randomness, so the same code runs in a node and in
 //! simulation.
 //!
-//! Invariants: `apply` depends only on the stored rows and the command. A change is written atomically with its
-//! replication log entry, the row that it supersedes and the replication cursor. Datacenters that applied the same
-//! entries show the same objects, regardless of how they interleaved the logs of the different datacenters.
+//! Invariants: `apply` depends only on the stored rows and the command. One atomic write covers a change, its
+//! replication log entry, the superseded row and the replication cursor. Datacenters that applied the same entries show
+//! the same objects, even if they interleaved the entries of different logs in a different order.
 
 mod apply;
 mod attributes;

@@ -1,14 +1,14 @@
-//! LIST of one partition: the visible objects of a bucket in the order of their keys' bytes, with keys rolled up at a
-//! delimiter. The gateway merges the pages of all partitions.
+//! LIST of one partition: the visible objects of a bucket, sorted bytewise by key. With a delimiter, keys are grouped
+//! into common prefixes. The gateway merges the pages of all partitions.
 //!
 //! An item is an object entry or a common prefix. Both kinds are sorted together, and a page starts after the item
-//! `after`. If `after` lies inside a common prefix, that prefix sorts below it, so the prefix and all its keys are
-//! skipped.
+//! `after`. If `after` is a key under a common prefix, the prefix sorts earlier than that key. The page therefore skips
+//! the prefix and all keys under it.
 //!
 //! Only the fields that a listing returns are decoded from a row (`listed`).
 //!
-//! Invariants: a common prefix is listed only for a visible object under it; the scan then seeks past the prefix and
-//! does not read the rest of it; tombstones, delete markers and older versions are never listed.
+//! Invariants: a common prefix is listed only if there is a visible object under it; after finding that object, the
+//! scan skips the other keys under the prefix; tombstones, delete markers and older versions are never listed.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Sound, Stamp};
 
@@ -25,7 +25,7 @@ pub struct ListQuery {
     /// Keys that contain the delimiter after the prefix are rolled up into common prefixes. An empty delimiter is the
     /// same as `None`.
     pub delimiter: Option<String>,
-    /// Exclusive: only keys and common prefixes above it are listed.
+    /// Only keys and common prefixes that sort strictly after this value are listed.
     pub after: Option<String>,
     /// The maximum number of items in the page, counting both entries and common prefixes. Zero gives an empty page
     /// that is not truncated.
@@ -85,8 +85,8 @@ pub fn list_planted(
     Ok(listing.page)
 }
 
-/// Lists a bucket with versions: the current version of a key is either its null version or its newest other version.
-/// The rows of these two versions sort first among the rows of the key.
+/// Lists a bucket with versions. The current version of a key is either the null version or the newest version that has
+/// a version id. The rows of these two versions sort first among the rows of the key.
 fn list_versioned<P: Plant>(
     kv: &dyn KvRead,
     start: &[u8],

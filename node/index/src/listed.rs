@@ -2,7 +2,7 @@
 //!
 //! A page of a thousand keys reads more than a thousand rows, and decoding them completely would be most of its cost.
 //! The types of this module therefore repeat the stored layout of `ObjectVersion` up to the last field that a listing
-//! returns: unused fields are skipped in place, and the fields after the last one are not read.
+//! returns. Unused fields before that field are skipped. The fields after it are not read.
 //!
 //! Invariants: the checksum of the whole row is still verified; the layout matches the types in `rows` (a property test
 //! decodes random rows in both ways and compares the results).
@@ -42,8 +42,8 @@ pub struct ListedObject {
 
 impl ListedObject {
     /// Whether the object was imported; see `ObjectVersion::is_imported`. This tests whether the modification time
-    /// differs from the stamp. The two also differ in a row that replaces a lost version (see `lost_versions`), so this
-    /// returns true for such a row too.
+    /// differs from the stamp. The result is also true for a row that replaces a lost version (see `lost_versions`),
+    /// because its modification time and stamp differ too.
     pub fn is_imported(&self) -> bool {
         self.modified_ms != self.stamp.timestamp.unix_ms()
     }
@@ -74,7 +74,7 @@ struct ListedOriginal<'r> {
     _version_id: Option<&'r str>,
 }
 
-/// The variants of `VersionKind`, in its order.
+/// The variants of `VersionKind`, in the same order.
 #[expect(clippy::large_enum_variant, reason = "it lives for one row, and most rows are objects")]
 #[derive(Deserialize)]
 pub(crate) enum ListedKind<'r> {

@@ -2,11 +2,12 @@
 //! disagree about a row and the rows alone do not show which one is right.
 //!
 //! A log is chained by hashes, and every datacenter has the same entries, so the entries can be trusted. Entries that
-//! every datacenter has applied are trimmed after a while. Their rows can then no longer be reconstructed.
+//! every datacenter has applied are trimmed after a while. The rows that they wrote can then no longer be
+//! reconstructed.
 //!
-//! Invariants: if a row exists in only one of the two datacenters, it is confirmed only if the retained logs of all
-//! datacenters reach back to the time of its write. With shorter logs, a later delete could be missed. The number of
-//! entries that are read is limited.
+//! Invariants: if a row exists in only one of the two datacenters, the row is confirmed only if the retained logs of
+//! all datacenters reach back to the time when the row was written. With shorter logs, a later delete could be missed.
+//! The number of entries that are read is limited.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ use crate::merge::{Merge, merge};
 use crate::queries::{self, LOG_HASH_LENGTH, collect, scan};
 use crate::rows::{ObjectVersion, VersionId, VersionKind};
 
-/// Most entries that are read to find later changes of one row.
+/// Maximum number of entries that are read to find later changes of one row.
 const ENTRIES_READ_MAX: usize = 65_536;
 
 /// The row that both datacenters should have; `None` if the logs do not determine it. `own` is the datacenter of `kv`.
@@ -96,9 +97,9 @@ fn origins(kv: &dyn KvRead, own: DatacenterId) -> Result<BTreeSet<DatacenterId>,
     Ok(queries::cursors(kv)?.into_iter().map(|cursor| cursor.position.origin).chain([own]).collect())
 }
 
-/// The newest change of a version's row in the retained logs: the version itself, or a later one. The logs retain every
-/// change that some datacenter still needs, unless that datacenter is unreachable for a long time. Returns `None` if
-/// the search would read too many entries.
+/// Searches the retained logs for later changes to the row of `version`. Returns the row after the newest change, or
+/// `version` itself if there is no later change. The logs retain every change that some datacenter still needs, unless
+/// that datacenter is unreachable for a long time. Returns `None` if the search would read too many entries.
 pub(crate) fn newest_kept(
     kv: &dyn KvRead,
     own: DatacenterId,
@@ -131,7 +132,7 @@ pub(crate) fn newest_kept(
     Ok(Some(last))
 }
 
-/// Whether all entries of a log that are stamped above a time are kept here.
+/// Whether the retained log of `origin` contains every entry that is stamped above `time`.
 fn reaches_back_to(
     kv: &dyn KvRead,
     own: DatacenterId,
@@ -163,7 +164,7 @@ pub(crate) fn log_above(
     if first.stamp.timestamp > time {
         return Ok((row_of(&first), end));
     }
-    // Advance `first` to the last incarnation that begins at or below the time. `behind` is the first entry of the next
+    // Advance `first` to the last incarnation that begins at or below `time`. `behind` is the first entry of the next
     // incarnation.
     let behind = loop {
         let next_incarnation = meridian_types::Incarnation(first.incarnation.0.saturating_add(1));
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_confirms_a_write_or_names_the_delete_behind_it() {
+    fn the_log_confirms_a_write_or_reveals_a_later_delete() {
         let mut group = Group::new(1);
         group.propose(put("a", 1));
         let written = group.row("a").unwrap();

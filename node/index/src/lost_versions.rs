@@ -1,11 +1,11 @@
 //! Versions whose bytes were lost with a datacenter, and what each key falls back to.
 //!
-//! A version that is overwritten or deleted (superseded) moves to the reclaim queue. The queue keeps its row and its
-//! bytes until every member datacenter has the bytes of the version that superseded it. So if the bytes of a version
-//! were lost, the queue still has the previous version, if one existed.
+//! A version that is overwritten or deleted (superseded) moves to the reclaim queue. The queue keeps the row and the
+//! bytes of the old version until every member datacenter has the bytes of the new version. So if the bytes of a
+//! version were lost, the queue still has the previous version, if one existed.
 //!
-//! Invariants: a key falls back to the newest version that is complete; a version is never replaced by one that was
-//! written after it.
+//! Invariants: a key falls back to the newest version that is complete; a key never falls back to a version that was
+//! written after the lost version.
 
 use std::collections::BTreeSet;
 
@@ -21,12 +21,12 @@ use crate::queries::{collect, decode, scan};
 use crate::reclaim::{ReclaimName, Reclaimable};
 use crate::rows::{ObjectVersion, Original, ReclaimRow, VersionId, VersionKind};
 
-/// The reserved datacenter id in the stamps of rows that replace lost versions. Such a stamp has the timestamp of the
-/// lost write. Because this id is the greatest, the stamp sorts above the lost write and below every write with a later
-/// timestamp.
+/// A reserved datacenter id. A row that replaces a lost version is stamped with this id and with the timestamp of the
+/// lost write. Because this id is the greatest datacenter id, the stamp sorts above the lost write and below every
+/// write with a later timestamp.
 pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
 
-/// Most superseded versions of a key that are examined for a fall-back.
+/// A search for a fall-back examines at most this many superseded versions of a key.
 const SUPERSEDED_MAX: usize = 1024;
 
 /// A version with at least one chunk that no datacenter has any more.
@@ -88,7 +88,7 @@ fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -> bool) -> 
 }
 
 /// Whether a version in the reclaim queue was stored without its chunks. This happens when a request is applied twice:
-/// both versions have the same chunks, and only the successor keeps them.
+/// both versions have the same chunks, and only the newer version keeps them.
 fn is_without_chunks(version: &ObjectVersion) -> bool {
     version.body().is_some_and(|body| body.size > 0 && body.chunks.is_empty())
 }
@@ -155,7 +155,8 @@ pub(crate) fn superseded_by(
 
 /// The row that replaces a null version whose bytes were lost. It has the contents of `returned`, the version that the
 /// key falls back to. If `returned` is `None`, it is a tombstone. Its stamp is directly above the stamp of the lost
-/// write. So every later write wins against it without a conflict, even a write that has not arrived here yet.
+/// write. So every later write wins against the replacement without a conflict, even a write that has not arrived here
+/// yet.
 pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>) -> ObjectVersion {
     let kind = returned.map_or(VersionKind::Tombstone, |returned| returned.kind.clone());
     let original = returned.filter(|returned| returned.kind.is_visible()).map(|returned| {
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_the_others_accepted_since_is_never_replaced() {
+    fn a_fall_back_never_replaces_a_later_write_of_a_surviving_datacenter() {
         let (mut lost, mut b, mut c) = (Group::new(1), Group::new(2), Group::new(3));
         lost.propose(put("k", 1));
         lost.propose(put("k", 2));
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fall_back_that_was_planned_on_another_version_changes_nothing() {
+    fn a_fall_back_changes_nothing_if_the_key_was_overwritten_after_the_search() {
         let mut group = Group::new(1);
         group.propose(put("k", 1));
         let page = lost_versions(&group.kv, None, usize::MAX, &losing(&[1])).unwrap();

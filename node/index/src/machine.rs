@@ -16,13 +16,13 @@ use crate::kv::{KvError, Overlay};
 pub const REQUESTS_REMEMBERED_MAX: u64 = 65_536;
 /// How many outcomes of completed uploads a partition remembers (upload-has-one-datacenter).
 pub const UPLOADS_REMEMBERED_MAX: u64 = 65_536;
-/// Most conflict rows in a partition; the oldest are removed first.
+/// The maximum number of conflict rows in a partition. The oldest rows are removed first.
 pub const CONFLICTS_KEPT_MAX: u64 = 65_536;
 
 /// A raft group's state machine. Deterministic: depends only on the view and the command.
 pub trait Machine: Send + Sync + 'static {
     /// Applies one committed command: reads and writes through `view` and returns the encoded response. The caller
-    /// commits the view's writes together with `last_applied`, or, on an error, none of them.
+    /// commits the view's writes together with `last_applied`. After an error, the caller commits nothing.
     ///
     /// # Errors
     /// `MachineError` when data is damaged or the store fails. The group then stops. Input from a client or a
@@ -44,7 +44,8 @@ pub enum MachineError {
     Invariant(String),
 }
 
-/// The object index of one partition in one datacenter, or, as `PartitionId::CATALOG`, the catalog.
+/// The state machine of one partition of the object index in one datacenter. If `partition` is `PartitionId::CATALOG`,
+/// it is the state machine of the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IndexMachine {
     pub datacenter: DatacenterId,
@@ -57,7 +58,7 @@ impl Machine for IndexMachine {
     }
 }
 
-/// An `IndexMachine` with planted bugs for a simulation to find.
+/// An `IndexMachine` with deliberate ("planted") bugs, which a simulation must detect.
 #[derive(Debug, Clone, Copy)]
 pub struct PlantedMachine<P: Plant> {
     pub machine: IndexMachine,

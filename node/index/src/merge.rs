@@ -2,8 +2,8 @@
 //! whatever order the logs arrive.
 //!
 //! This module reads and writes nothing; `apply` stores the losing row. Invariants: `merge`, `merge_bucket` and
-//! `merge_user` are commutative, associative and idempotent (property tests). Two writes are concurrent according to
-//! their log cursors, never according to their stamps (concurrency-without-clocks).
+//! `merge_user` are commutative, associative and idempotent (property tests). Log cursors, never stamps, determine
+//! whether two writes are concurrent (concurrency-without-clocks).
 
 use meridian_replicator::{CursorVector, OriginCursor, Precedence, is_concurrent, precedence};
 use meridian_types::{Plant, Planted, Stamp};
@@ -24,17 +24,18 @@ pub enum Merge {
     },
     /// Both rows come from the same write, and the incoming row adds nothing.
     Same,
-    /// Both rows come from the same write. Contains the row with the annotations of both (later changes such as tags).
+    /// Both rows come from the same write. The value combines the annotations of both rows. Annotations are changes
+    /// that were made after the write, such as tags.
     Joined(Box<ObjectVersion>),
 }
 
 /// Merges a row with the existing one: the greater stamp wins. If the timestamps are equal, the greater datacenter id
-/// wins. Rows with the same stamp are one write, whose annotations are joined. Two deletes never count as a conflict,
-/// because nothing was lost.
+/// wins. Rows with the same stamp come from the same write, and their annotations are joined. Two deletes never count
+/// as a conflict, because nothing was lost.
 ///
 /// A client's write or delete always wins over an imported row, regardless of stamps (import-yields), because the
 /// import can't see concurrent writes in other datacenters. Losing an imported row is never a conflict: the import's
-/// source still has that version, and two datacenters may have imported the same one.
+/// source still has that version, and two datacenters may have imported the same version.
 pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &ObjectVersion) -> Merge {
     let Some(existing) = existing else { return Merge::Incoming { concurrent: false } };
     let lost = |winner: &ObjectVersion, loser: &ObjectVersion| {
@@ -98,10 +99,11 @@ pub struct LostSetting {
     pub loser: Stamp,
 }
 
-/// Merges two rows of one bucket name (bucket-id-from-name). The row with more completed deletions wins. If the counts
-/// are equal, an active row wins over a deleted one: both rows count the same last deletion, so the active bucket was
-/// created after it. Buckets that were created concurrently and have equal counts become one bucket. Its owner is the
-/// first creator, and each setting has the value with the greatest stamp.
+/// Merges two rows of one bucket name (bucket-id-from-name). Each row counts how often a bucket of this name has been
+/// deleted, and the row with the higher count wins. If the counts are equal, an active row wins over a deleted row. The
+/// active row's count already includes that deletion, so the active bucket was created afterwards. Buckets that were
+/// created concurrently and have equal counts become one bucket. The owner of that bucket is the first creator, and
+/// each setting has the value with the greatest stamp.
 pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) -> BucketMerge {
     let whole = |stored: &StoredBucket| BucketMerge { merged: stored.clone(), lost: None, lost_settings: Vec::new() };
     let Some(existing) = existing else { return whole(incoming) };
@@ -124,7 +126,7 @@ pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) ->
     BucketMerge { merged, lost, lost_settings }
 }
 
-/// Adopts from `other` each setting that was changed later there, and each that `row` never set.
+/// Copies a setting from `other` to `row` if `other` has the newer change of that setting, or if `row` never set it.
 fn merge_settings(row: &mut BucketRow, other: &BucketRow) -> Vec<LostSetting> {
     let mut lost = Vec::new();
     for (&setting, theirs) in &other.changes {
@@ -164,7 +166,7 @@ pub fn merge_user(existing: Option<&UserRow>, incoming: &UserRow) -> UserRow {
     merged
 }
 
-/// Merges two rows of one group. The greater stamp wins for the state and for each policy.
+/// Merges two rows of one group. For the group's state and for each policy, the value with the greater stamp wins.
 pub fn merge_group(existing: Option<&GroupRow>, incoming: &GroupRow) -> GroupRow {
     let mut merged = incoming.clone();
     let Some(existing) = existing else { return merged };

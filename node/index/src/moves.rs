@@ -2,8 +2,8 @@
 //!
 //! A chunk belongs to one row, and its bytes are deleted when that row is reclaimed (reclaim-after-all-members). The
 //! old and the new key may be in different partitions, which commit separately. So the old partition lends the chunks.
-//! The new partition takes them; once that is committed, the rename has succeeded. The old partition then ends the
-//! loan:
+//! The new partition takes the chunks. Once that step is committed, the rename has succeeded. The old partition then
+//! ends the loan:
 //!
 //! ```text
 //!   old partition                        new partition
@@ -17,16 +17,18 @@
 //! At each moment at least one of the names shows the whole object; between the last two steps both do, as POSIX allows
 //! for rename. During that time the old name no longer owns the bytes: they are deleted when the new name is deleted.
 //! If the node that coordinates the rename fails, any other node can end the loan: `DecideLoan` returns the decision of
-//! the new partition. If there is none yet, it decides "not taken", so that a late `TakeChunks` is refused
-//! (`one-owner-after-a-move`, docs/rules.md).
+//! the new partition. If there is no decision yet, the new partition decides "not taken", so that a late `TakeChunks`
+//! is refused (`one-owner-after-a-move`, docs/rules.md).
 //!
-//! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the others complete its
-//! renames from the old names in the log (`old_names`).
+//! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the other datacenters
+//! complete its renames. They use the old names that are recorded in the log (`old_names`).
 //!
-//! Invariants: while a version is lent, and after it was taken, none of its chunks is reclaimed under the old key; each
-//! chunk is in a row of one of the partitions at any time, so that the search for unused needles finds it; the mark
-//! that `EndLoan` writes (`MovedRow`) stays until the old partition has no row of the renamed version, and no such row
-//! can still arrive from another datacenter.
+//! Invariants:
+//! - No chunk is reclaimed under the old key while it is lent, or after it was taken.
+//! - At any time, each chunk is in a row of one of the partitions, so that the search for unused needles sees that the
+//!   chunk is in use.
+//! - `EndLoan` writes a mark (`MovedRow`). The mark stays as long as the old partition has a row of the renamed
+//!   version, or can still receive such a row from another datacenter.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, Timestamp};
@@ -40,7 +42,7 @@ use crate::queries::{collect, decode, read, scan};
 use crate::reclaim::horizon;
 use crate::rows::row;
 
-/// A version whose chunks another partition may take. This row exists only in the datacenter that renames it.
+/// A version whose chunks another partition may take. This row exists only in the datacenter that performs the rename.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoanRow {
     /// The stamp at which the version was lent. It identifies the loan.
@@ -191,8 +193,8 @@ impl OldMoves {
     /// `IndexError` when the store fails or a row is damaged.
     pub(crate) fn read(kv: &dyn KvRead, settled: Timestamp) -> Result<Self, IndexError> {
         let horizon = horizon(kv)?;
-        // A mark must stay while its old version is in the reclaim queue. That version can't arrive again once
-        // `settled` has passed it.
+        // A mark must stay while its old version is in the reclaim queue. That version can't be replicated to this
+        // datacenter again once `settled` has passed its stamp.
         let mut marks_through = horizon.min(settled);
         scan(kv, keys::RECLAIM, &keys::reclaim_behind(marks_through), |row, _| {
             let (superseding, ..) = keys::parse_reclaim(row).ok_or_else(|| IndexError::key(row))?;

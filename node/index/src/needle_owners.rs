@@ -22,7 +22,7 @@ pub struct NeedleOwner {
     pub key: ObjectKey,
 }
 
-/// The owners of these needles in one partition, at most `limit`.
+/// Returns the owners of `needles` in one partition. Returns at most `limit` owners.
 ///
 /// # Errors
 /// `IndexError` when the store fails. Damaged rows are skipped.
@@ -33,7 +33,7 @@ pub fn needle_owners(
 ) -> Result<Vec<NeedleOwner>, IndexError> {
     let mut owners = Vec::new();
     scan(kv, keys::OBJECTS, &keys::successor(keys::OBJECTS.to_vec()), |row, value| {
-        // A damaged row must not keep the owners of other needles from being reported.
+        // Skip a damaged row, so that the owners of other needles are still reported.
         let Ok(version) = decode::<ObjectVersion>(row, value) else { return Ok(Step::Next) };
         let Some((bucket, key)) = keys::parse_object_name(row) else { return Ok(Step::Next) };
         for chunk in version.body().iter().flat_map(|body| &body.chunks) {
@@ -60,7 +60,7 @@ mod tests {
     use crate::{ObjectBody, Operation};
 
     #[test]
-    fn owners_of_needles_are_found_within_runs() {
+    fn the_owner_of_a_needle_is_found_inside_a_run_of_chunks() {
         let mut group = Group::new(1);
         for (name, first, whole_before) in [("a", 10, 0), ("b", 20, 2)] {
             let Operation::Put { bucket, key, mode, condition, .. } = put(name, first) else { unreachable!() };

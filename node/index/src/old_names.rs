@@ -1,17 +1,17 @@
 //! The old names of renamed objects, kept until every datacenter has removed them.
 //!
 //! The new and the old name of an object are in different partitions, and each partition has its own log. If the
-//! datacenter that renames is lost, the others may have the new name without the removal of the old one. Two names then
-//! have the same bytes, and deleting one of them would damage the other.
+//! datacenter that renames is lost, the other datacenters may have received the new name, but not the removal of the
+//! old name. Both names then refer to the same bytes, and deleting either name would delete the bytes of both.
 //!
 //! To prevent this, the log entry of the new name lists the old names, and each datacenter keeps this list in a
 //! [`RenameRow`]. The datacenter checks whether the old names have been removed, removes those that are left
 //! (`Operation::RemoveOldName`), and then drops the row (`Command::ForgetRenames`). An object that is renamed again
-//! inherits the list, because the entry of the intermediate name may be lost too.
+//! inherits the list, because the log entry of the intermediate name may be lost too.
 //!
 //! The opposite can also happen: the surviving datacenters have the removal of the old name, but not the new name. When
-//! the lost datacenter is forgotten (`dc forget`), each removed name that no `RenameRow` lists is restored
-//! (`Operation::restore_old_name`).
+//! the lost datacenter is forgotten (`dc forget`), each removed name is restored (`Operation::restore_old_name`),
+//! unless a `RenameRow` lists it.
 //!
 //! Invariants (`one-owner-after-a-move`, docs/rules.md): a version is renamed only by the datacenter and log
 //! incarnation that wrote it, so it is never renamed twice. A `RenameRow` is dropped only when every datacenter has
@@ -30,8 +30,8 @@ use crate::moves::MovedRow;
 use crate::queries::{collect, decode, read, state};
 use crate::rows::{ObjectVersion, VersionId, row};
 
-/// Most old names of an object. Old names accumulate while another datacenter is unreachable. At this limit, a further
-/// rename copies the object instead.
+/// Maximum number of old names of an object. Old names accumulate while another datacenter is unreachable. At this
+/// limit, a further rename copies the object instead.
 const OLD_NAMES_MAX: usize = 16;
 
 /// A version whose chunks belong to another key of its bucket.
@@ -56,7 +56,7 @@ pub struct RenameRow {
 
 row!(RenameRow, RenameRow, 1);
 
-/// A rename whose old names some datacenter may still have.
+/// An unfinished rename: some datacenter may still have the old names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenRename {
     /// The stamp of the object under its new name.
@@ -65,9 +65,9 @@ pub struct OpenRename {
 }
 
 /// The old names that the object gets if datacenter `own` renames this version of `key`. Returns `None` if the version
-/// has to be copied instead. That is the case if it is not a null version (S3's version without an id) with a body, if
-/// another datacenter or an earlier incarnation wrote it, if its chunks are in another datacenter's volumes, or if it
-/// has too many old names.
+/// has to be copied instead. Only a null version (S3's version without an id) that has a body can be renamed. The
+/// version must also have been written by `own` in the current log incarnation, have its chunks in volumes of `own`,
+/// and not have too many old names.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -92,8 +92,9 @@ pub fn old_names_planted(
     version: &ObjectVersion,
 ) -> Result<Option<Vec<OldName>>, IndexError> {
     let Some(body) = version.body().filter(|_| version.version == VersionId::Null) else { return Ok(None) };
-    // Only the datacenter that owns the bytes deletes them, so only that datacenter can ensure that a single key owns
-    // them. An earlier incarnation may have renamed the version already, and some entries of that rename may be lost.
+    // Bytes are deleted only by the datacenter that owns their volume. So only that datacenter can ensure that the
+    // bytes belong to a single key. An earlier incarnation may have renamed the version already, and some entries of
+    // that rename may be lost.
     let is_own = version.stamp.datacenter == own && version.origin.incarnation == state(kv)?.incarnation;
     if !is_own || body.chunks.iter().any(|chunk| chunk.fid.volume.datacenter() != own) {
         return Ok(None);
@@ -111,8 +112,8 @@ pub(crate) fn are_valid(names: &[OldName], stamp: Stamp) -> bool {
     names.len() <= OLD_NAMES_MAX && names.iter().all(is_older)
 }
 
-/// Up to `limit` open renames of one datacenter that are stamped above `after` and at or below `through`, the oldest
-/// first.
+/// Returns up to `limit` open renames of datacenter `origin`, the oldest first. Their stamps are above `after` and at
+/// or below `through`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -160,7 +161,7 @@ pub struct RemovedName {
     pub version: Stamp,
 }
 
-/// Up to `limit` old names that a datacenter has removed after a time, the oldest first.
+/// Up to `limit` old names that datacenter `origin` removed after the time `after`, the oldest first.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

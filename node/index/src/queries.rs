@@ -1,7 +1,7 @@
 //! Reads of a partition and of the catalog. LIST is in `list`.
 //!
-//! All functions take a view that must not change during the call; the caller ensures that it is recent enough, using
-//! raft's read index. Invariants: nothing here writes; a damaged row is an error, never treated as missing.
+//! All functions take a view that must not change during the call; the caller uses raft's read index to ensure that the
+//! view is recent enough. Invariants: nothing here writes; a damaged row is an error, never treated as missing.
 
 use std::borrow::Borrow;
 
@@ -133,7 +133,7 @@ pub fn version_row(
     }
 }
 
-/// Whether a bucket ever held versions other than null ones here.
+/// Whether this partition has ever stored a non-null version for the bucket.
 pub(crate) fn has_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexError> {
     Ok(kv.get(&keys::versions_marker(bucket))?.is_some())
 }
@@ -178,7 +178,7 @@ pub(crate) fn current<V: Borrow<ObjectVersion>>(null: Option<V>, newest: Option<
     }
 }
 
-/// A version that exists, either an object or a delete marker.
+/// Looks up a version, which may be an object or a delete marker. Returns `None` if it is missing or was removed.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -205,7 +205,8 @@ pub fn imported_version(
 }
 
 /// Like `imported_version`, but also finds the tombstone of a version that was removed during its import. The search
-/// reads all versions of the key, and any client can trigger it. So it is skipped in buckets that have no imported ids.
+/// reads all versions of the key, and any client can trigger it. So the search is skipped in buckets that have no
+/// imported ids.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -253,8 +254,8 @@ pub fn imported_at(
     Ok(found)
 }
 
-/// The original ids of the imported versions of a key that clients have removed during the import. The null version is
-/// returned as the text `null`.
+/// Finds the imported versions of a key that were removed by clients during the import, and returns their original ids.
+/// The null version is returned as the text `null`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -350,8 +351,8 @@ pub fn parts(
     })
 }
 
-/// Up to `limit` uploads of keys that start with `prefix`, by key and then upload id. `after` is exclusive: with an
-/// upload id, the list starts after that upload, otherwise at the next key.
+/// Up to `limit` uploads of keys that start with `prefix`, by key and then upload id. If `after` has an upload id, the
+/// list starts after that upload. If it has only a key, the list starts at the next key.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -376,7 +377,7 @@ pub(crate) fn stored_bucket(kv: &dyn KvRead, name: &BucketName) -> Result<Option
     read(kv, &keys::bucket(name))
 }
 
-/// The row of a bucket name, including deleted ones: the caller checks its state.
+/// The row of the bucket with this name, even if the bucket is deleted. The caller checks the row's state.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -398,7 +399,7 @@ pub fn bucket_by_id(kv: &dyn KvRead, id: BucketId) -> Result<Option<BucketRow>, 
     Ok(bucket(kv, name)?.filter(|row| row.id == id))
 }
 
-/// All active buckets by name.
+/// All active buckets, sorted by name.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -443,7 +444,7 @@ pub fn user_by_access_key(kv: &dyn KvRead, access_key: &str) -> Result<Option<Us
     Ok(None)
 }
 
-/// All active users by name.
+/// All active users, sorted by name.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -476,7 +477,7 @@ pub fn group(kv: &dyn KvRead, name: &str) -> Result<Option<GroupRow>, IndexError
     Ok(group_row(kv, name)?.filter(GroupRow::is_active))
 }
 
-/// All active groups by name.
+/// All active groups, sorted by name.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -487,7 +488,8 @@ pub fn groups(kv: &dyn KvRead) -> Result<Vec<GroupRow>, IndexError> {
     })
 }
 
-/// The row of a datacenter. A founding datacenter has no row until its state changes, and is a member until then.
+/// The row of a datacenter. A datacenter that was created together with the cluster has no row until its state changes.
+/// Until then, it counts as a member.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
@@ -538,8 +540,9 @@ pub fn log_head(kv: &dyn KvRead, own: DatacenterId) -> Result<LogHead, IndexErro
     Ok(LogHead { position, closed: state.closed })
 }
 
-/// The first sequence that is still kept in an origin's log, or the next sequence if the log has no entries. A log
-/// keeps its last entry, so an empty log either never had entries or starts after a copied state.
+/// The sequence of the oldest entry that is kept in an origin's log. For an empty log, returns the sequence that its
+/// next entry will have. Trimming never removes the last entry, so a log is empty only if it never had entries, or if
+/// no entry has arrived since a full copy of the partition.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -605,7 +608,7 @@ pub fn log_entries(
 pub fn entry_stamp_at(kv: &dyn KvRead, origin: DatacenterId, at: OriginCursor) -> Result<Option<Stamp>, IndexError> {
     let row = keys::log(origin, at.incarnation, at.sequence);
     let Some(value) = kv.get(&row)? else {
-        // After a full copy, the entry at the cursor is not stored. The record of the last trimmed entry has its time.
+        // After a full copy, the entry at the cursor is not stored. Its timestamp is in the `trimmed` record.
         let last = trimmed(kv, origin)?.filter(|last| OriginCursor::from(last.position) == at);
         return Ok(last.map(|last| Stamp::new(last.applied_through, origin)));
     };
@@ -613,8 +616,8 @@ pub fn entry_stamp_at(kv: &dyn KvRead, origin: DatacenterId, at: OriginCursor) -
     LogEntry::decode(entry).map(|entry| Some(entry.stamp)).map_err(|error| IndexError::row(&row, error))
 }
 
-/// The chained hash of the entry at a position of an origin's log; `None` when this log has no entry there. Before the
-/// first entry it is `EntryHash::START`.
+/// The chained hash of the entry at a position of an origin's log; `None` when this log has no entry there. At the
+/// position before the first entry, the hash is `EntryHash::START`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
@@ -655,7 +658,7 @@ pub fn cursors(kv: &dyn KvRead) -> Result<Vec<Cursor>, IndexError> {
     collect(kv, keys::CURSORS, &end, usize::MAX, |row, value| decode(row, value).map(Some))
 }
 
-/// Up to `limit` conflicts whose losing write is stamped above `after`, ordered by that stamp.
+/// Up to `limit` conflicts whose losing write is stamped above `after`, ordered by the stamp of the losing write.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -678,7 +681,7 @@ pub fn stable(kv: &dyn KvRead) -> Result<StableTimes, IndexError> {
 }
 
 /// The key range `[start, end)` of the entries of an origin's log that are not released yet. An entry is released after
-/// every datacenter has applied it. The entry and its tombstone can then be removed.
+/// every datacenter has applied it. The entry can then be removed, and so can a tombstone that it wrote.
 pub(crate) fn unreleased(row: &StableRow, origin: DatacenterId) -> (Vec<u8>, Vec<u8>) {
     let released = row.released.get(origin);
     (keys::log(origin, released.incarnation, released.sequence.next()), keys::log_of(origin).1)

@@ -1,11 +1,11 @@
 //! Queries for the data that a partition may remove: superseded rows with their chunks, and log entries that every
 //! member has. The successor of a superseded row is the write that has replaced or deleted it.
 //!
-//! A datacenter deletes its own needles of the rows that `reclaimable_after` returns. It then drops the rows with
-//! `Command::Reclaimed`.
+//! `reclaimable_after` returns the rows that can be reclaimed. Among the needles of these rows, each datacenter deletes
+//! those that it owns. It then drops the rows with `Command::Reclaimed`.
 //!
-//! Invariants: a row is reclaimable once every member has the bytes of its successor (reclaim-after-all-members); a
-//! chunk that the row's successor still refers to is not among the chunks to delete.
+//! Invariants: a row is reclaimable once every member has the bytes of the row's successor (reclaim-after-all-members);
+//! a chunk is not deleted if the successor still refers to it.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ use crate::queries::{collect, decode, read, scan, stable, stable_row, state, tri
 use crate::rows::{ObjectVersion, Part, ReclaimRow, VersionId};
 
 /// If the partition no longer remembers the outcome of a request, a retry applies the request again. The two attempts
-/// then write two versions of one key that share their chunks. This constant is the longest time that is assumed
-/// between two such versions.
+/// then write two versions of one key that share their chunks. Two such versions are assumed to be at most this many
+/// milliseconds apart.
 const RETRIES_MS_MAX: u64 = 60_000;
 
 /// Identifies the version or part that a row of the reclaim queue holds.
@@ -63,7 +63,8 @@ impl ReclaimName {
 /// A row of the reclaim queue, with the fields of its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reclaimable {
-    /// The stamp of the row's successor; the row is kept until stable-data has passed it (reclaim-after-all-members).
+    /// The stamp of the row's successor. The row is kept until stable-data has passed this stamp
+    /// (reclaim-after-all-members).
     pub superseding: Stamp,
     pub bucket: BucketId,
     pub key: ObjectKey,
@@ -80,7 +81,7 @@ impl Reclaimable {
         ReclaimName { superseding, bucket, key, superseded }
     }
 
-    /// Its references to chunks.
+    /// The row's references to chunks.
     pub fn chunks(&self) -> &[ChunkRef] {
         match &self.row {
             ReclaimRow::Version(version) => version.body().map_or(&[], |body| &body.chunks),
@@ -141,8 +142,8 @@ pub fn reclaimable_after(
     superseded(kv, after, through.min(stable(kv)?.data), limit, &may_come_back)
 }
 
-/// Up to `limit` superseded rows after the row `after` whose successors are stamped at or below `through`, in the order
-/// of those stamps, whether they are reclaimable or not.
+/// Returns up to `limit` superseded rows, including rows that are not reclaimable yet. The rows are ordered by the
+/// stamps of their successors. The scan starts after the row `after` and includes stamps up to `through`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -184,9 +185,9 @@ impl<'v> LiveChunks<'v> {
         Ok(Self { kv, has_moves: has_moves(kv)? })
     }
 
-    /// The needles of a reclaimable row that another row still refers to. There are two cases: the object was renamed,
-    /// or a request was applied twice because the outcome of its first attempt was forgotten (retry-under-request-id).
-    /// In the second case, the row's successor has the same chunks.
+    /// Returns the needles that must be kept when `found` is reclaimed, because another row still refers to them. There
+    /// are two cases: the object was renamed, or a request was applied twice because the outcome of its first attempt
+    /// was forgotten (retry-under-request-id). In the second case, the row's successor has the same chunks.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row is damaged.
@@ -329,7 +330,7 @@ pub fn trimmable(
     Ok(due)
 }
 
-/// How far the rows of each log are released: every member has applied these entries.
+/// The position up to which each log is released. An entry is released when every member has applied it.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

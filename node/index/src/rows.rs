@@ -24,7 +24,7 @@ use crate::catalog_rows::{BucketRow, SettingName};
 use crate::chunks::ChunkRef;
 use crate::lost_versions::FALL_BACK_DATACENTER;
 
-/// A part of a completed multipart object, which lets `partNumber` reads find their range.
+/// A part of a completed multipart object. A read with `partNumber` uses the sizes of the parts to find its byte range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartSize {
     pub number: u16,
@@ -71,7 +71,7 @@ pub struct ObjectBody {
     /// Empty unless the object came from a multipart upload.
     pub parts: Vec<PartSize>,
     pub checksums: Vec<Checksum>,
-    /// Changes since the write.
+    /// Changes of the object's attributes since the object was written.
     #[serde(with = "crate::stored_annotations")]
     pub annotations: Option<Box<Annotations>>,
 }
@@ -103,7 +103,8 @@ pub struct Part {
 pub enum VersionMode {
     Null,
     Versioned,
-    /// Like `Null`, but a delete replaces the null version with a marker (a bucket whose versioning is suspended).
+    /// Like `Null`, but a delete replaces the null version with a delete marker. Used in buckets whose versioning is
+    /// suspended.
     Suspended,
     /// An imported version. The stamp is its place (sort position) among the versions of its key. Other versions use
     /// their write stamp as their place.
@@ -136,8 +137,8 @@ impl VersionId {
         matches!(self, VersionId::Stamp(place) if place.timestamp < IMPORTED_PLACES_END)
     }
 
-    /// The stamp in the id. The id of the null version contains no stamp, because it stays the same when the version is
-    /// overwritten.
+    /// The stamp in the id. The id of the null version contains no stamp, because that id must stay the same when the
+    /// version is overwritten.
     pub fn stamp(self) -> Option<Stamp> {
         match self {
             VersionId::Null => None,
@@ -185,7 +186,8 @@ pub enum VersionKind {
     Object(ObjectBody),
     /// A delete in a versioned bucket: a version with its own id.
     DeleteMarker,
-    /// A delete of the null version, or the permanent removal of a version; kept until stable time has passed it.
+    /// A delete of the null version, or the permanent removal of a version. The tombstone is kept until stable time has
+    /// passed its stamp.
     Tombstone,
 }
 
@@ -209,13 +211,14 @@ impl VersionKind {
 pub struct Original {
     /// The time of the last modification, in milliseconds since 1970.
     pub modified_ms: Option<u64>,
-    /// The id at the source. It never has the form of a `VersionId`, because a request with such an id is looked up as
-    /// a native version id. Empty only in the tombstone of a version that an import has removed.
+    /// The id at the source. It never has the form of a `VersionId`, because Meridian treats an id of that form in a
+    /// request as one of its own version ids. The string is empty only in the tombstone of a version that an import has
+    /// removed.
     pub version_id: Option<String>,
 }
 
 impl Original {
-    /// Marks the tombstone of a version that an import removes, because its source no longer has it.
+    /// The value for a tombstone that an import writes when the source no longer has the version.
     pub(crate) fn withdrawn() -> Self {
         Self { modified_ms: None, version_id: Some(String::new()) }
     }
@@ -234,7 +237,7 @@ pub struct ObjectVersion {
     /// Set for an imported version, and for an object that replaces a lost version (see `lost_versions`).
     pub original: Option<Box<Original>>,
     pub kind: VersionKind,
-    /// The position of its entry in the log of `stamp.datacenter`.
+    /// The position of this version's entry in the log of `stamp.datacenter`.
     pub origin: OriginCursor,
     /// How far the writing datacenter had applied the logs of the other datacenters in this partition, at the time of
     /// the write. It is used to detect concurrent writes (concurrency-without-clocks).
@@ -255,17 +258,17 @@ impl ObjectVersion {
         place_of(self.stamp, self.version, original)
     }
 
-    /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). A tombstone
-    /// counts only if the import removed the version because the source no longer has it; any other tombstone is a
-    /// client's delete. A row that replaces a lost version (see `lost_versions`) never counts, because it stands for a
-    /// write.
+    /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). For a
+    /// tombstone, this is true only if the import removed a version that the source no longer has. Any other tombstone
+    /// is a client's delete. It is never true for a row that replaces a lost version (see `lost_versions`), because
+    /// such a row takes the place of a client's write.
     pub fn is_imported(&self) -> bool {
         let is_fall_back = self.stamp.datacenter.get() == FALL_BACK_DATACENTER;
         let original = self.original.as_ref().filter(|_| !is_fall_back);
         original.is_some_and(|original| self.kind != VersionKind::Tombstone || original.is_withdrawn())
     }
 
-    /// Whether it is the tombstone of a version that a client removed while its bucket was being imported. Such a
+    /// Whether this row is the tombstone of a version that a client removed during an import of the bucket. Such a
     /// tombstone is kept, because the import may reach the key at any later time and would otherwise restore the
     /// version (import-yields).
     pub(crate) fn is_removal_during_import(&self) -> bool {
@@ -289,7 +292,7 @@ impl ObjectVersion {
 }
 
 /// Computes `ObjectVersion::place` from the fields that it depends on. The row key of a null version contains no place,
-/// so the place of an imported null version follows from its original time.
+/// so the place of an imported null version is computed from its modification time at the source.
 pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64>) -> Stamp {
     match (version, original_ms) {
         (VersionId::Stamp(place), _) => place,
@@ -305,9 +308,9 @@ const RANK_BITS: u32 = 14;
 const PLACED_MS_MAX: u64 = (1 << 42) - 1;
 const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
 
-/// The place of an imported version that was last modified at `modified_ms` since 1970. `rank` orders the versions of
-/// one key that have the same time; the oldest has rank 1. The place is deterministic, so a retried import does not
-/// create a second version.
+/// The place of an imported version that was last modified at `modified_ms`, in milliseconds since 1970. `rank` orders
+/// the versions of one key that have the same time; the oldest has rank 1. The place is deterministic, so a retried
+/// import does not create a second version.
 ///
 /// Read as a timestamp, every imported place is in August 2024 or earlier. No cluster existed then, so an imported
 /// place never equals the stamp of a write.
@@ -318,8 +321,8 @@ pub fn imported_place(modified_ms: u64, rank: u16) -> Stamp {
 }
 
 /// The stored form of a row's `version` and `original`. The first two variants are those of `VersionId`, so that rows
-/// without an original have the same bytes as before originals were introduced. The others are written from feature
-/// level 2 on.
+/// without an original have the same bytes as before originals were introduced. The other two variants are written from
+/// feature level 2 on.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum StoredId<O> {
     Null,
@@ -363,8 +366,8 @@ impl<'de> Deserialize<'de> for ObjectVersion {
     }
 }
 
-/// A multipart upload in progress. It exists only in the datacenter that its id names, and is not replicated
-/// (upload-has-one-datacenter).
+/// A multipart upload in progress. It exists only in the datacenter that is named in the upload id, and is not
+/// replicated (upload-has-one-datacenter).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadRow {
     pub key: ObjectKey,
@@ -407,15 +410,15 @@ pub enum ConflictRow {
         loser: Stamp,
         lost: LostWrite,
     },
-    /// Two owners created the bucket concurrently, and `lost` is the row of the creation that was discarded
-    /// (bucket-id-from-name).
+    /// Two owners concurrently created a bucket with the same name. `lost` is the row of the creation that was
+    /// discarded (bucket-id-from-name).
     Bucket {
         name: BucketName,
         winner: Stamp,
         loser: Stamp,
         lost: Box<BucketRow>,
     },
-    /// A concurrent change of one setting of a bucket that was discarded.
+    /// One setting of a bucket was changed concurrently, and the change that lost was discarded.
     Setting {
         name: BucketName,
         setting: SettingName,
@@ -435,7 +438,7 @@ impl ConflictRow {
     }
 }
 
-/// The kind of write that lost. The reclaim queue keeps its row.
+/// The kind of write that lost. The row of that write is kept in the reclaim queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LostWrite {
     Object {
@@ -464,8 +467,8 @@ pub struct BucketHome {
 
 /// Why a partition refuses a bucket's mutations and uploads. `apply` refuses them while any attempt to delete or move
 /// the bucket holds a write freeze (freeze-bucket-everywhere). If the bucket has a home, `apply` also refuses them in
-/// every other datacenter (home-takes-all-writes). The catalog has such a row too. It lists the attempts that this
-/// datacenter coordinates and that are still undecided. An attempt can commit its change only while it is in that list.
+/// every datacenter except the home (home-takes-all-writes). The catalog has a `WriteFreezeRow` too. That row lists the
+/// undecided attempts that this datacenter coordinates. An attempt can commit its change only while it is in that list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteFreezeRow {
     /// In ascending order.
@@ -475,7 +478,7 @@ pub struct WriteFreezeRow {
 }
 
 /// The stable times that this partition has committed, and how far each log has been released. An entry is released
-/// when every member has applied it, so that its tombstone can be removed.
+/// when every member datacenter has applied it. If the entry created a tombstone, that tombstone can then be removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StableRow {
     pub times: StableTimes,
@@ -486,16 +489,16 @@ pub struct StableRow {
 /// A partition's own state: one row, rewritten by each apply that changes anything.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionState {
-    /// The greatest timestamp that this partition has applied, whether from a local mutation, a merged one or a closed
-    /// timestamp. A new local mutation must be stamped above it (stamps-only-rise).
+    /// The greatest timestamp that this partition has applied, whether from a local mutation, a mutation of another
+    /// datacenter, or a closed timestamp. A new local mutation must be stamped above it (stamps-only-rise).
     pub greatest: Timestamp,
-    /// No later entry of this datacenter will be stamped at or below it.
+    /// The closed timestamp: this datacenter will stamp no later entry at or below this value.
     pub closed: Timestamp,
     /// The incarnation of this datacenter's log (rollback-detected).
     pub incarnation: Incarnation,
     /// The sequence of the next local entry.
     pub next: Sequence,
-    /// The incarnation and hash of the last local entry, whose sequence is the one before `next`.
+    /// The incarnation and hash of the last local entry. That entry has the sequence `next - 1`.
     pub head_incarnation: Incarnation,
     pub head: EntryHash,
     /// How far the other datacenters' logs are applied here. Each local mutation records these positions
@@ -509,14 +512,16 @@ pub struct PartitionState {
     pub completions: u64,
     /// Number of conflict rows.
     pub conflicts: u64,
-    /// Number of rows with write freezes or homes; if it is 0, an apply does not have to read any.
+    /// Number of rows with write freezes or homes. If the number is 0, `apply` does not have to look for such rows.
     pub write_freezes: u32,
-    /// Number of buckets that hold versions here; if it is 0, an apply does not have to read any.
+    /// Number of buckets that hold versions in this partition. If the number is 0, `apply` does not have to look for
+    /// such buckets.
     pub versioned_buckets: u32,
     /// Number of tombstones that the partition stores.
     pub tombstones: u64,
-    /// The partition is being copied from another datacenter and is missing rows. The flag saves each apply from
-    /// reading the `CopyRow`. It is not serialized as a field, but encoded in the record's version byte.
+    /// The partition is being copied from another datacenter and is missing rows. With this flag, `apply` does not have
+    /// to read the `CopyRow` each time. The flag is not serialized as a field, but encoded in the record's version
+    /// byte.
     #[serde(skip)]
     pub is_incomplete: bool,
 }

@@ -1,4 +1,4 @@
-//! Finds the objects whose data keys are sealed (encrypted) under a given version of the cluster key. That version can
+//! Finds the objects whose data keys are sealed (encrypted) under a given version of the cluster key. A key version can
 //! be retired only when no object needs it.
 //!
 //! No index maps a key version to its objects, so this reads every object of a partition. Retiring a key is rare.
@@ -18,14 +18,15 @@ use crate::rows::{ObjectVersion, ReclaimRow, UploadRow};
 pub struct SealedObjects {
     /// Versions of objects, and uploads in progress.
     pub objects: u64,
-    /// Versions that were replaced or deleted, and are kept until all datacenters have their successors.
+    /// Object versions that were overwritten or deleted. Such a version is kept until all datacenters have received the
+    /// overwrite or the delete.
     pub superseded: u64,
     /// One of the objects.
     pub example: Option<(BucketId, ObjectKey)>,
 }
 
-/// Counts the objects, uploads and superseded versions for whose sealed data key `wanted` returns true. SSE-C objects
-/// are skipped, because a client's key seals their data keys.
+/// Calls `wanted` with the sealed data key of each object, upload and superseded version, and counts the matches. SSE-C
+/// objects are skipped, because their data keys are sealed under a key that the client provides.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

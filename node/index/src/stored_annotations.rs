@@ -1,8 +1,9 @@
 //! The durable form of an object's annotations.
 //!
 //! Annotations are the properties that are changed after the write, such as tags. The first two variants of `Stored`
-//! are encoded like an `Option`. Older releases stored an `Option`, so a row whose user metadata was never changed
-//! keeps their encoding. The last variant adds the changed user metadata, and is written from feature level 2 on.
+//! are encoded like an `Option`. Older releases stored an `Option`. If the user metadata of a row was never changed,
+//! the row is therefore encoded as in those releases. The last variant adds the changed user metadata, and is written
+//! from feature level 2 on.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -55,7 +56,7 @@ mod tests {
     struct Now(#[serde(with = "super")] Option<Box<Annotations>>);
 
     #[test]
-    fn annotations_without_metadata_keep_their_bytes() {
+    fn annotations_without_metadata_are_encoded_as_in_older_releases() {
         let mut annotations = Annotations::default();
         for _ in 0..2 {
             let some = Some(Box::new(annotations.clone()));

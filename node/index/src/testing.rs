@@ -127,7 +127,7 @@ pub(crate) fn create_upload(key_text: &str, upload: UploadId) -> Operation {
     }
 }
 
-/// A home as set by the catalog of datacenter `by` at time `at`.
+/// A bucket's home setting, as written by datacenter `by` at time `at`.
 pub(crate) fn home(at: u64, by: u8, datacenter: Option<u8>) -> BucketHome {
     BucketHome { changed: stamp(at, by), datacenter: datacenter.map(dc) }
 }
@@ -227,7 +227,7 @@ impl Group {
         }
     }
 
-    /// Recovers the entries of this datacenter's own log that `source` has.
+    /// Recovers this datacenter's own log entries from the copy that `source` stores.
     pub(crate) fn pull_own(&mut self, source: &Group) {
         let head = self.head_of(self.machine.datacenter);
         let cursor = Cursor { position: head.position, applied_through: head.closed };
@@ -243,7 +243,7 @@ impl Group {
         queries::object_row(&self.kv, BUCKET, &key(key_text)).unwrap()
     }
 
-    /// The rows whose keys start with a letter.
+    /// The rows whose keys start with `letter`.
     pub(crate) fn rows_of(&self, letter: u8) -> Vec<(&Vec<u8>, &[u8])> {
         let rows = self.kv.rows().iter();
         rows.filter(|(key, _)| key[0] == letter).map(|(key, value)| (key, value.as_ref())).collect()

@@ -1,12 +1,12 @@
 //! Usage: how many objects, versions and parts each bucket stores in a partition, and their bytes.
 //!
-//! `apply` changes the counts in the same write set as the rows that they count. A partition that an earlier release
-//! wrote has no counts. `Command::CountUsage` then counts its rows in steps, in the order of their keys, while clients
-//! continue to write. If a row that was already counted changes, the counts are updated. Any other row is counted when
-//! a step reaches it.
+//! `apply` changes the counts in the same write set as the counted rows. A partition that an earlier release wrote has
+//! no counts. `Command::CountUsage` counts the rows of such a partition in steps, in key order, while clients continue
+//! to write. If a row that was already counted changes, the counts are updated. Any other row is counted when a step
+//! reaches it.
 //!
-//! Invariant: the stored counts always match the rows in the counted part (usage-equals-rows). `miscounted` checks
-//! this.
+//! Invariant: the stored counts always match the rows that have been counted so far (usage-equals-rows). `miscounted`
+//! checks this.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,8 @@ impl std::ops::Sub for Stored {
     }
 }
 
-/// What a bucket stores. Superseded rows that wait for reclaim, delete markers and tombstones do not count.
+/// What a bucket stores. Three kinds of rows are not counted: delete markers, tombstones, and superseded versions whose
+/// space is not reclaimed yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The objects that clients see without naming a version.
@@ -129,8 +130,8 @@ pub fn usage(kv: &dyn KvRead) -> Result<BTreeMap<BucketId, Usage>, IndexError> {
     Ok(rows.into_iter().collect())
 }
 
-/// Reads up to `rows_max` rows from `start` on, and counts those whose keys `counts` accepts. Returns the usage of each
-/// bucket, and the key at which counting continues.
+/// Reads up to `rows_max` rows from `start` on, and counts each row for which `counts(key)` is true. Returns the usage
+/// of each bucket, and the key at which counting continues.
 pub(crate) fn count_rows(
     kv: &dyn KvRead,
     start: &[u8],
@@ -150,7 +151,8 @@ pub(crate) fn count_rows(
             let key: Option<ObjectKey> = keys::parse_object(row).and_then(|(key, _)| key.parse().ok());
             let key = key.ok_or_else(|| IndexError::key(row))?;
             if last_key.as_ref().is_none_or(|(of, last)| (*of, last) != (bucket, &key)) {
-                // Count the current object once per key, at the position of the null version's row, which sorts first.
+                // Count the current object once per object key. The row key of the null version decides whether the
+                // object is counted, because that row key sorts before those of all other versions.
                 let current = if counts(&keys::object_null(bucket, &key)) { object(kv, bucket, &key)? } else { None };
                 current.iter().filter_map(ObjectVersion::body).for_each(|body| of_bucket.objects.add(body.size));
                 last_key = Some((bucket, key));

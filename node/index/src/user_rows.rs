@@ -2,9 +2,9 @@
 //!
 //! A user is a set of registers: the profile, and each access key, policy, attachment and membership. A register is a
 //! value with the stamp of its last change. Two rows merge register by register, so access keys created concurrently in
-//! two datacenters are both kept. The users, groups, roles and policies that an account creates with the IAM API are
-//! rows of the same form, distinguished by `MemberKind`. Such a row is stored under its unique id, so renaming does not
-//! move it.
+//! two datacenters are both kept. An account can create users, groups, roles and policies with the IAM API. These are
+//! called members of the account. Each member is stored as a `UserRow`, and `MemberKind` gives its kind. Such a row is
+//! stored under its unique id, so renaming does not move it.
 //!
 //! Invariants: a row is never removed, because a merge could not distinguish a removed row from one that has not
 //! arrived yet; secrets are stored only after the gateway has sealed (encrypted) them, and never appear in `Debug`
@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::rows::row;
 
-/// Most registers of one kind (access keys, policies, memberships) in a row, removed ones included.
+/// The maximum number of registers of one kind (access keys, policies, memberships) per row. Removed registers count
+/// too.
 pub const REGISTERS_MAX: usize = 256;
 
 /// Sealed key material. `Debug` prints dots.
@@ -46,7 +47,7 @@ pub fn present<T>(registers: &Registers<T>) -> impl Iterator<Item = (&str, &T)> 
     registers.iter().filter_map(|(name, register)| Some((name.as_str(), register.value.as_ref()?)))
 }
 
-/// Adopts from `other` every register that was changed later there.
+/// Copies each register of `other` that is missing from `registers` or has a newer stamp.
 pub(crate) fn join<T: Clone>(registers: &mut Registers<T>, other: &Registers<T>) {
     for (name, theirs) in other {
         if registers.get(name).is_none_or(|ours| ours.changed < theirs.changed) {
@@ -66,7 +67,8 @@ pub struct AccessKey {
 pub enum UserState {
     #[default]
     Active,
-    /// The user or group is deleted. Its row is kept, because a missing row could also be one that has not arrived yet.
+    /// The user or group is deleted. Its row is kept, because a removed row would look like a row that has not been
+    /// replicated yet.
     Deleted,
 }
 
@@ -75,7 +77,8 @@ pub enum UserState {
 pub enum MemberKind {
     #[default]
     User,
-    /// A group of an account. It has policies and no access keys. Its members list its id in their `groups`.
+    /// A group of an account. It has policies and no access keys. Each user in the group has the group's id in
+    /// `UserRow::groups`.
     Group,
     /// A role of an account. Its trust policy defines who may assume it.
     Role,
@@ -91,7 +94,7 @@ pub struct Profile {
     pub display_name: String,
     pub email: Option<String>,
     pub tenant: Option<String>,
-    /// The canonical id of the account that it belongs to; `None`: it is an account itself.
+    /// The canonical id of the account that this user belongs to. `None` if the user is itself an account.
     pub account: Option<String>,
     /// May use the admin API.
     pub admin: bool,
@@ -115,7 +118,7 @@ impl Profile {
         self.display_name.to_lowercase() == name.to_lowercase()
     }
 
-    /// Whether an account created it with the IAM API.
+    /// Whether an account created this row with the IAM API.
     pub fn is_member(&self) -> bool {
         !self.path.is_empty()
     }
@@ -143,7 +146,7 @@ impl UserRow {
         self.profile.state == UserState::Active
     }
 
-    /// The canonical id of the account that owns what the user creates.
+    /// The canonical id of the user's account. This account owns everything that the user creates.
     pub fn account(&self) -> &str {
         self.profile.account.as_deref().unwrap_or(&self.profile.id)
     }
@@ -168,8 +171,8 @@ impl GroupRow {
 /// A change of one user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserChange {
-    /// Refused while an active user has the name, the id or the e-mail. If a deleted user had the same name, its access
-    /// keys and policies are removed.
+    /// Refused while an active user has the name, the id or the e-mail. If a deleted user had the same name, the access
+    /// keys and policies of the deleted user are removed.
     Create {
         profile: Profile,
         access_key: Option<(String, AccessKey)>,
@@ -188,7 +191,7 @@ pub enum UserChange {
     DeleteAccessKey {
         access_key: String,
     },
-    /// `None` removes it.
+    /// Sets a policy. If `document` is `None`, removes the policy.
     Policy {
         name: String,
         document: Option<String>,
@@ -202,8 +205,8 @@ pub enum UserChange {
         arn: String,
         attached: bool,
     },
-    /// Replaces the sealed secret key with the same secret, sealed under another version of the cluster key. Refused if
-    /// the stored value is no longer `from`. Available from feature level 2 on.
+    /// Replaces the sealed secret key `from` with `to`. Both contain the same secret, sealed under different versions
+    /// of the cluster key. Refused if the stored value is no longer `from`. Available from feature level 2 on.
     ResealAccessKey {
         access_key: String,
         from: Secret,
@@ -215,7 +218,7 @@ pub enum UserChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupChange {
     Create,
-    /// `None` removes it.
+    /// Sets a policy. If `document` is `None`, removes the policy.
     Policy {
         name: String,
         document: Option<String>,

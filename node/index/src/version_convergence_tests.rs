@@ -1,6 +1,6 @@
 //! Several datacenters write and delete objects, remove versions, and set tags and locks. Versioning is enabled,
-//! suspended or was never enabled. The datacenters exchange their logs late and in pieces. At the end, all must have
-//! the same rows, and the rows must match a model.
+//! suspended or was never enabled. The datacenters exchange their logs late and in pieces. At the end, all datacenters
+//! must have the same rows, and the rows must match a model.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 
@@ -40,7 +40,7 @@ struct Model {
     null: BTreeMap<&'static str, Stamp>,
     /// For each written version, the stamp and the value of the last tag that was set on it.
     tags: BTreeMap<(&'static str, Stamp), (Stamp, u64)>,
-    /// The latest date until which each write is retained in compliance mode, in Unix milliseconds.
+    /// For each written version, the latest retention date that was set in compliance mode, in Unix milliseconds.
     compliance: BTreeMap<(&'static str, Stamp), u64>,
 }
 

@@ -2,7 +2,8 @@
 //! the others by `ObjectVersion::place`. Delete markers are listed; removed versions are not.
 //!
 //! Invariants: at most one version of a key is marked as the latest, and a read without a version id finds that
-//! version; a common prefix is listed if any version is under it, and the scan then seeks past it.
+//! version; a common prefix is listed if any version is under it, and the scan then skips the remaining keys with that
+//! prefix.
 
 use meridian_types::{BucketId, ObjectKey, Stamp};
 
@@ -84,7 +85,7 @@ struct Listing<'q> {
     bucket: BucketId,
     query: &'q VersionListQuery,
     delimiter: Option<&'q str>,
-    /// The last key whose latest version has already been listed, on this page or an earlier one.
+    /// The key of the last version that was listed with `is_latest`, on this page or an earlier page.
     latest: Option<String>,
     /// A null version that was read but is not listed yet, because newer versions of its key may follow.
     null: Option<(String, ObjectVersion)>,
@@ -93,8 +94,9 @@ struct Listing<'q> {
 
 impl Listing<'_> {
     /// The row at which the scan starts. If the page starts within a key, the scan starts after the marker's version.
-    /// That skips the row of the null version, which is stored before the key's other versions regardless of its age.
-    /// So this function reads the null version and keeps it for listing, unless an earlier page has listed it.
+    /// The null version is always stored before the key's other versions, even if it is older than they are, so such a
+    /// scan misses it. Therefore this function reads the null version separately and saves it in `self.null`, unless an
+    /// earlier page has listed it.
     fn start(&mut self, kv: &dyn KvRead) -> Result<Option<Vec<u8>>, IndexError> {
         let Some((after, stamp)) = &self.query.after else { return Ok(None) };
         if let Some(prefix) = common_prefix(&self.query.prefix, self.delimiter, after) {

@@ -1,5 +1,5 @@
-//! The outcome of an attempt to delete a bucket or to move its home, according to the catalog of the datacenter that
-//! coordinated it (freeze-bucket-everywhere).
+//! The outcome of an attempt to delete a bucket or to move its home (freeze-bucket-everywhere). One datacenter
+//! coordinates the attempt, and the outcome is read from the catalog of that datacenter.
 //!
 //! A write freeze blocks a bucket's mutations during such an attempt. The coordinator may have died, so a datacenter
 //! checks the outcome before it lifts an abandoned freeze. Invariants: an attempt freezes the bucket in the catalog
@@ -18,16 +18,16 @@ use crate::rows::{BucketHome, WriteFreezeAttempt, WriteFreezeRow};
 /// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteFreezeOutcome {
-    /// It may still commit: its write freezes must be kept.
+    /// The attempt may still commit, so its write freezes must be kept.
     Undecided,
-    /// The bucket is deleted: its write freezes are permanent, and refuse late mutations under its id.
+    /// The bucket is deleted. The write freezes are permanent, and refuse late mutations that use the bucket's id.
     Deleted,
     /// The attempt will commit nothing more, so its write freezes can be lifted. If the bucket ever had a home, the
-    /// entry that lifts them also records `home` (home-takes-all-writes).
+    /// entry that lifts the freezes also records `home` (home-takes-all-writes).
     Over { home: Option<BucketHome> },
 }
 
-/// The outcome of an attempt that this catalog's datacenter coordinated.
+/// The outcome of an attempt. `catalog` must belong to the datacenter that coordinated the attempt.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -68,8 +68,8 @@ pub struct WriteFreezePage {
 }
 
 /// Returns at most `limit` open write freezes after `after`, ordered by bucket id. A write freeze is open if an attempt
-/// holds it and its bucket is not known to be deleted. If none is open, this costs one read, however many existed
-/// earlier.
+/// holds it and its bucket is not known to be deleted. If no write freeze is open, the call costs one read. The number
+/// of past write freezes does not affect that cost.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -101,8 +101,8 @@ pub fn open_write_freezes(
 }
 
 /// Buckets after `after` whose write freezes are held by attempts, found by a scan of all write freeze rows. This scan
-/// is needed for partitions that older releases wrote, because they have no `OPEN_WRITE_FREEZES` index until a write
-/// freeze is next raised or lifted.
+/// is needed for a partition that an older release wrote. Such a partition has no `OPEN_WRITE_FREEZES` index until the
+/// next time that a write freeze is raised or lifted.
 pub(crate) fn held_write_freezes(
     kv: &dyn KvRead,
     after: Option<BucketId>,

@@ -1,5 +1,5 @@
-//! Commands that make a full copy of a partition from another datacenter, and that truncate a replication log although
-//! some datacenters still need its entries (absence-is-merged, trim-the-released).
+//! Commands that make a full copy of a partition from another datacenter. The module also has the command that
+//! truncates a replication log while some datacenters still need its entries (absence-is-merged, trim-the-released).
 //!
 //! Invariant: each batch of copied rows is merged by one committed command, which also records the progress of the
 //! copy.
@@ -13,7 +13,7 @@ use crate::{Meta, MetaError};
 
 impl Meta {
     /// Starts a full copy of a partition. The call is forwarded if another node leads the partition. If a copy with the
-    /// same `reason` is already in progress, that copy continues, unless `again` is set.
+    /// same `reason` is already in progress, that copy continues. Set `again` to start over instead.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -27,7 +27,7 @@ impl Meta {
         self.slot(partition)?.start_copy(reason, began, again).await
     }
 
-    /// Merges rows that were copied from another datacenter into a partition that this node leads. Returns the progress
+    /// Merges rows from another datacenter into a partition. This node must lead the partition. Returns the progress
     /// of the copy. If the rows were refused, it also returns the reason.
     ///
     /// # Errors
@@ -54,9 +54,8 @@ impl Meta {
         Ok(self.copy_command(partition, Command::EndCopyPhase { began, phase }).await?.0)
     }
 
-    /// Removes log entries in a partition that this node leads, although some datacenters still need them. Those
-    /// datacenters will need a full copy of the partition. Returns true if more entries remain to be removed: repeat
-    /// the call.
+    /// Removes log entries that some datacenters still need. Those datacenters will need a full copy of the partition.
+    /// This node must lead the partition. Returns true if more entries remain to be removed: repeat the call.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.

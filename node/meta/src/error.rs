@@ -34,13 +34,14 @@ pub enum MetaError {
     NotHere { partition: PartitionId },
     #[error("there is no partition {partition} in this cluster")]
     NoSuchPartition { partition: PartitionId },
-    /// The partition's state or one of its responses does not decode; the group is unusable until it is repaired.
+    /// The state of the partition, or a response from the partition, can't be decoded. The partition's raft group is
+    /// unusable until it is repaired.
     #[error("partition {partition} is damaged: {reason}")]
     Damaged { partition: PartitionId, reason: String },
     #[error("the object index is stopped")]
     Stopped,
-    /// A write or a sync failed earlier on this node (failed-sync-is-final): it accepts no writes and serves no reads
-    /// until it is restarted.
+    /// A write or a sync failed earlier on this node (failed-sync-is-final). The node accepts no writes and serves no
+    /// reads until it is restarted.
     #[error(
         "partition {partition}: the disk of this node has failed, so the node serves no reads or writes: {reason}; \
              repair the disk and restart the node, or use another node"

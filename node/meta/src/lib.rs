@@ -1,12 +1,12 @@
 //! Runs the partitions of the object index, and the catalog, as raft groups on this node.
 //!
-//! This crate stamps mutations in order, proposes them, reads at a read index, applies the batches of other
+//! This crate stamps mutations in order, proposes them, serves reads at a raft read index, applies the batches of other
 //! datacenters, and closes timestamps. Other crates interpret the mutations (`meridian-index`), store object data
 //! (`meridian-volume`), and connect to other datacenters (`meridian-replication`).
 //!
-//! Invariants: one proposer task per partition stamps and proposes, so stamp order is log order. Nothing is stamped
-//! before this node serves as leader (stamps-only-rise). A proposal whose outcome is unknown is retried only with the
-//! same request id (retry-under-request-id).
+//! Invariants: each partition has a single task that stamps and proposes mutations, so the log is in stamp order.
+//! Nothing is stamped before this node serves as leader (stamps-only-rise). A proposal whose outcome is unknown is
+//! retried only with the same request id (retry-under-request-id).
 
 mod closing;
 mod copying;

@@ -1,8 +1,9 @@
 //! `Meta`: all partitions, as seen from this node.
 //!
 //! `Meta` starts the raft groups with their background tasks, and dispatches each call to its partition. `proposer`
-//! orders the stamps. `closing` advances each partition's closed timestamp, at or below which no further mutation is
-//! stamped. `replicas` starts and removes replicas when the group plan (the assignment of groups to nodes) changes.
+//! orders the stamps. `closing` advances the closed timestamp of each partition. No further mutation is stamped at or
+//! below that timestamp. `replicas` starts and removes replicas when the group plan changes. The group plan assigns
+//! groups to nodes.
 //!
 //! Invariants: before `start` returns, the clock has observed the greatest stamp of every partition on this node. The
 //! background tasks end at `shutdown`, or when the last handle is dropped.
@@ -53,7 +54,8 @@ pub struct MetaConfig {
     pub closed_interval_ms: u64,
     /// The interval at which closed timestamps advance while there is no activity.
     pub closed_interval_idle_ms: u64,
-    /// Longest duration of a call, including the waits for its stamp, its commit, and a confirmed leader.
+    /// The maximum duration of a call. It includes the time spent waiting for a stamp, for the commit, and for a
+    /// confirmed leader.
     pub propose_wait_ms_max: u64,
 }
 
@@ -166,8 +168,8 @@ impl Meta {
 
     /// Makes the groups follow the committed plan: this node starts the replicas that it should have, changes the
     /// members of the groups that it leads, and deletes its replicas of the groups that it has left. Returns at once;
-    /// failed steps are retried. Call it after the start and whenever the plan has changed. Applying the same plan
-    /// again changes nothing.
+    /// failed steps are retried. Call this method after `start` and whenever the plan has changed. Applying the same
+    /// plan again changes nothing.
     ///
     /// # Panics
     /// When the plan has a different number of partitions than the cluster.
@@ -175,8 +177,8 @@ impl Meta {
         self.inner.plan.send_replace(Some(Arc::new(self.members(plan))));
     }
 
-    /// Whether the leader of every group reports that the group has the members that `plan` assigns to it. Only then
-    /// can the next plan be made. Returns false while a group has no leader.
+    /// Whether every group has the members that `plan` specifies, as reported by the leader of the group. Only then can
+    /// the next plan be made. Returns false while a group has no leader.
     pub async fn has_reached(&self, plan: &GroupPlan) -> bool {
         let groups = all_partitions(self.inner.partitions).map(GroupId::partition).zip(self.members(plan));
         let mut reached = futures::stream::iter(groups)
@@ -220,8 +222,9 @@ impl Meta {
         self.slot(partition)?.propose(request, operation, chunk_stamp_max).boxed().await
     }
 
-    /// A linearizable view: it includes everything that was acknowledged before this call. It reads the local replica
-    /// once that has applied the leader's read index; without a local replica, it reads from the leader.
+    /// Returns a linearizable view, which includes everything that was acknowledged before this call. If this node has
+    /// a replica, the call waits until the replica has applied the log up to the leader's read index. Otherwise the
+    /// view reads from the leader.
     ///
     /// # Errors
     /// `NotLeader`, `Unavailable`, `Stopped`.
@@ -234,7 +237,7 @@ impl Meta {
         }
     }
 
-    /// The number of calls to `propose` and `read` since the start. Background work slows down while this count grows
+    /// The number of calls to `propose` and `read` since `start`. Background work slows down while this count grows
     /// quickly.
     pub fn request_count(&self) -> u64 {
         self.inner.requests.load(Ordering::Relaxed)
@@ -253,7 +256,8 @@ impl Meta {
         self.slot(partition).is_ok_and(|slot| slot.group().is_ok())
     }
 
-    /// Proposes a batch of another datacenter's log; the clock observes its greatest stamp first (stamps-only-rise).
+    /// Proposes a batch of another datacenter's log. The clock first observes the greatest stamp in the batch
+    /// (stamps-only-rise).
     ///
     /// # Errors
     /// After `Skewed` the batch was not proposed. After `Unknown` the caller may repeat the same batch, because `apply`
@@ -275,7 +279,7 @@ impl Meta {
         self.slot(partition)?.close(at).await
     }
 
-    /// Calls `close` for all partitions and the catalog concurrently, so that they can share one disk sync.
+    /// Calls `close` for all partitions and the catalog concurrently, so that the commits can share one disk sync.
     ///
     /// # Errors
     /// The error of the first partition that could not be closed.
@@ -323,7 +327,7 @@ impl Meta {
     }
 
     /// Sets (`raised`) or lifts a write freeze of a bucket in one partition (freeze-bucket-everywhere). Each freeze
-    /// belongs to one `attempt` to delete the bucket or to change its home.
+    /// belongs to one `attempt`, which either deletes the bucket or changes the bucket's home.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -337,8 +341,8 @@ impl Meta {
         self.slot(partition)?.write_freeze(bucket, attempt, raised).await
     }
 
-    /// Records a bucket's home in one partition, as the catalog has committed it. Also lifts the write freeze of the
-    /// attempt that set the home (freeze-bucket-everywhere, home-takes-all-writes).
+    /// Records a bucket's home in one partition, after the catalog has committed that home. Also lifts the write freeze
+    /// of the attempt that set the home (freeze-bucket-everywhere, home-takes-all-writes).
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -352,8 +356,8 @@ impl Meta {
         self.slot(partition)?.settle(bucket, attempt, home).await
     }
 
-    /// Marks buckets as deleted in a partition that this node leads, which makes their write freezes permanent. The
-    /// periodic search for abandoned freezes then skips them (freeze-bucket-everywhere).
+    /// Marks buckets as deleted in a partition that this node leads. The write freezes of these buckets become
+    /// permanent, and the periodic search for abandoned freezes skips them (freeze-bucket-everywhere).
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -365,7 +369,7 @@ impl Meta {
         }
     }
 
-    /// Drops rows of the reclaim queue whose needles are deleted, in a partition that this node leads.
+    /// Drops rows from the reclaim queue after their needles have been deleted. This node must lead the partition.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -373,7 +377,7 @@ impl Meta {
         self.command(partition, Command::Reclaimed { rows }, "reclaimed rows").await.map(drop)
     }
 
-    /// Removes log entries that every datacenter has applied, in a partition that this node leads (trim-the-released).
+    /// Removes log entries that every datacenter has applied (trim-the-released). This node must lead the partition.
     /// Returns true if more remain to be removed: repeat the call.
     ///
     /// # Errors
@@ -387,7 +391,8 @@ impl Meta {
         self.command(partition, Command::TrimLog { origin, through }, "the end of a log").await
     }
 
-    /// Makes a partition that this node leads write future tombstones to a key range that listings do not scan.
+    /// After this call, the partition writes new tombstones to a key range that listings do not scan. This node must
+    /// lead the partition.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -404,8 +409,8 @@ impl Meta {
         self.command(partition, Command::CountUsage { rows_max: ROWS_COUNTED_MAX }, "counted rows").await
     }
 
-    /// Raises the horizon of a partition that this node leads. Afterwards it refuses new rows that refer to needles
-    /// stamped at or below `to` (horizon-before-sweep).
+    /// Raises the horizon of a partition that this node leads. Afterwards the partition refuses a new row if the row
+    /// refers to a needle stamped at or below `to` (horizon-before-sweep).
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -413,7 +418,7 @@ impl Meta {
         self.command(partition, Command::RaiseHorizon { to }, "a horizon").await.map(drop)
     }
 
-    /// Corrects rows that were found to differ between datacenters, in a partition that this node leads.
+    /// Corrects rows that were found to differ between datacenters. This node must lead the partition.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -421,7 +426,7 @@ impl Meta {
         self.command(partition, Command::Correct { corrections }, "corrected rows").await.map(drop)
     }
 
-    /// Records up to which event each webhook has received the events of a partition (events-wait-for-accept). This
+    /// Records how far the events of a partition have been delivered to each webhook (events-wait-for-accept). This
     /// node must lead the partition.
     ///
     /// # Errors
@@ -430,8 +435,8 @@ impl Meta {
         self.command(partition, Command::MoveEvents { moves }, "the progress of webhooks").await.map(drop)
     }
 
-    /// Drops the rows that track renames, in a partition that this node leads. Call it once every datacenter has
-    /// removed the old names of the renamed objects.
+    /// Drops the rows that track renames. This node must lead the partition. Call this method after every datacenter
+    /// has removed the old names of the renamed objects.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -466,8 +471,8 @@ impl Meta {
         Ok(())
     }
 
-    /// Requests that the closed timestamps advance soon, as they do after a mutation, so that the data watermark
-    /// (W_data) advances. Call it after writing bytes that no mutation refers to yet.
+    /// Requests that the closed timestamps advance soon, as they do after a mutation. This lets the data watermark
+    /// (W_data) advance. Call this method after writing bytes that no mutation refers to yet.
     pub fn close_soon(&self) {
         self.inner.activity.notify_one();
     }
@@ -488,8 +493,8 @@ impl Meta {
         self.inner.advanced.subscribe()
     }
 
-    /// A counter that grows as this node applies commands in one partition; while it stays the same, nothing has
-    /// changed.
+    /// A counter that grows as this node applies commands in one partition. If the counter is unchanged, the partition
+    /// is unchanged.
     ///
     /// # Errors
     /// `NoSuchPartition`, `NotHere`.
@@ -520,7 +525,7 @@ impl Meta {
         slots.iter().all(|slot| is_led(slot) || slot.group().is_err() && !slot.partition.is_catalog())
     }
 
-    /// Ends the background tasks; waiting proposals get `Stopped`, those in flight `Unknown`.
+    /// Ends the background tasks. Waiting proposals fail with `Stopped`, and proposals in flight fail with `Unknown`.
     pub async fn shutdown(&self) {
         self.inner.stop.send_replace(true);
         let tasks = std::mem::take(&mut *self.inner.tasks.lock());

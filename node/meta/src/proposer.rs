@@ -2,13 +2,17 @@
 //!
 //! The task stamps the waiting proposals in order and batches them into raft entries. It keeps several entries in
 //! flight, and returns each proposal's outcome to its caller. It does not retry a proposal that may have been
-//! committed. The caller does that, with the same request id (retry-under-request-id).
+//! committed. The caller retries such a proposal, with the same request id (retry-under-request-id).
 //!
-//! Invariants: stamps are taken in the order of `Group::propose` calls, which is the order of the log. Once the clock
-//! has observed a timestamp, it issues only greater ones. The clock observes the stamps of a mutation's chunks before
-//! the mutation is stamped (closed-before-watermark). It observes the stamps in a batch from another datacenter before
-//! the batch is proposed (stamps-only-rise). Nothing is stamped while `Leadership::serving` is false. After an
-//! election, nothing is stamped until the clock has observed the partition's greatest stamp (stamps-only-rise).
+//! Invariants:
+//! - Stamps are taken in the order of `Group::propose` calls, which is the order of the log.
+//! - Once the clock has observed a timestamp, it issues only greater timestamps.
+//! - Before a mutation is stamped, the clock observes the stamps of the mutation's chunks (closed-before-watermark).
+//! - Before a batch from another datacenter is proposed, the clock observes the stamps in that batch
+//!   (stamps-only-rise).
+//! - Nothing is stamped while `Leadership::serving` is false.
+//! - After an election, nothing is stamped until the clock has observed the partition's greatest stamp
+//!   (stamps-only-rise).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -265,7 +269,7 @@ impl Proposer {
     }
 
     /// Lets the clock observe the entry's timestamps before the entry is proposed. Later local stamps are then greater
-    /// than these timestamps; `apply` would refuse them otherwise.
+    /// than these timestamps. `apply` would refuse a local stamp that is not greater.
     fn observe_entry(&self, command: &EntryCommand) -> Result<(), MetaError> {
         match command {
             EntryCommand::Close(at) => self.clock.observe(*at),
@@ -273,14 +277,15 @@ impl Proposer {
                 // The batch's closed timestamp is checked for skew, but the clock does not observe it: an idle peer
                 // with a fast clock must not advance the local clock.
                 self.clock.check_remote(batch.closed).map_err(|error| self.clock_error(error))?;
-                // Stamps increase within a batch, so it is enough to observe the last one. If that entry can't be
-                // decoded, nothing is observed, and `apply` will refuse the entry.
+                // Stamps increase within a batch, so it is enough to observe the last one. If the last log entry of the
+                // batch can't be decoded, nothing is observed, and `apply` will refuse that entry.
                 let last = batch.entries.last().and_then(|entry| LogEntry::decode(entry).ok());
                 if let Some(entry) = last {
                     self.clock.observe_remote(entry.stamp.timestamp).map_err(|error| self.clock_error(error))?;
                 }
             }
-            // Stamps of rows copied from another datacenter are checked and observed like those of its log entries.
+            // These rows were copied from another datacenter. Their stamps are checked and observed like the stamps in
+            // a remote batch.
             EntryCommand::Plain(Command::Adopt(part)) => {
                 self.clock.observe_remote(part.greatest()).map_err(|error| self.clock_error(error))?;
             }
@@ -289,8 +294,8 @@ impl Proposer {
         Ok(())
     }
 
-    /// Checks that this node may stamp: it is the leader and has applied the first entry of its term. Once per term, it
-    /// also lets the clock observe the partition's greatest stamp (stamps-only-rise).
+    /// Checks that this node may stamp: it is the leader and has applied the first entry of its term. Once per term,
+    /// this function also lets the clock observe the partition's greatest stamp (stamps-only-rise).
     fn check_serving(&mut self) -> Result<(), MetaError> {
         let Leadership { leader, term, serving } = *self.leadership.borrow();
         if !serving {

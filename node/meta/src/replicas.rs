@@ -1,9 +1,10 @@
-//! Tracks which partitions have a replica on this node while the plan of the raft groups changes.
+//! Starts and removes the partition replicas of this node when the plan changes. The plan lists the members of each
+//! raft group.
 //!
 //! A new replica is used for reads and proposals once it has caught up; until then, calls go to the other nodes, as
-//! they do for a partition that has no local replica. A replica that the plan no longer names stays in its group until
-//! the group has committed a membership change that removes this node. Then new calls go to the other nodes, the calls
-//! in progress finish, and the replica's rows are deleted.
+//! they do for a partition that has no local replica. If the plan no longer includes a local replica, the replica stays
+//! in its group until the group has committed a membership change that removes this node. Then new calls go to the
+//! other nodes, the calls in progress finish, and the replica's rows are deleted.
 //!
 //! Invariants: after startup, only `Follower` starts and removes replicas. Failed steps are retried. Every partition
 //! always has a `Slot`, with or without a local replica.
@@ -95,7 +96,8 @@ impl Starter {
         Arc::new(Slot::new(partition, route, None, self.wait))
     }
 
-    /// Starts the proposer and creates the slot for a group that has just been started, so that it accepts proposals.
+    /// Starts the proposer and creates the slot for a group that has just been started. The slot then accepts
+    /// proposals.
     pub(crate) fn serve(
         &self,
         partition: PartitionId,
@@ -132,7 +134,7 @@ pub(crate) type Plan = Vec<GroupMembers>;
 pub(crate) struct Follower {
     pub(crate) starter: Starter,
     pub(crate) slots: Arc<Slots>,
-    /// `None` after the start, until the current plan is known.
+    /// `None` from startup until the current plan is known.
     pub(crate) plan: watch::Receiver<Option<Arc<Plan>>>,
     pub(crate) partitions: Vec<PartitionId>,
     /// The plan that the routes currently use.
@@ -213,7 +215,8 @@ impl Follower {
         replica.slot.route.read(CATCH_UP_WAIT).await.is_ok()
     }
 
-    /// Starts the replica if it is not running yet. A later call puts it into its slot once it has caught up.
+    /// Starts the replica if it is not running yet. Once the replica has caught up, a later call of `join` puts the
+    /// replica into its slot.
     async fn join(&mut self, index: usize, members: &GroupMembers, has_caught_up: bool) {
         let partition = self.partitions[index];
         if let Some(replica) = self.replicas.get(&partition) {
@@ -241,7 +244,7 @@ impl Follower {
         }
     }
 
-    /// Sends calls to the other nodes, waits for those in progress, and deletes the replica.
+    /// Routes new calls to the other nodes, waits for the calls in progress, and deletes the replica.
     async fn leave(&mut self, index: usize, members: &GroupMembers) {
         let partition = self.partitions[index];
         if let Some(replica) = self.replicas.remove(&partition) {

@@ -30,7 +30,7 @@ pub(crate) const PROPOSALS_WAITING_MAX: usize = 4096;
 /// The maximum total size in bytes of one partition's queued and in-flight proposals.
 const PROPOSALS_SIZE_MAX: usize = 32 << 20;
 
-/// The fraction of a call's time limit within which its proposal must get a stamp.
+/// A proposal must get its stamp within this fraction of the call's time limit.
 const STAMP_WAIT_SHARE: f32 = 0.75;
 
 /// Time limit of one request to the leader, short enough that a new leader can be tried within the call's time limit.
@@ -82,8 +82,8 @@ impl Slot {
         failure.map_or(Ok(()), |reason| Err(MetaError::DiskFailed { partition: self.partition, reason }))
     }
 
-    /// full-disk-keeps-metadata: a proposal is refused at once if the disk of this leader has no room for it. Another
-    /// node may lead soon, so the caller may try again.
+    /// full-disk-keeps-metadata: a proposal is refused at once if this node, the leader, has no room for the proposal
+    /// on its disk. Another node may become the leader soon, so the caller may try again.
     fn check_room(&self, adds_data: bool) -> Result<(), MetaError> {
         let reason = match self.route.here().map_or(Room::Metadata, Group::room) {
             Room::Metadata => return Ok(()),
@@ -98,7 +98,8 @@ impl Slot {
         self.route.is_serving()
     }
 
-    /// Whether calls must be forwarded: this node has no replica, or it knows of a leader and is not serving itself.
+    /// Whether calls must be forwarded. This is the case if this node has no replica. It is also the case if a leader
+    /// is known and this node is not serving as the leader.
     fn is_led_elsewhere(&self) -> bool {
         match self.route.here() {
             None => true,
@@ -144,8 +145,8 @@ impl Slot {
         let permits = u32::try_from(size).expect("at most MUTATION_SIZE_MAX");
         let share = self.shares.clone().try_acquire_many_owned(permits).map_err(|_| MetaError::Busy { partition })?;
         let (reply, result) = oneshot::channel();
-        // The deadline for the stamp is earlier than the caller's, so that the caller gets the clock's error instead of
-        // a timeout.
+        // The deadline for the stamp is earlier than the caller's deadline. So if the clock can't issue a stamp, the
+        // caller gets the clock's error instead of a timeout.
         let caller = Caller { reply, deadline: Instant::now() + self.wait.mul_f32(STAMP_WAIT_SHARE), _share: share };
         self.enqueue(Work::Local(Box::new(Waiting { request, operation, chunk_stamp_max, size, caller })))?;
         self.await_reply(result).await
@@ -266,8 +267,8 @@ impl Slot {
         }
     }
 
-    /// Sends one request to the leader. A refused request was not proposed. A request without a response may have been
-    /// proposed (retry-under-request-id).
+    /// Sends one request to the leader. If the request is refused, it was not proposed. If no response arrives, the
+    /// request may have been proposed (retry-under-request-id).
     async fn forward(&self, request: &Request) -> Result<Reply, MetaError> {
         let partition = self.partition;
         let result = self.route.forward(encode_forwarded(request), FORWARD_DEADLINE.min(self.wait)).boxed().await;
@@ -308,8 +309,8 @@ impl Slot {
         let unavailable = |reason: &str| MetaError::Unavailable { partition, reason: reason.to_owned() };
         // Fail at once: after a disk failure the group has stopped, and the read would wait in vain.
         self.check_disk()?;
-        // The catalog is always read locally. Every node replicates it, and callers use the local replica after this
-        // read.
+        // The catalog is always read locally. Every node has a replica of the catalog, and callers access that replica
+        // directly after this read.
         let view = match partition.is_catalog() {
             true => self.route.read(self.wait).await,
             false => self.route.read_here_or_at_leader(self.wait).await,
@@ -345,8 +346,9 @@ impl Slot {
     }
 }
 
-/// Handles requests that other nodes forward because they consider this node the leader. It never forwards them again:
-/// a node that is no longer the leader responds with `NotLeader`, which names the current leader if it is known.
+/// Handles requests that other nodes forward because they consider this node the leader. These requests are never
+/// forwarded a second time: a node that is no longer the leader responds with `NotLeader`, which names the current
+/// leader if it is known.
 #[async_trait]
 impl ForwardHandler for Slot {
     async fn handle(&self, body: Bytes) -> Result<Bytes, String> {

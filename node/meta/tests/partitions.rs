@@ -49,7 +49,7 @@ async fn concurrent_proposals_are_logged_in_stamp_order() {
     stack.stop().await;
 }
 
-/// The closed timestamp of this datacenter's log of a partition, as known to this node.
+/// The closed timestamp of the local replication log in `partition`, as known to this node.
 fn closed(meta: &Meta, partition: PartitionId) -> Timestamp {
     let view = meta.local_view(partition).unwrap();
     queries::log_head(&view, datacenter(1)).unwrap().closed
@@ -96,7 +96,7 @@ async fn a_restart_preserves_writes_and_continues_with_greater_stamps() {
 }
 
 #[tokio::test]
-async fn stamps_after_a_close_are_above_its_timestamp() {
+async fn new_stamps_are_above_the_closed_timestamp() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let at = stack.clock.wall().plus_ms(100);
@@ -187,7 +187,7 @@ async fn idle_partitions_are_closed_soon_after_activity_elsewhere() {
 }
 
 #[tokio::test]
-async fn partitions_are_closed_soon_after_data_has_moved() {
+async fn partitions_are_closed_soon_after_volume_data_is_written() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start_with(directory.path(), |config| {
         config.closed_interval_ms = 20;
@@ -210,7 +210,7 @@ async fn idle_partitions_are_closed_without_any_activity() {
 }
 
 #[tokio::test]
-async fn a_wall_clock_set_back_refuses_writes_but_not_reads() {
+async fn after_the_wall_clock_is_set_back_writes_are_refused_but_reads_succeed() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start_at(directory.path(), SystemClock::with_offset_ms(3_600_000), |_| {}).await;
     let ahead = stack.put_stamped("k").await;
@@ -228,7 +228,7 @@ async fn a_wall_clock_set_back_refuses_writes_but_not_reads() {
 
 // The runtime has one thread, so the queue fills before the proposer can run.
 #[tokio::test]
-async fn a_full_queue_rejects_proposals_and_applies_accepted_ones() {
+async fn a_full_queue_rejects_new_proposals_but_queued_proposals_are_applied() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let keys: Vec<_> = (0..5000).map(|number| format!("{number:04}")).collect();

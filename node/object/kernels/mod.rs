@@ -1,9 +1,9 @@
 //! Benchmark kernels: the CPU-bound routines of the hot paths, isolated and without I/O. `examples/kernels.rs` runs
 //! them.
 //!
-//! Invariants: after its preparation, each run of a kernel does the same work. So the cost of 2N runs minus the cost of
-//! N runs is the cost of N runs without the preparation. Each kernel checks its result, so that nothing is optimised
-//! away.
+//! Invariants: a kernel is prepared once, and each run then does the same work. So a benchmark can measure 2N runs and
+//! N runs and subtract the results. The difference is the cost of N runs without the preparation. Each kernel checks
+//! its result, so that nothing is optimised away.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ use meridian_volume::{NewNeedle, VolumeHeader, VolumeSet};
 const BUCKET: BucketId = BucketId([0xb7; 16]);
 /// The number of objects in the index for look-ups and listings.
 const OBJECTS: u64 = 2000;
-/// The number of objects or needles after which writes start over, so that a long run stays in memory.
+/// After this many objects or needles, a kernel that writes starts again with a new index or volume. This limits the
+/// memory that a long benchmark uses.
 const WRITES_MAX: u64 = 20_000;
 const PAGE_KEYS: usize = 1000;
 const OBJECT_BYTES: usize = 1024;
@@ -224,7 +225,7 @@ fn read() -> Run {
     })
 }
 
-/// A volume on a disk in memory.
+/// Creates a volume on a simulated in-memory disk.
 fn volume() -> Arc<VolumeSet> {
     let disk = SimulatedDisk::new();
     let config = ClockConfig { skew_ms_max: 500 };
@@ -232,8 +233,8 @@ fn volume() -> Arc<VolumeSet> {
     let time = Arc::new(ManualClock::new(NOW_UNIX_MS));
     let clock = HybridClock::open_on(&*disk, Path::new("/clock.bound"), time, config);
     let set = VolumeSet::open(Path::new("/volumes"), disk, clock.expect("a clock")).expect("open the volumes");
-    // A replica code with a second copy makes this volume a primary replica. The kernel can then write and commit the
-    // append batches itself.
+    // The replica code requires a second copy, so the volume is opened as a primary replica. The benchmark can then
+    // write and commit each batch of appends directly.
     let code = "001".parse().expect("a code");
     set.create(VolumeHeader { volume: volume_id(), generation: FileGeneration(0), epoch: Epoch(1), code })
         .expect("create a volume");

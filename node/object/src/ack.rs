@@ -1,14 +1,14 @@
-//! `x-meridian-ack: remote`: the response to a write waits until other datacenters have its log entry and its bytes
-//! (remote-ack-needs-bytes).
+//! `x-meridian-ack: remote`: the response to a write waits until other datacenters have the log entry and the bytes of
+//! the write (remote-ack-needs-bytes).
 //!
 //! A request's `RequestTrace` records its writes and the location of their bytes. The gateways call `await_ack` with
-//! the trace before they respond with success. A write with bytes waits for every datacenter that mirrors one of its
-//! volumes. A mutation without bytes waits for as many other datacenters as the bucket's replica code requires, but for
-//! at least one.
+//! the trace before they respond with success. A write with bytes waits for every datacenter that mirrors a volume with
+//! some of these bytes. A mutation without bytes waits for as many other datacenters as the bucket's replica code
+//! requires, but for at least one.
 //!
 //! Invariants: the write is durable here before the wait begins, and is kept even if the wait fails. A write that would
-//! have no remote copy is refused before any of its bytes are accepted. A datacenter counts as having the write only if
-//! it reports that itself.
+//! have no remote copy is refused before any of its bytes are accepted. Another datacenter counts as having the write
+//! only after that datacenter itself has confirmed the write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ pub enum Ack {
 /// The maximum number of writes that wait for other datacenters at once. Each holds its connection while it waits.
 pub(crate) const REMOTE_WAITS_MAX: usize = 1024;
 
-/// The acknowledgement that a request waits for, and its slot among the waiting writes. The request acquires the slot
-/// before it writes anything and holds it until the response.
+/// The acknowledgement that a request waits for, and the request's slot among the waiting writes. The request acquires
+/// the slot before it writes anything and holds it until the response.
 #[derive(Debug, Default)]
 pub struct AckTurn {
     ack: Ack,
@@ -48,10 +48,10 @@ impl AckTurn {
     }
 }
 
-/// The writes of one request, which its response may have to wait for.
+/// The writes of one request. The response may have to wait until they are replicated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Written {
-    /// The volumes of its chunks.
+    /// The volumes that contain the written chunks.
     pub(crate) volumes: BTreeSet<VolumeId>,
     /// The number of copies in other datacenters (the first digit of the replica code). If the request accessed several
     /// buckets, this is the greatest such number.
@@ -84,9 +84,9 @@ impl Objects {
         }
     }
 
-    /// Waits until a request's writes are durable in the other datacenters that have to store them, if its client or
-    /// the loss budget of its bucket requires that. A request that committed no stamped mutation does not wait. For the
-    /// parts of a multipart upload, the CompleteMultipartUpload request waits.
+    /// Waits until a request's writes are durable in the other datacenters that have to store them. The request waits
+    /// only if the client or the bucket's loss budget requires it. A request that committed no stamped mutation does
+    /// not wait. In a multipart upload, the CompleteMultipartUpload request waits for the replication of all parts.
     ///
     /// # Errors
     /// `NotAcknowledged`: no acknowledgement arrived within the time limit. The write is kept.
@@ -105,7 +105,7 @@ impl Objects {
             return Err(ObjectError::NotAcknowledged {
                 region: config.region.to_string(),
                 datacenters: "any other datacenter".to_owned(),
-                reason: "its log position could not be read".to_owned(),
+                reason: "the log position of the write could not be read".to_owned(),
             });
         }
         let Some(through) = own else { return Ok(()) };
@@ -155,7 +155,7 @@ impl Inner {
     /// datacenter.
     pub(crate) fn check_copies(&self, copies: u8) -> Result<(), ObjectError> {
         if self.trace.ack() == Ack::Remote && copies == 0 {
-            let reason = "the bucket's code keeps no copy in another datacenter".to_owned();
+            let reason = "the bucket's replica code keeps no copy in another datacenter".to_owned();
             return Err(ObjectError::InvalidArgument { argument: ACK_HEADER, reason });
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! Validates the checksums and size in a CompleteMultipartUpload request, and computes the assembled object's checksum.
 //!
 //! Invariants: the object is assembled from the same parts that were checked here. A part may be replaced after this
-//! check, but the index state machine (`apply`) detects that, because it compares the ETags of the parts with those in
-//! the request. This module does not report errors that the state machine detects anyway, such as a missing part.
+//! check, but the index state machine (`apply`) detects the replacement: it compares the ETags of the stored parts with
+//! the ETags in the request. This module does not report errors that the state machine detects anyway, such as a
+//! missing part.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +27,8 @@ pub(crate) fn check_algorithm(wanted: Option<UploadChecksum>, given: &[Checksum]
     }
 }
 
-/// Checks that a part may be sent without a checksum. As in S3, an upload with a composite checksum requires a checksum
-/// with every part.
+/// Checks whether the upload allows a part without a checksum. As in S3, an upload with a composite checksum requires a
+/// checksum with every part.
 ///
 /// # Errors
 /// `Refused`.
@@ -113,8 +114,8 @@ pub(crate) fn assembled_checksums(
         return Err(ObjectError::Refused { code: "InvalidRequest", message });
     }
     let claimed = request.checksums.first();
-    // As in S3, use the algorithm of CreateMultipartUpload. If it named none, use the algorithm of this request. If
-    // neither names one, use the default.
+    // As in S3, use the algorithm of the CreateMultipartUpload request. If that request named none, use the algorithm
+    // of the CompleteMultipartUpload request. If neither request names an algorithm, use the default.
     let of_client =
         claimed.map(|claimed| UploadChecksum { algorithm: claimed.algorithm, composite: claimed.composite });
     let of_all = UploadChecksum { algorithm: ALGORITHM_DEFAULT, composite: false };

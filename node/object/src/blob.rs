@@ -1,8 +1,8 @@
 //! Blobs: byte strings that clients address by fid (volume id, needle key and cookie) instead of by name. Each blob is
 //! one needle, a record in a volume file. Blobs have no row in the object index.
 //!
-//! This module assigns fids, and stores, reads and deletes their blobs, wherever in the cluster they are. It does not
-//! parse URLs or forms (`node/rest`), and never overwrites a blob: a fid names the same content for ever.
+//! This module assigns fids. It also stores, reads and deletes blobs, anywhere in the cluster. URLs and forms are
+//! parsed in `node/rest`. A blob is never overwritten: a fid names the same content for ever.
 //!
 //! Invariants:
 //! - A blob is acknowledged when its needle is durable on every copy that the replica code requires in this datacenter.

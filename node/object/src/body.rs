@@ -1,5 +1,5 @@
-//! The stream type for request and response bodies, and the hook that runs after a body was received and before it is
-//! committed.
+//! The stream type for request and response bodies, and the hook that runs after a body was received and before the
+//! write is committed.
 //!
 //! Invariants: a stream ends with `None` only when all bytes were delivered; in all other cases it ends with an error.
 
@@ -14,9 +14,9 @@ use crate::ObjectError;
 /// Pieces of a body, of any size, in order.
 pub type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, StreamError>> + Send>>;
 
-/// Called once after the last byte of a body was received and before its metadata is proposed. Returns the checksums
-/// that the gateway verified during the transfer (trailers are known only then). If the hook returns an error, nothing
-/// is committed.
+/// Called once after the last byte of a body was received and before the object's metadata is proposed. Returns the
+/// checksums that the gateway verified during the transfer. They are not known earlier, because a checksum may arrive
+/// in a trailer. If the hook returns an error, nothing is committed.
 pub type BodyFinish = Box<dyn FnOnce() -> Result<Vec<Checksum>, ObjectError> + Send>;
 
 /// Why a stream ended early.

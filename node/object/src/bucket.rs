@@ -1,8 +1,8 @@
-//! Buckets: lookup, create, settings, list. `bucket_delete` deletes them.
+//! Buckets: lookup, create, settings, list. Deletion is in the module `bucket_delete`.
 //!
 //! Invariants: a bucket that is absent from the local view is looked up linearizably before it is reported as missing.
-//! The lookup does not protect a write against a concurrent deletion of the bucket. The write freeze in the object's
-//! partition does that (freeze-bucket-everywhere).
+//! The lookup does not protect a write against a concurrent deletion of the bucket. That protection comes from the
+//! write freeze in the object's partition (freeze-bucket-everywhere).
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl Objects {
     /// Creates a bucket. If it has a home datacenter, every datacenter must agree (home-takes-all-writes).
     ///
     /// # Errors
-    /// `BucketAlreadyExists` when another owner has it; `Busy`, `Unavailable`.
+    /// `BucketAlreadyExists` when the bucket exists and has another owner; `Busy`, `Unavailable`.
     pub async fn create_bucket(
         &self,
         name: &BucketName,
@@ -142,10 +142,11 @@ impl Objects {
 }
 
 impl Inner {
-    /// The active bucket with this name. It is read from this node's applied state, and from the leader only if it is
-    /// missing there.
+    /// The active bucket with this name. It is read from this node's applied state. The leader is asked only if the
+    /// bucket is missing from that state.
     pub(crate) async fn bucket_row(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
-        // Read the counter before the view, so that a row cached under this counter value is at least as recent.
+        // Read the counter `applied` before taking the view. A row is cached under this counter value, so the row must
+        // be at least as recent as the value.
         let applied = self.meta.applied(PartitionId::CATALOG).map_err(meta_error)?;
         if let Some(row) = self.bucket_cache.get(applied, name) {
             self.trace.note_copies(self.code_of(&row).other_datacenters());

@@ -1,4 +1,4 @@
-//! Caches the rows of buckets that requests have read since this node last applied a catalog entry.
+//! Caches the bucket rows that requests read. The cache is valid until this node applies the next catalog entry.
 //!
 //! Without the cache, each request would take a snapshot of the store and decode the row several times. The caller
 //! decides how recent a row must be.

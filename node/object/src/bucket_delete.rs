@@ -1,13 +1,13 @@
 //! Deletes a bucket by a two-phase agreement of all member datacenters (freeze-bucket-everywhere).
 //!
-//! Every datacenter freezes the bucket, which blocks its writes (`write_freezing`). Each datacenter then reports its
-//! log positions and whether it sees the bucket as empty. When the logs are applied here up to those positions and the
-//! bucket is empty everywhere, the deletion commits in the catalog. Otherwise the write freezes are lifted. A member
-//! that has not yet applied this datacenter's deletes is queried again. A deletion is completed even if its client has
-//! disconnected.
+//! Every datacenter freezes the bucket, which blocks writes to the bucket (`write_freezing`). Each datacenter then
+//! reports its log positions and whether it sees the bucket as empty. This datacenter waits until it has applied the
+//! logs up to those positions. If the bucket is then empty everywhere, the deletion commits in the catalog. Otherwise
+//! the write freezes are lifted. A member may still report objects because it has not yet applied their deletes. Such a
+//! member is queried again. A deletion is completed even if its client has disconnected.
 //!
-//! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when the deletion
-//! provably was not committed and never will be.
+//! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when it is certain
+//! that the deletion was not committed and never will be.
 
 use meridian_index::{Operation, Outcome, WriteFreezeOutcome};
 use meridian_types::{BucketId, BucketName};
@@ -20,8 +20,8 @@ use crate::{ObjectError, Objects};
 
 impl Objects {
     /// # Errors
-    /// `NoSuchBucket`, `BucketNotEmpty`; `BucketBeingDeleted` when a deletion of it is in progress; `Unavailable`
-    /// naming an unreachable datacenter.
+    /// `NoSuchBucket`, `BucketNotEmpty`; `BucketBeingDeleted` when a deletion of the bucket is in progress;
+    /// `Unavailable` naming an unreachable datacenter.
     pub async fn delete_bucket(&self, name: &BucketName) -> Result<(), ObjectError> {
         let bucket = self.inner.bucket_row_linearizable(name).await?.id;
         if !is_empty(&self.inner.meta, bucket).await? {
@@ -31,7 +31,7 @@ impl Objects {
         let Some(write_freezing) = WriteFreezeCoordinator::start(&self.inner, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };
-        // Run in a separate task, so that a client disconnect can't cancel it and leave the bucket frozen.
+        // Run in a separate task, so that a client disconnect can't cancel the deletion and leave the bucket frozen.
         let deleting = Deleting { inner: self.inner.clone(), bucket, write_freezing };
         let name = name.clone();
         let deleted = tokio::spawn(async move { deleting.run(&name).await }).await;
@@ -78,13 +78,13 @@ impl Deleting {
         let deadline = Instant::now() + LOGS_WAIT;
         self.write_freezing.await_logs(&others, |_| true, deadline).await?;
         // Check again. The log entries that were just applied may have added objects, because other datacenters
-        // accepted these writes before they froze the bucket.
+        // accepted writes until they froze the bucket.
         if !is_empty(&self.inner.meta, self.bucket).await? {
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }
         // Every mutation from before the write freezes is applied here, and no object is left. So a member that still
-        // has objects is only lagging. Wait for it: a client that empties a bucket and then deletes it must not get
-        // `BucketNotEmpty` because of replication lag.
+        // has objects is only lagging. Wait for that member: a client that empties a bucket and then deletes it must
+        // not get `BucketNotEmpty` because of replication lag.
         while let Some(lagging) = others.iter().find(|report| !report.empty) {
             if Instant::now() >= deadline {
                 let datacenter = lagging.datacenter;

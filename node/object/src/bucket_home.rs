@@ -1,5 +1,5 @@
-//! The home of a bucket: the only datacenter that accepts its writes, so that conditional writes hold across the
-//! cluster (home-takes-all-writes).
+//! The home of a bucket: the only datacenter that accepts writes to the bucket. With a home, conditional writes hold
+//! across the cluster (home-takes-all-writes).
 //!
 //! A home is set, moved or removed by a two-phase agreement of all datacenters, like a bucket deletion
 //! (freeze-bucket-everywhere). First the bucket's writes are frozen everywhere, and the new home applies all earlier
@@ -7,8 +7,8 @@
 //! freeze, both in one raft entry. A partition uses only its own record of the home, so a stale catalog can't make a
 //! node accept a write. The gateways use the catalog's setting to forward writes.
 //!
-//! Invariants: if a bucket has a home, at most one datacenter accepts its writes. The home can't change while a
-//! datacenter is unreachable. Creating a bucket and setting its initial home are one atomic step.
+//! Invariants: if a bucket has a home, at most one datacenter accepts writes to the bucket. The home can't change while
+//! a datacenter is unreachable. Creating a bucket and setting its initial home are one atomic step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,9 +59,9 @@ impl Objects {
     /// The bucket's home, if that is another datacenter. Uses only this node's state, and sends no request.
     pub fn home_elsewhere(&self, bucket: &BucketName) -> Option<DatacenterId> {
         let inner = &self.inner;
-        // Read `applied` before the view, as in `bucket_row`, so that a row that is cached under this value is at least
-        // as recent. This read is not added to the client's causal token (the stamps that it has seen), because the
-        // response to a forwarded request contains a token from the home.
+        // Read `applied` before the view, as in `bucket_row`. The cached row is then at least as recent as the
+        // `applied` value under which it is cached. This read is not added to the causal token, which records the
+        // stamps that the client has seen. The response to a forwarded request contains a token from the home instead.
         let applied = inner.meta.applied(PartitionId::CATALOG).ok()?;
         let row = match inner.bucket_cache.get(applied, bucket) {
             Some(row) => row,
@@ -75,13 +75,13 @@ impl Objects {
         row.settings.home.filter(|home| *home != self.inner.config.datacenter)
     }
 
-    /// Makes `home` the only datacenter that accepts a bucket's writes, or, if `home` is `None`, lets all datacenters
-    /// accept them.
+    /// Makes `home` the only datacenter that accepts a bucket's writes. If `home` is `None`, all datacenters accept
+    /// them.
     ///
     /// # Errors
     /// `NoSuchBucket`; `BucketBeingDeleted` when the bucket is being deleted or its home is already moving;
-    /// `Unavailable` naming an unreachable datacenter. In that case the home is unchanged, unless the error says that
-    /// the change is committed.
+    /// `Unavailable` naming an unreachable datacenter. After `Unavailable`, the home is unchanged, unless the error
+    /// says that the change is committed.
     pub async fn set_home(&self, name: &BucketName, home: Option<DatacenterId>) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.inner.bucket_row_linearizable(name).await?;
         if home.is_none() && row.home().is_none() {
@@ -92,7 +92,7 @@ impl Objects {
         self.inner.bucket_row_linearizable(name).await
     }
 
-    /// Creates a bucket that has a home from its first write on.
+    /// Creates a bucket with a home. The home applies even to the first write.
     pub(crate) async fn create_bucket_at_home(
         &self,
         name: &BucketName,
@@ -198,8 +198,8 @@ async fn agree(write_freezing: &WriteFreezeCoordinator, home: Option<DatacenterI
     loop {
         let reports = write_freezing.raise().await?;
         let Some((behind, origin)) = home.and_then(|home| Some((home, first_missing_at(&reports, home)?))) else {
-            // Wait for the catalog logs of the other members, so that this change is stamped above their earlier
-            // changes.
+            // Wait until the catalog logs of the other members are applied here. This change then gets a later stamp
+            // than the earlier changes in those logs.
             return write_freezing.await_logs(&reports, PartitionId::is_catalog, deadline).await;
         };
         if Instant::now() >= deadline {
@@ -213,16 +213,16 @@ async fn agree(write_freezing: &WriteFreezeCoordinator, home: Option<DatacenterI
     }
 }
 
-/// The last phase: every partition records the home. An unreachable member stays frozen, and so accepts no writes until
-/// it has queried the outcome.
+/// The last phase: every partition records the home. In an unreachable member, the bucket stays frozen. That member
+/// accepts no writes to the bucket until it has queried the outcome of the change.
 async fn release_everywhere(write_freezing: &WriteFreezeCoordinator) -> Result<(), ObjectError> {
     let deadline = Instant::now() + LIFT_WAIT;
     loop {
         let Err(error) = write_freezing.end().await else { return Ok(()) };
         if Instant::now() >= deadline {
             let reason = format!(
-                "the change is committed, but a datacenter could not be reached, and refuses the bucket's writes until \
-                 it can reach this one: {error}"
+                "the change is committed, but a datacenter could not be reached. That datacenter refuses the bucket's \
+                 writes until it can reach this datacenter: {error}"
             );
             return Err(ObjectError::unavailable(reason));
         }

@@ -1,7 +1,7 @@
 //! Receives a body: splits it into chunks, appends each durably to a volume, and hashes it in parallel.
 //!
 //! This module does not handle rows. The chunks belong to no object until their row is committed. They are discarded if
-//! the row provably was not committed (retry-under-request-id).
+//! it is certain that the row was not committed (retry-under-request-id).
 //!
 //! Invariants: chunks are in the order of the body. At most `CHUNKS_IN_FLIGHT_MAX` chunks of one body wait for their
 //! append. Each chunk keeps its memory reservation until it is stored. A body fails if it is shorter or longer than
@@ -29,7 +29,7 @@ use crate::md5_lanes::BodyMd5;
 use crate::objects::Inner;
 use crate::{ByteStream, ObjectError};
 
-/// The maximum number of a body's chunks that are being appended while the next chunk is read.
+/// At most this many chunks of a body are being appended while the next chunk is read.
 const CHUNKS_IN_FLIGHT_MAX: usize = 2;
 /// The maximum number of volumes that are tried for one chunk before the write fails.
 const APPEND_ATTEMPTS_MAX: u32 = 4;
@@ -37,8 +37,8 @@ const APPEND_ATTEMPTS_MAX: u32 = 4;
 const CHUNKS_TRACED_MAX: u32 = 4;
 /// The timeout of one append. It also limits the wait for a stalled disk.
 const APPEND_WAIT: Duration = Duration::from_secs(30);
-/// The maximum number of a body's orphan chunks (chunks without a row) that are deleted concurrently. Concurrent
-/// deletes share disk syncs.
+/// At most this many orphan chunks of a body are deleted concurrently. An orphan chunk is a chunk without a row.
+/// Concurrent deletes share disk syncs.
 const DELETES_IN_FLIGHT_MAX: usize = 16;
 /// A body up to this size is appended by the request's own task, because spawning another task costs more than it
 /// saves.
@@ -105,7 +105,7 @@ impl UncommittedChunks {
     async fn settle(&mut self, in_flight_max: usize) -> Result<(), ObjectError> {
         while self.appends.len() > in_flight_max {
             let append = self.appends.front_mut().expect("there are more than in_flight_max");
-            let ended = append.end().await; // pop afterwards, so that `drop` finds it if this is cancelled
+            let ended = append.end().await; // pop later: after a cancellation, `drop` must still find the append
             self.appends.pop_front();
             ended?.append_to(&mut self.chunks, self.whole_length);
         }
@@ -133,9 +133,9 @@ impl Drop for UncommittedChunks {
     }
 }
 
-/// Chunks that a proposal references. If this value is dropped before the outcome is known, as when the client
-/// disconnects, the chunks are not deleted here. If no row references them, the background search for unused needles
-/// deletes them later.
+/// The chunks that a proposal refers to. This value may be dropped before the outcome of the proposal is known, for
+/// example when the client disconnects. The drop does not delete the chunks. If no row references them, the background
+/// search for unused needles deletes them later.
 pub(crate) struct ProposedChunks {
     inner: Inner,
     chunks: Vec<ChunkRef>,
@@ -164,8 +164,8 @@ impl Drop for ProposedChunks {
     }
 }
 
-/// The greatest stamp among the chunks. The clock of the partition's leader must observe it before the leader stamps
-/// the row that refers to these chunks (closed-before-watermark).
+/// The greatest stamp among the chunks. The leader of the partition must advance its clock past this stamp before it
+/// stamps the row that refers to these chunks (closed-before-watermark).
 pub(crate) fn greatest_stamp(chunks: &[ChunkRef]) -> Timestamp {
     chunks.iter().map(|chunk| chunk.stamp).max().unwrap_or(Timestamp::ZERO)
 }
@@ -195,9 +195,9 @@ struct Names {
 }
 
 impl Names {
-    /// Returns the fid for a chunk that is expected to be followed by at least `more` others. `None` means that the
-    /// append chooses the fid itself. This happens for a single chunk, and when allocating fids fails. The append then
-    /// retries the allocation and reports any error.
+    /// Returns the fid for the next chunk. At least `more` further chunks are expected after that chunk. `None` means
+    /// that the append chooses the fid itself. This happens if no fid is reserved and no further chunk is expected. It
+    /// also happens if allocating fids fails, in which case the append retries the allocation and reports any error.
     async fn take(&mut self, inner: &Inner, code: ReplicaCode, more: usize) -> Option<Fid> {
         if self.left == 0 && more == 0 {
             return None;
@@ -262,7 +262,7 @@ pub(crate) async fn store_body(
         let sealed = cipher.clone().map(|cipher| (cipher, index));
         let more = match length {
             Some(length) => (length - size).div_ceil(CHUNK_SIZE_MAX as u64) as usize,
-            // The length is unknown, so guess that as many chunks follow as have been read.
+            // The length is unknown, so guess that about half of the chunks have been read.
             None => index as usize,
         };
         let name = names.take(inner, code, more).await;
@@ -288,7 +288,7 @@ pub(crate) async fn store_body(
         if size < expected {
             return Err(ObjectError::IncompleteBody { expected, received: size });
         }
-        // Read to the end of the stream, because only then does it verify the checksums in trailers.
+        // The stream verifies the checksums in trailers only when it is read to its end.
         if !source.take(1).await?.is_empty() {
             return Err(ObjectError::BodyTooLong { expected });
         }
@@ -298,8 +298,9 @@ pub(crate) async fn store_body(
     Ok(StoredBody { size, md5, chunks })
 }
 
-/// Appends one chunk. If a volume fails, it tries another, a limited number of times. The chunk is encrypted again for
-/// each attempt, because its encryption key depends on the needle's fid. `name` is the fid for the first attempt.
+/// Appends one chunk. If the append fails, another volume is tried, up to `APPEND_ATTEMPTS_MAX` attempts in total. The
+/// chunk is encrypted again for each attempt, because its encryption key depends on the needle's fid. `name` is the fid
+/// for the first attempt.
 async fn append_chunk(
     inner: Inner,
     code: ReplicaCode,
@@ -350,8 +351,8 @@ async fn append_chunk(
 
 fn control_error(error: ControlError) -> ObjectError {
     match error {
-        // The error states what is missing. Retrying does not help until the bucket's code or the machines change
-        // (code-fits-machines).
+        // The error states what is missing. Retrying does not help until the bucket's replica code or the datacenter's
+        // machines change (code-fits-machines).
         ControlError::Placement(error) => {
             ObjectError::InvalidArgument { argument: "replication", reason: error.to_string() }
         }

@@ -6,7 +6,7 @@
 //!
 //! Invariants: a stream delivers exactly the bytes of its range or ends with an error (promise 8 in docs/rules.md). A
 //! piece counts towards the transfer memory limit until the last reference to its bytes is dropped. A large piece is
-//! read only if memory is free at once; otherwise a small piece is read.
+//! read only if its memory can be reserved without waiting; otherwise a small piece is read.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,9 +29,9 @@ use crate::{ByteStream, ObjectError, RemoteError, StreamError};
 
 /// Largest piece of a local chunk.
 const LOCAL_PIECE_SIZE_MAX: u32 = 1 << 20;
-/// The piece size of a local chunk for a reader that was slow. While there are many readers, it applies to every reader
-/// that is not known to be fast. A volume reads and verifies whole blocks, which are larger than this. So the piece is
-/// copied out of its block, and the block is read again for the next piece.
+/// The piece size of a local chunk for a reader that was slow. While there are many readers, this size applies to every
+/// reader that is not known to be fast. A volume reads and verifies whole blocks, which are larger than such a piece.
+/// So the piece is copied out of its block, and the block is read again for the next piece.
 const SLOW_PIECE_SIZE: usize = 16 << 10;
 /// The initial piece size for remote chunks, where each piece costs a round trip.
 const REMOTE_PIECE_SIZE_FIRST: u32 = 256 << 10;
@@ -230,7 +230,7 @@ struct Span {
     start: u64,
     /// The plaintext size of the span's last chunk.
     last_length: u32,
-    /// The part number of the span's first chunk. `index` is the index of that chunk within the part.
+    /// The number of the part that contains the span's first chunk. `index` is the index of that chunk within the part.
     part: u16,
     index: u32,
 }
@@ -309,12 +309,13 @@ impl Pieces {
         self.chunk()?;
         let at = self.range.start;
         let span = self.spans.as_slice().first()?;
-        // Limit the chunk number, because the last chunk can exceed `CHUNK_SIZE_MAX`, as a blob's needle may.
+        // The last chunk can be larger than `CHUNK_SIZE_MAX`, for example if it is the needle of a blob. The division
+        // could then give too high a chunk number, so limit the result.
         let number = ((at - span.start) / CHUNK_SIZE_MAX as u64).min(u64::from(span.chunk.whole_before));
         let is_last = number == u64::from(span.chunk.whole_before);
         let length = if is_last { span.last_length } else { CHUNK_SIZE_MAX as u32 };
         let start = span.start + number * CHUNK_SIZE_MAX as u64;
-        // Both are within the chunk, whose length is a u32.
+        // Both offsets are within the chunk, whose length is a u32.
         let (from, to) = ((at - start) as u32, (self.range.end - start).min(u64::from(length)) as u32);
         let fid = Fid { key: NeedleKey(span.chunk.fid.key.0 + number), ..span.chunk.fid };
         let (next, sealed) = match self.is_sealed {
@@ -332,8 +333,8 @@ impl Pieces {
     }
 }
 
-/// The end of a piece of at most `step` bytes. It is rounded down to a boundary of the blocks that volumes verify,
-/// unless the piece would then be empty.
+/// Returns the end offset of a piece of at most `step` bytes. Volumes verify data in blocks, so the offset is rounded
+/// down to a block boundary, unless the piece would then be empty.
 fn end_of_step(from: u32, step: u32) -> u32 {
     let end = from.saturating_add(step);
     let aligned = end / SMALL_SIZE_MAX as u32 * SMALL_SIZE_MAX as u32;
@@ -423,14 +424,14 @@ impl Inner {
         Ok(Bytes::from_owner(Reserved { bytes, _permit: permit }))
     }
 
-    /// Reads a piece from a replica or mirror of this datacenter, otherwise from another datacenter.
+    /// Reads a piece from a replica or mirror in this datacenter. If that fails, reads it from another datacenter.
     async fn read_bytes(&self, piece: Piece, key: Option<&DataKey>) -> Result<Bytes, ObjectError> {
         let size = piece.size();
         let bytes = match self.replicas.read(piece.fid, piece.range.clone()).await {
             Ok(bytes) => bytes,
             Err(error) => {
-                // The needle has not arrived here yet, or is damaged. Either another copy has it or the client gets an
-                // error (promise 8).
+                // The needle has not arrived here yet, or is damaged. Try another datacenter. If that fails too, the
+                // client gets an error, and never wrong bytes (promise 8 in docs/rules.md).
                 tracing::debug!(fid = ?piece.fid, %error, "reading bytes from another datacenter");
                 Box::pin(self.fetch_piece(&piece)).await?
             }
@@ -519,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn chunk_runs_read_like_single_chunks() {
+    fn a_run_of_chunks_gives_the_same_pieces_as_separate_chunks() {
         let whole = CHUNK_SIZE_MAX as u32;
         for encrypted in [false, true] {
             let key = encrypted.then(|| Arc::new(DataKey::new([1; 32])));

@@ -1,4 +1,4 @@
-//! Changes the metadata of a stored version: its tags, locks, ACL or user metadata. Its bytes, its ETag and its
+//! Changes the metadata of a stored version: its tags, locks, ACL or user metadata. The version's bytes, ETag and
 //! modification time do not change.
 //!
 //! Invariants: a change is one mutation of the key's partition. The gateway checks the client's permission. The index
@@ -11,7 +11,7 @@ use crate::propose::{refusal, unexpected};
 use crate::version::shown_version;
 use crate::{ObjectError, Objects, VersionName};
 
-/// The feature level from which every datacenter supports changing an object's user metadata.
+/// Every datacenter must have at least this feature level before an object's user metadata can be changed.
 const METADATA_LEVEL: FeatureLevel = FeatureLevel(2);
 
 #[derive(Debug, Clone)]

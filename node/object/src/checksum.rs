@@ -1,8 +1,8 @@
 //! The checksums that clients can select. They are computed over a stream of bytes, or combined from the checksums of
 //! parts.
 //!
-//! Invariants: a whole-object checksum that is computed from the checksums of the parts equals the checksum of the
-//! object's bytes.
+//! Invariants: combining the checksums of the parts into a whole-object checksum gives the same value as hashing all
+//! bytes of the object.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/checking-object-integrity.html>
 
@@ -51,7 +51,7 @@ impl Hasher {
     pub fn new(algorithm: ChecksumAlgorithm) -> Self {
         match algorithm {
             ChecksumAlgorithm::Crc32 | ChecksumAlgorithm::Crc32c | ChecksumAlgorithm::Crc64Nvme => {
-                let (crc, length) = crc(algorithm).expect("these are the cyclic ones");
+                let (crc, length) = crc(algorithm).expect("these algorithms are CRCs");
                 Self::Crc(Box::new(Crc::new(crc)), length)
             }
             ChecksumAlgorithm::Md5 => Self::Md5(Md5::new()),
@@ -91,8 +91,8 @@ impl Hasher {
     }
 }
 
-/// Computes the checksum of a body for which the client sent none. The returned stream yields the bytes unchanged, and
-/// the returned hook yields their checksum after the last byte.
+/// Computes the checksum of a body that the client sent without a checksum. The returned stream yields the bytes
+/// unchanged, and the returned hook yields their checksum after the last byte.
 pub fn computed_checksum(algorithm: ChecksumAlgorithm, body: ByteStream) -> (ByteStream, BodyFinish) {
     let hasher = Arc::new(Mutex::new(Hasher::new(algorithm)));
     let feeding = Arc::clone(&hasher);
@@ -106,7 +106,7 @@ pub fn computed_checksum(algorithm: ChecksumAlgorithm, body: ByteStream) -> (Byt
 
 /// Computes an object's checksum from the checksums and byte sizes of its parts, given in order. If `composite` is set,
 /// the result is the checksum of the concatenated part checksums. Otherwise it is the checksum of the object's bytes.
-/// That can be combined from parts only for CRCs, so other algorithms return `None`.
+/// This second kind can be computed from the parts only for CRCs. For other algorithms, the result is then `None`.
 pub(crate) fn of_parts(algorithm: ChecksumAlgorithm, composite: bool, parts: &[(Vec<u8>, u64)]) -> Option<Checksum> {
     if composite {
         let mut hasher = Hasher::new(algorithm);

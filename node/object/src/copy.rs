@@ -51,8 +51,8 @@ pub struct CopyRequest {
     /// encryption. Copying an object onto itself is then allowed.
     pub changes: bool,
     /// Computes the checksum of the copy. With `None`, the copy keeps the source's checksum, with two exceptions. If
-    /// the source has a composite (multipart) checksum, a new one is computed with the same algorithm, because the copy
-    /// has no parts. If the source has no checksum, one is computed with the default algorithm.
+    /// the source has a composite (multipart) checksum, a new checksum is computed with the same algorithm, because the
+    /// copy has no parts. If the source has no checksum, a checksum is computed with the default algorithm.
     pub digest: Option<CopyDigest>,
 }
 
@@ -89,7 +89,8 @@ impl Objects {
     ) -> Result<(PutOutcome, ObjectInfo), ObjectError> {
         let (source, data_key) = self.inner.copy_source(&request.source, source_key.as_ref()).await?;
         let source_id = (&request.source.bucket, &request.source.key);
-        // Copying a named version onto its own key is allowed: this is how S3 clients restore a version.
+        // If the request specifies a source version, a copy onto the same key is allowed. This is how S3 clients
+        // restore a version.
         let itself = source_id == (&request.bucket, &request.key) && request.source.version.is_none();
         if itself && request.metadata == Directive::Copy && !request.changes {
             return Err(ObjectError::CopyOntoItself);

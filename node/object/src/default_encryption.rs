@@ -4,9 +4,10 @@
 //! AES256[ bucket-key] | aws:kms[ bucket-key][ key=KEY_ID]
 //! ```
 //!
-//! Every write path uses the default, not only the S3 gateway, so it is stored in a form that needs no XML.
+//! The default applies to all write paths, not only to the S3 gateway. It is therefore stored in a format that can be
+//! read without an XML parser.
 //!
-//! Invariants: a text that can't be parsed is reported as corruption. It never causes an object to be stored
+//! Invariants: a text that can't be parsed is reported as corruption. Such a text never causes an object to be stored
 //! unencrypted.
 
 use meridian_index::{BucketRow, DocumentKind};

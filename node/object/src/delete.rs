@@ -1,4 +1,4 @@
-//! DELETE of one object, and of many.
+//! Deletes one object, or many objects in one request.
 //!
 //! Invariants: each key is a separate mutation, with its own request id. A delete leaves a tombstone even if there is
 //! no object, because another datacenter's write may be in transit.
@@ -16,7 +16,7 @@ use crate::{ObjectError, Objects, VersionName};
 
 /// The maximum number of keys in one DeleteObjects request, as in S3.
 pub const DELETES_IN_REQUEST_MAX: usize = 1000;
-/// The maximum number of a request's deletes that are proposed concurrently. Concurrent deletes share raft entries.
+/// The maximum number of deletes that one request proposes concurrently. Concurrent deletes share raft entries.
 const DELETES_IN_FLIGHT_MAX: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl Inner {
         let (mode, bucket_id) = (bucket.settings.version_mode(), bucket.id);
         let operation = match version {
             None => Operation::Delete { bucket: bucket_id, key, mode, condition },
-            // The next pass of an import must not restore the version.
+            // `RemoveImported` prevents the next pass of the import from restoring the version.
             Some(version) if is_importing(bucket) && (version == VersionId::Null || version.is_imported()) => {
                 Operation::RemoveImported { bucket: bucket_id, key, version, condition, bypass_governance }
             }

@@ -1,5 +1,5 @@
-//! Selects the key that encrypts an object, from the request and the bucket's default. Each object has its own random
-//! data key, which is stored sealed (encrypted) under the selected key.
+//! Selects the key that protects an object. The choice depends on the request and on the bucket's default encryption.
+//! Each object has its own random data key, which is stored sealed (encrypted) under the selected key.
 //!
 //! ```text
 //! SSE-S3, SSE-KMS   cluster key ── id, version ── key of that version ── seals ── the object's data key
@@ -7,8 +7,8 @@
 //! ```
 //!
 //! `meridian-cipher` encrypts bytes under a data key. The keys that seal data keys for SSE-S3 and SSE-KMS are not
-//! stored. They are derived from the cluster key, the key id and the key's version, so that every datacenter can read
-//! what another one wrote (docs/adr/0060).
+//! stored. Each of them is derived from the cluster key, a KMS key id and the version of that KMS key, so that every
+//! datacenter can read what another one wrote (docs/adr/0060).
 //!
 //! Invariants: a sealed data key is bound to its bucket, object key and encryption method, and can't be unsealed if any
 //! of them differs. A customer's key is neither stored nor logged. A client with a wrong customer key learns only that
@@ -28,7 +28,8 @@ use crate::default_encryption::{DefaultEncryption, DefaultMethod};
 use crate::objects::Inner;
 use crate::{KmsRefusal, ObjectError};
 
-/// The id of the built-in key. It seals the data keys of SSE-S3, and those of SSE-KMS if no key id is given.
+/// The id of the built-in key. This key seals the data keys of SSE-S3. It is also used for SSE-KMS if no key id is
+/// given.
 pub const MANAGED_KEY_ID: &str = "aws/s3";
 const CUSTOMER_KEY_LENGTH: usize = 32;
 
@@ -73,7 +74,7 @@ impl CustomerKey {
     }
 }
 
-/// The encryption of new bytes.
+/// The encryption settings and the data key of a new object or upload.
 #[derive(Debug, Clone)]
 pub(crate) struct NewEncryption {
     pub(crate) encryption: Box<Encryption>,
@@ -82,7 +83,7 @@ pub(crate) struct NewEncryption {
 
 impl NewEncryption {
     /// The ETag of an object whose plaintext has this MD5. As in S3, the ETag is the MD5 for unencrypted objects and
-    /// SSE-S3. For SSE-KMS and SSE-C, it is derived from the MD5 and the data key, and does not reveal the MD5.
+    /// SSE-S3. For SSE-KMS and SSE-C, the ETag is derived from the MD5 and the data key, and does not reveal the MD5.
     pub(crate) fn etag(this: Option<&Self>, md5: [u8; 16]) -> String {
         match this {
             Some(new) if !matches!(new.encryption.method, EncryptionMethod::Managed { .. }) => {
@@ -153,7 +154,7 @@ impl Inner {
     /// Unseals the data key of a stored object. Returns `None` if the object is not encrypted.
     ///
     /// # Errors
-    /// `Refused`: a customer's key that is missing, wrong or unexpected; a disabled key.
+    /// `Refused` if a customer's key is missing, wrong or unexpected, or if the KMS key is disabled.
     pub(crate) fn data_key(
         &self,
         bucket: BucketId,
@@ -226,7 +227,7 @@ impl Inner {
         Ok(Some(Encryption { method, sealed_key }))
     }
 
-    /// The key that opens a sealed data key.
+    /// Returns the key that unseals a sealed data key.
     fn opener(&self, sealed: &[u8], name: &str, version: u32) -> Result<ClusterKey, ObjectError> {
         self.config.kms.check_open(name).map_err(refused)?;
         let cluster_key = key_version(sealed).and_then(|version| self.config.cluster_keys.get(version));
@@ -238,7 +239,7 @@ impl Inner {
     }
 }
 
-/// A version of a named key. It is derived, and so the same in every datacenter.
+/// Derives one version of a named key from the cluster key. The result is the same in every datacenter.
 fn named_key(cluster_key: &ClusterKey, name: &str, version: u32) -> ClusterKey {
     let mut key = cluster_key.derive(Purpose::ObjectKey, &format!("{name}/{version}"));
     let sealer = ClusterKey::new(key);
@@ -254,7 +255,7 @@ pub fn key_name(id: &str) -> &str {
     resource.strip_prefix("key/").unwrap_or(resource)
 }
 
-/// The context that a data key is sealed for. An object key contains no NUL, so that no two objects have the same
+/// The context that a sealed data key is bound to. An object key contains no NUL, so that no two objects have the same
 /// context.
 fn sealing_context(bucket: BucketId, key: &ObjectKey, method: &EncryptionMethod) -> String {
     let (method, context) = match method {

@@ -83,8 +83,8 @@ pub enum ObjectError {
     /// A checksum that the gateway verified during the transfer does not match. Returned by a `BodyFinish` hook.
     #[error("the {algorithm} checksum does not match the body")]
     ChecksumMismatch { algorithm: String },
-    /// An S3 error code with its message. Either this crate refused the request, or the gateway returned the error from
-    /// its `BodyFinish` hook and this crate passes it on unchanged.
+    /// An S3 error code with its message. The error comes from this crate or from the gateway's `BodyFinish` hook. An
+    /// error from the hook is passed on unchanged.
     #[error("{code}: {message}")]
     Refused { code: &'static str, message: String },
     #[error("the body has {received} bytes, but {expected} were announced")]

@@ -10,8 +10,8 @@
 //! nodes send requests to arbitrary addresses (ADR 0215). This module sends nothing; `meridian-events` does.
 //!
 //! Invariants: rule ids are unique in a bucket, because delivery progress is stored under them. A rule can name only
-//! events that Meridian sends. A rule keeps the time when it was added, even when it is edited. Delivery starts from
-//! that time, so a datacenter that receives the rule late misses none of its events.
+//! events that Meridian sends. Each rule stores the time at which it was added, and editing the rule does not change
+//! this time. Delivery starts from that time, so no event is missed if a datacenter receives the rule late.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ pub const EVENT_RULES_MAX: usize = 100;
 const ID_LENGTH_MAX: usize = 255;
 /// Longest prefix or suffix, in bytes (S3).
 const FILTER_LENGTH_MAX: usize = 1024;
-/// A new rule also gets the changes from this many milliseconds before it was added. The clocks of two nodes differ, so
-/// a change that was made after the rule can have an earlier stamp.
+/// A new rule also applies to changes that are stamped up to this many milliseconds before the rule was added. The
+/// clocks of two nodes differ, so a change can have such a stamp although it was made after the rule was added.
 const START_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT;
 const VERSION: u32 = 1;
 const ARGUMENT: &str = "event rule";
@@ -246,14 +246,14 @@ impl Objects {
             return Ok(());
         }
         if rules.len() > EVENT_RULES_MAX {
-            return Err(invalid(format!("a bucket has at most {EVENT_RULES_MAX} of them")));
+            return Err(invalid(format!("a bucket has at most {EVENT_RULES_MAX} event rules")));
         }
         let mut ids = BTreeSet::new();
         for rule in rules {
             let checked = rule.check(&self.inner.config.webhooks);
             let checked = checked.and_then(|()| match ids.insert(rule.id.as_str()) {
                 true => Ok(()),
-                false => Err("another one has the same id".to_owned()),
+                false => Err("another rule has the same id".to_owned()),
             });
             checked.map_err(|reason| invalid(format!("{:?}: {reason}", rule.id)))?;
         }
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_keeps_its_time_when_others_or_itself_change() {
+    fn editing_the_rules_keeps_the_time_at_which_each_was_added() {
         let at =
             |id: &str, added_unix_ms| EventRule { id: id.to_owned(), added_unix_ms, ..rule(&["s3:ObjectAcl:Put"]) };
         let mut rules = [at("one", 0), at("two", 9)];

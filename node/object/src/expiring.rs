@@ -38,8 +38,8 @@ impl Objects {
     /// Marks the bucket if the new object has a time to live. The object can be a file written with `ttl=`, a copy of
     /// such a file, or an object on which an S3 client has set the expiry metadata.
     ///
-    /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    /// # Errors `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs a release
+    /// that does not delete expired objects.
     pub(crate) async fn mark_if_expiring(
         &self,
         bucket: &BucketRow,

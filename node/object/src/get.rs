@@ -56,8 +56,8 @@ impl Objects {
     }
 
     /// Like `get_with_key`, but calls `describe` with the object's metadata before any data is read. If `describe`
-    /// returns `None`, this returns `None` too. Otherwise its value is returned with the object. `bucket` is the row
-    /// that the request was authorised on.
+    /// returns `None`, this returns `None` too. Otherwise the result of `describe` is returned with the object.
+    /// `bucket` is the bucket row that was used to authorise the request.
     ///
     /// # Errors
     /// Those of `get_with_key`.

@@ -1,6 +1,6 @@
 //! HEAD: the metadata of an object.
 //!
-//! Invariants: the result is that of a GET of the same request, without the bytes.
+//! Invariants: HEAD returns the same result as a GET with the same parameters, but without the object's bytes.
 
 use std::ops::Range;
 
@@ -40,7 +40,7 @@ impl Objects {
     /// HEAD for internal use, such as checking the owner. It needs no SSE-C key, even for an encrypted object.
     ///
     /// # Errors
-    /// Those of `get` that don't concern bytes.
+    /// The errors of `get`, except for errors in reading the object's bytes.
     pub async fn head(&self, request: GetRequest) -> Result<HeadOutcome, ObjectError> {
         let bucket = self.inner.bucket_row(&request.bucket).await?;
         let mut row = self.inner.row_in(&bucket, &request.key, request.version.as_ref()).await?;
@@ -51,7 +51,7 @@ impl Objects {
     /// HEAD for clients. An SSE-C object requires its customer key.
     ///
     /// # Errors
-    /// Those of `get` that don't concern bytes.
+    /// The errors of `get`, except for errors in reading the object's bytes.
     pub async fn head_with_key(
         &self,
         request: GetRequest,

@@ -41,7 +41,7 @@ pub struct Identity {
     /// The canonical id of the account that owns what the user creates.
     pub account: String,
     pub admin: bool,
-    /// Its IAM path within the account, with slashes at both ends; empty for users created by the administrator.
+    /// The user's IAM path within the account, with slashes at both ends; empty for users created by the administrator.
     pub path: String,
     /// The policy documents that apply to the user: its inline policies, its attached policies, and the policies of its
     /// groups.
@@ -83,7 +83,7 @@ impl Identity {
         !self.path.is_empty()
     }
 
-    /// Its ARN in policies and IAM responses.
+    /// The user's ARN in policies and IAM responses.
     pub fn arn(&self) -> String {
         if let Some(session) = &self.role_session {
             return format!("arn:aws:sts::{}:assumed-role/{}/{session}", self.account, self.name);
@@ -101,7 +101,7 @@ pub fn policy_arn(row: &UserRow) -> String {
     format!("arn:aws:iam::{}:policy{}{}", row.account(), row.profile.path, row.profile.display_name)
 }
 
-/// The holder of an access key that is currently valid.
+/// The user and the secret of a currently valid access key.
 #[derive(Debug, Clone)]
 pub struct KeyHolder {
     pub identity: Arc<Identity>,
@@ -127,7 +127,7 @@ struct UserDirectory {
 
 #[derive(Default)]
 struct Remembered {
-    /// The catalog's count of changes that these entries are valid for.
+    /// The catalog's count of changes when these entries were cached. They are valid until that count changes.
     changes: u64,
     keys: HashMap<String, KeyHolder>,
     people: Option<Arc<UserDirectory>>,
@@ -183,7 +183,7 @@ impl Objects {
     /// A user with all policies that apply to it.
     ///
     /// # Errors
-    /// `UserRefused` if there is none of this name; `Unavailable`, `Storage`.
+    /// `UserRefused` if there is no user with this name; `Unavailable`, `Storage`.
     pub async fn explained_user(&self, name: &str) -> Result<ExplainedUser, ObjectError> {
         if name == ADMINISTRATOR {
             return Ok(ExplainedUser { identity: Arc::new(Identity::administrator()), policies: Vec::new() });
@@ -202,8 +202,8 @@ impl Objects {
         Ok(self.inner.people()?.by_id.get(id).cloned())
     }
 
-    /// All principals that a policy can name: active users, and roles as seen by a session that assumed them. Their
-    /// `policies` are left empty.
+    /// All principals that a policy can name: active users and roles. Each role is represented as a session of that
+    /// role. The field `policies` is left empty.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
@@ -319,8 +319,8 @@ fn with_policies(user: UserRow, policies: Vec<Arc<str>>) -> Identity {
     }
 }
 
-/// The documents of a user's or role's policies, including attached ones and those of groups, each with its name. An
-/// attached policy that does not exist has no effect.
+/// Returns the name and the document of each policy of a user or role. This includes attached policies and the policies
+/// of the user's groups. An attached policy that does not exist has no effect.
 fn documents(view: &impl KvRead, row: &UserRow) -> Result<Vec<(String, Arc<str>)>, ObjectError> {
     let policy = |name: &str, text: &str| (format!("policy {name}"), Arc::from(text));
     let of_group = |group: &str, name: &str, text: &str| (format!("policy {name} of group {group}"), Arc::from(text));

@@ -25,7 +25,8 @@ use crate::{BodyFinish, ByteStream, ObjectError, Objects, RequestedEncryption, V
 /// The feature level from which all datacenters understand imports.
 const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
 
-/// The preferred position of an imported version among the rows of its key. Another version may already occupy it.
+/// The preferred position of an imported version among the rows of its key. Another version may already occupy that
+/// position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportedSlot {
     /// The version's id at the source is `null`, or the source has no versions.
@@ -50,7 +51,8 @@ pub struct ImportedVersion {
     pub slot: ImportedSlot,
     /// When it was last modified at the source, in milliseconds since 1970.
     pub modified_ms: u64,
-    /// The version id at the source. It is `None` if that id is `null` or has the same format as Meridian's own ids.
+    /// The version id at the source. The field is `None` if the source's id is `null` or has the same format as
+    /// Meridian's own ids.
     pub version_id: Option<String>,
     /// `None`: a delete marker.
     pub body: Option<ImportedBody>,
@@ -60,7 +62,7 @@ pub struct ImportedVersion {
 pub struct ImportedBody {
     pub attributes: Attributes,
     pub bytes: ByteStream,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
     /// The ETag at the source, without quotes. It is stored unchanged.
     pub etag: String,
@@ -115,8 +117,9 @@ impl Objects {
         };
         let (partition, seen) = (inner.partition(bucket.id, &key), greatest_stamp(&chunks));
         let proposed_chunks = ProposedChunks::new(inner, chunks);
-        // The import may have ended during the transfer. The delete markers that record clients' deletes are removed
-        // when an import ends, so this write could bring back a deleted object.
+        // The import may have ended during the transfer. During an import, delete markers record which objects clients
+        // have deleted. These markers are removed when the import ends, so a later write by the import could bring back
+        // a deleted object.
         if !inner.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
             proposed_chunks.discard();
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
@@ -148,13 +151,13 @@ impl Objects {
             proposed_chunks.discard();
         }
         if outcome.is_ok() && self.free_row(bucket, row).await?.is_some() {
-            return Err(ObjectError::unavailable("another version got the same place at the same time"));
+            return Err(ObjectError::unavailable("a concurrent write stored another version at this position"));
         }
         outcome
     }
 
     /// The id of the row in which a version will be stored. `None` if the version is here already, or if an import must
-    /// not change its row. Callers also check this before they fetch the version's bytes.
+    /// not change its row. Callers also use this function before they fetch the version's bytes.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -178,9 +181,9 @@ impl Objects {
         let named = |row: &ObjectVersion| row.original.as_ref().and_then(|original| original.version_id.clone());
         let is_here = match version_id {
             Some(id) => taken.iter().any(|row| named(row).as_deref() == Some(id)),
-            // A version without an id is recognised by its ETag. It may be at its preferred position, or at a later one
-            // if that position was occupied. A tombstone at the preferred position means that a client has deleted the
-            // version.
+            // A version without an id is recognised by its ETag. The version may be stored at its preferred position.
+            // If another version occupied that position, it may be stored at a later position. A tombstone at the
+            // preferred position means that a client has deleted the version.
             None => taken.iter().any(|row| match row.version {
                 VersionId::Stamp(place) if row.kind == VersionKind::Tombstone => {
                     place == imported_place(modified_ms, rank)
@@ -211,8 +214,8 @@ impl Objects {
         queries::removed_imports(&view, bucket.id, key).map_err(index_error)
     }
 
-    /// Removes an imported version because the source no longer has it. Returns `false` if it stays, because a client
-    /// has changed it here.
+    /// Removes an imported version because the source no longer has it. If a client has changed the version here, the
+    /// version is kept and the result is `false`.
     ///
     /// # Errors
     /// `Locked` for a retention under COMPLIANCE, `Unavailable`.
@@ -244,8 +247,8 @@ impl Objects {
         self.withdraw(bucket, key, &row).await.map(drop)
     }
 
-    /// Removes a version, unless it has changed since it was read. A concurrent client write in another datacenter also
-    /// wins over this removal.
+    /// Removes a version, unless it has changed since it was read. If a client writes the version concurrently in
+    /// another datacenter, that write wins over this removal.
     async fn withdraw(&self, bucket: &BucketRow, key: &ObjectKey, row: &ObjectVersion) -> Result<bool, ObjectError> {
         let (version, stamp) = (row.version, row.stamp);
         let operation = Operation::Withdraw { bucket: bucket.id, key: key.clone(), version, stamp };
@@ -262,8 +265,8 @@ impl Objects {
         self.inner.meta.serving(PartitionId::CATALOG)
     }
 
-    /// Whether every datacenter has applied the last change of a bucket's import document. Until then, a gateway that
-    /// does not know of the import could delete objects that the import later restores.
+    /// Whether every datacenter has applied the last change of a bucket's import document. Until then, a gateway may
+    /// not know of the import. If that gateway deleted an object, the import could later restore the object.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -277,8 +280,8 @@ impl Objects {
         Ok(stable.meta >= change.stamp.timestamp)
     }
 
-    /// Sets the import document of a bucket; `None` ends the import. `import` is the secret key of the source and a
-    /// text that describes the import. The document stores the sealed secret, followed by the text.
+    /// Sets the import document of a bucket. The argument `import` is a pair: the secret key of the source, and a text
+    /// that describes the import. `None` ends the import. The document stores the sealed secret, followed by the text.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
@@ -294,8 +297,8 @@ impl Objects {
     }
 
     /// Changes the text that `set_import` stored, and also the secret if a new one is given. `revise` gets the current
-    /// text, and returns `None` to change nothing. Returns whether the document was changed. An import that has ended
-    /// meanwhile is not restarted.
+    /// text, and returns the new text or `None` to change nothing. This function returns whether the document was
+    /// changed. An import that has ended meanwhile is not restarted.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`.
@@ -334,7 +337,7 @@ impl Objects {
         Ok(Some((secret, text)))
     }
 
-    /// Reseals the secret keys of import sources that are sealed under this version of the cluster key.
+    /// Reseals the secret key of each import source, if that secret is sealed under this version of the cluster key.
     pub(crate) async fn reseal_imports(&self, version: u32) -> Result<(), ObjectError> {
         for row in self.list_buckets().await?.iter().filter(|row| is_sealed_under(row, version)) {
             if let Some((secret, text)) = self.import_of(row)? {
@@ -366,8 +369,8 @@ pub(crate) fn is_sealed_under(bucket: &BucketRow, version: u32) -> bool {
     sealed.is_some_and(|sealed| key_version(&sealed) == Ok(version))
 }
 
-/// The id of a version at its source, if clients can use it here. An id with the same format as Meridian's own ids is
-/// dropped, because it would name another version (ADR 0158).
+/// Returns the source's version id if clients can use that id in Meridian. An id with the same format as Meridian's own
+/// ids is dropped, because it would name another version (ADR 0158).
 fn kept_id(id: &str) -> Option<String> {
     match id.parse() {
         Ok(VersionName::Original(id)) => Some(id),

@@ -1,12 +1,12 @@
-//! Gathers the bytes of an incoming body into chunks; the memory reserved grows with what arrives.
+//! Gathers the bytes of an incoming body into chunks. The memory reservation grows as bytes arrive.
 //!
-//! A chunk starts with a small memory reservation. Once the received bytes fill it, memory for the whole chunk is
-//! reserved. When memory is short, only fast clients get or keep the large reservation. Data of slower clients is
-//! gathered on disk (`spool`), and needs memory only when the chunk is complete.
+//! A chunk starts with a small memory reservation. Once the received bytes fill that reservation, memory for the whole
+//! chunk is reserved. When memory is short, only fast clients get or keep the large reservation. Data of slower clients
+//! is gathered on disk (`spool`), and needs memory only when the chunk is complete.
 //!
 //! Invariants: no memory is held before the first byte of a chunk has arrived. A body that waits for memory holds at
-//! most a small reservation, so bodies can't deadlock. A chunk has the same bytes whether it was gathered in memory or
-//! on disk.
+//! most a small reservation, so bodies can't deadlock while they wait for each other's memory. A chunk has the same
+//! bytes whether it was gathered in memory or on disk.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub(crate) struct Incoming {
     ended: bool,
     /// The MD5 of all bytes read so far; `None` if the caller does not need it.
     md5: Option<BodyMd5>,
-    /// How many copies of each byte are in memory until it is stored.
+    /// How many copies of each byte are held in memory before the byte is stored.
     copies: usize,
 }
 
@@ -124,7 +124,7 @@ impl Incoming {
     }
 
     /// The memory for `size` bytes of a chunk, including the buffer of the MD5 hasher. The authentication tags of
-    /// encrypted chunks are not counted (0.02 %).
+    /// encrypted chunks add 0.02 % and are not counted.
     fn cost(&self, size: usize) -> usize {
         self.copies * size + self.md5.as_ref().map_or(0, |_| size.min(UNHASHED_SIZE_MAX))
     }

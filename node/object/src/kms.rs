@@ -1,7 +1,7 @@
 //! The interface to the list of named encryption keys for SSE-KMS.
 //!
-//! The list contains no key material. A key's versions are derived from the cluster key (`encryption`), so a node with
-//! an outdated list can still read objects.
+//! The list contains no key material. A key's versions are derived from the cluster key (see the module `encryption`),
+//! so a node with an outdated list can still read objects.
 //!
 //! Invariants: a key that is not in the list can't be used to encrypt (seal) new data. Such a key can still decrypt
 //! existing data. Decryption is refused only if the list marks the key as disabled.

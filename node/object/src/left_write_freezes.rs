@@ -1,16 +1,16 @@
-//! Lifts write freezes that were left behind (freeze-bucket-everywhere). This happens when their coordinator fails, or
-//! can't reach the frozen partitions to lift the freezes itself.
+//! Lifts write freezes that were left behind (freeze-bucket-everywhere).
 //!
 //! A write freeze blocks a bucket's writes during an attempt, which is one try to delete the bucket or to move its
-//! home. The node that runs the attempt is its coordinator.
+//! home. The node that runs the attempt is the coordinator. A freeze is left behind when the coordinator fails, or
+//! can't reach the frozen partition to lift the freeze.
 //!
 //! Each node checks the freezes periodically. A node aborts the attempts that it started but no longer runs, for
-//! example because it has restarted. The catalog's leader also aborts attempts of other nodes that have lasted for
-//! `ABANDONED_AFTER`. An attempt can commit only while it holds its write freeze in the catalog, so lifting that freeze
-//! aborts it. The leader of a frozen partition queries the attempt's datacenter for the outcome, and lifts the freeze
-//! when the attempt is over. So a partition needs no notification from the coordinator to lift a freeze, and does not
-//! rely on clocks. The write freezes of a deleted bucket are permanent: the partition records this once, and later
-//! rounds skip them.
+//! example because it has restarted. The catalog's leader also aborts another node's attempt once that attempt has
+//! lasted for `ABANDONED_AFTER`. An attempt can commit only while it holds its write freeze in the catalog, so lifting
+//! that freeze aborts the attempt. The leader of a frozen partition queries the attempt's datacenter for the outcome,
+//! and lifts the freeze when the attempt is over. So a partition needs no notification from the coordinator to lift a
+//! freeze, and does not rely on clocks. The write freezes of a deleted bucket are permanent: the partition records this
+//! once, and later rounds skip them.
 //!
 //! Invariants: a write freeze is lifted only after the coordinating datacenter's catalog has reported the outcome.
 //! While that catalog is unreachable the freeze stays, because the change may have been committed. Each periodic check
@@ -33,8 +33,8 @@ use crate::{ObjectError, Objects};
 
 /// The time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
-/// An attempt of another node that is undecided for this long counts as abandoned. If it is still running, its commit
-/// is refused.
+/// Another node's attempt counts as abandoned after it has been undecided for this long. If the attempt is in fact
+/// still running, its commit is refused.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 /// The maximum number of write freezes that one round checks in a partition. Permanent ones are not counted.
 const PAGE_WRITE_FREEZES: usize = 512;
@@ -43,7 +43,7 @@ const PAGE_WRITE_FREEZES: usize = 512;
 #[derive(Default)]
 struct Standing {
     attempts: BTreeMap<(BucketId, WriteFreezeAttempt), Vec<PartitionId>>,
-    /// Deleted buckets, whose write freezes are not marked as permanent yet.
+    /// Deleted buckets whose write freezes are not marked as permanent yet.
     deleted: BTreeMap<PartitionId, Vec<BucketId>>,
 }
 
@@ -68,8 +68,8 @@ impl Objects {
 /// State that is kept between rounds.
 #[derive(Default)]
 struct Rounds {
-    /// For each undecided attempt of another node, the time when this node first saw it. Only the catalog's leader
-    /// tracks this.
+    /// The undecided attempts of other nodes, each with the time when this node first saw the attempt. Only the
+    /// catalog's leader tracks this.
     undecided: BTreeMap<(BucketId, WriteFreezeAttempt), Instant>,
     /// The bucket after which each partition's next page starts.
     after: BTreeMap<PartitionId, BucketId>,
@@ -84,7 +84,7 @@ impl Rounds {
                 for (bucket, attempt) in abandoned {
                     // Without the catalog's write freeze the attempt can't commit any more.
                     match inner.meta.write_freeze(PartitionId::CATALOG, bucket, attempt, false).await {
-                        Ok(()) => tracing::info!(%bucket, "a deletion or move that lost its coordinator is aborted"),
+                        Ok(()) => tracing::info!(%bucket, "aborted a deletion or move that lost its coordinator"),
                         Err(error) => failed(meta_error(error)),
                     }
                 }
@@ -111,7 +111,8 @@ impl Rounds {
         }
     }
 
-    /// Attempts of this datacenter that hold the catalog's write freeze and whose coordinator is gone.
+    /// Returns this datacenter's abandoned attempts. Such an attempt still holds the catalog's write freeze, but has
+    /// lost its coordinator.
     fn abandoned(&mut self, inner: &Inner) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, ObjectError> {
         let (node, now, leads) = (inner.control.node(), Instant::now(), inner.meta.serving(PartitionId::CATALOG));
         let before = std::mem::take(&mut self.undecided);
@@ -187,7 +188,7 @@ async fn settle(
     tracing::info!(
         %bucket,
         datacenter = %attempt.datacenter,
-        "the write freeze of a deletion or move that has ended is lifted"
+        "lifted the write freeze of a finished deletion or move"
     );
     Ok(())
 }

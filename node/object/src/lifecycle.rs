@@ -1,13 +1,14 @@
-//! Lifecycle rules: which objects a bucket's owner wants to be deleted, and when. This module defines the rules. `walk`
-//! evaluates them for the versions of a key, without I/O. `worker` reads the rows and performs the resulting actions.
+//! Lifecycle rules: which objects a bucket's owner wants to be deleted, and when. This module defines the rules. The
+//! module `walk` evaluates them for the versions of a key, without I/O. The module `worker` reads the rows and performs
+//! the resulting actions.
 //!
-//! A version is expired by the datacenter that wrote it. Another datacenter expires it only when it is overdue by
-//! `Clock::grace_ms`. So an expiry leaves one delete marker instead of one per datacenter, and versions still expire
-//! when a datacenter is lost.
+//! A version is expired by the datacenter that wrote it. Another datacenter expires the version only when the expiry is
+//! overdue by `Clock::grace_ms`. So an expiry leaves one delete marker instead of one per datacenter, and versions
+//! still expire when a datacenter is lost.
 //!
-//! Invariants: each action carries the stamp of the version that it was decided for, and is refused if a newer version
-//! was written since. If a walk begins in the middle of a key's versions, it takes no action on the first version that
-//! it sees, because it does not know when that version became noncurrent.
+//! Invariants: each action carries the stamp of the version that was evaluated. The action is refused if a newer
+//! version has been written since the evaluation. If a walk begins in the middle of a key's versions, it takes no
+//! action on the first version that it sees, because it does not know when that version became noncurrent.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
 
@@ -70,21 +71,22 @@ impl LifecycleFilter {
             && self.size_below.is_none_or(|below| size < below)
     }
 
-    /// Whether it has conditions other than a prefix; such a rule does not apply to delete markers.
+    /// Whether the filter has conditions other than a prefix. A rule with such a filter does not apply to delete
+    /// markers.
     fn needs_object(&self) -> bool {
         !self.tags.is_empty() || self.size_above.is_some() || self.size_below.is_some()
     }
 }
 
 /// The due time of an action that happens `days` after `from_unix_ms`. `day_ms` is the length of a day, which tests
-/// shorten. If it is `DAY_MS`, the time is rounded up to midnight UTC, as in S3.
+/// shorten. If `day_ms` equals `DAY_MS`, the due time is rounded up to midnight UTC, as in S3.
 pub fn due_unix_ms(from_unix_ms: u64, days: u32, day_ms: u64) -> u64 {
     let due = from_unix_ms.saturating_add(u64::from(days).saturating_mul(day_ms));
     if day_ms == DAY_MS { due.div_ceil(DAY_MS).saturating_mul(DAY_MS) } else { due }
 }
 
-/// Returns the earliest time at which the current version of a key expires, and the id of the rule that causes it. This
-/// always uses 24-hour days.
+/// Returns the earliest time at which the current version of a key expires, and the id of the rule that sets this time.
+/// The calculation always uses 24-hour days.
 pub fn expiry_of<'r>(
     rules: &'r [LifecycleRule],
     key: &str,

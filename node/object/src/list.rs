@@ -1,8 +1,8 @@
 //! LIST: merges the ordered pages of the partitions into one.
 //!
 //! Invariants: for every page, each partition is read at a raft read index that is taken after the request arrived. If
-//! any partition can't be read, the whole page fails (listing-complete-or-error). The views of one page do not change
-//! while it is merged.
+//! any partition can't be read, the whole page fails (listing-complete-or-error). Each partition is read through a view
+//! that does not change while the page is merged.
 
 use futures::FutureExt;
 use futures::future::try_join_all;
@@ -24,8 +24,8 @@ pub struct ListRequest {
     pub delimiter: Option<String>,
     /// Only keys and common prefixes that sort after this value are listed.
     pub after: Option<String>,
-    /// The maximum number of entries and common prefixes together. It is capped at `LIST_PAGE_MAX`. 0 gives an empty
-    /// page that is not truncated.
+    /// The maximum number of entries and common prefixes together. It is capped at `LIST_PAGE_MAX`. A limit of 0 gives
+    /// an empty page that is not truncated.
     pub limit: usize,
 }
 

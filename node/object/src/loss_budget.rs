@@ -1,10 +1,11 @@
-//! Enforces a bucket's loss budget (`loss-within-budget`): the time span of recent writes that may be lost with this
-//! datacenter. A write is acknowledged at once while the lag of at least one other datacenter is within the budget. If
-//! not all other datacenters store the write's bytes, the lag of every one of them must be within the budget. If the
-//! budget is exceeded, the write waits until another datacenter has both its log entry and its bytes.
+//! Enforces a bucket's loss budget (`loss-within-budget`). The budget is the time span of recent writes that may be
+//! lost if this datacenter is destroyed. A write is acknowledged at once while the replication lag is within the
+//! budget. If every other datacenter mirrors the write's bytes, the smallest lag of all other datacenters is compared
+//! with the budget. Otherwise the greatest lag is compared. If the budget is exceeded, the write waits until another
+//! datacenter has both the log entry and the bytes.
 //!
-//! `meridian_replicator::LossBudget` is consulted twice. The first check is when a write arrives, so that a write that
-//! would be refused transfers no bytes. The second is when the write is durable here.
+//! `meridian_replicator::LossBudget` is consulted twice. The first check runs when a write arrives, so that the write
+//! can be refused before its bytes are transferred. The second check runs when the write is durable here.
 //!
 //! Invariants: the second check, after the commit, decides the response. A write that fails this check is kept, and its
 //! error response says so. At most `REMOTE_WAITS_MAX` writes wait at once.
@@ -20,10 +21,10 @@ use crate::ack::Written;
 use crate::objects::Inner;
 use crate::{ObjectError, Objects, RemoteError};
 
-/// From this level on every datacenter understands the loss budget of a bucket.
+/// The feature level from which all datacenters understand loss budgets.
 const LOSS_BUDGET_LEVEL: FeatureLevel = FeatureLevel(2);
-/// The smallest budget. With a smaller one most writes would wait, because other datacenters report their progress only
-/// about once a second.
+/// The smallest budget. With a smaller budget, most writes would wait, because other datacenters report their progress
+/// only about once a second.
 const MAX_LOSS_MS_MIN: u64 = 1_000;
 const ARGUMENT: &str = "max-loss";
 
@@ -34,8 +35,8 @@ pub enum BudgetEvent {
     Waited,
     /// The write was refused, or its response was an error.
     Refused,
-    /// The budget was used up and no other datacenter had the write, but it was acknowledged because the budget's
-    /// `when_unreachable` is `Accept`.
+    /// The budget was used up, and no other datacenter had the write. The write was still acknowledged, because the
+    /// budget's `when_unreachable` is `Accept`.
     Uncovered,
 }
 
@@ -73,7 +74,9 @@ impl Objects {
         let bucket = self.inner.bucket_row_linearizable(name).await?;
         if let Some(budget) = budget {
             if budget.max_loss_ms < MAX_LOSS_MS_MIN {
-                return Err(refused("write at least 1s; with the header x-meridian-ack: remote nothing is lost"));
+                return Err(refused(
+                    "must be at least 1s; to lose no writes, send the header `x-meridian-ack: remote`",
+                ));
             }
             if self.inner.code_of(&bucket).other_datacenters() == 0 {
                 return Err(refused("the bucket's replica code keeps no copy in another datacenter: change it first"));
@@ -98,7 +101,7 @@ impl Objects {
     ) -> Result<(), ObjectError> {
         let inner = &self.inner;
         let copied = match inner.acknowledgement(budget, inner.copies_of(written)) {
-            // The reported lag says nothing about bytes without a mirror, so such a write is never within the budget.
+            // The reported lag covers only mirrored bytes. A write with unmirrored bytes is never within the budget.
             Acknowledgement::Now if !inner.is_kept_here_alone(&written.volumes) => return Ok(()),
             Acknowledgement::Now | Acknowledgement::WithCopy => inner.await_one_copy(through, written).await,
             Acknowledgement::Unreachable => Err(unreachable("no other datacenter responds")),
@@ -127,15 +130,15 @@ impl Inner {
     }
 
     /// The number of other datacenters that store all bytes of a write. The parts of an upload may have been stored
-    /// under a replica code that differs from the bucket's current one.
+    /// under a replica code that differs from the bucket's current code.
     fn copies_of(&self, written: &Written) -> u8 {
         let records = written.volumes.iter().filter_map(|volume| self.control.volume(*volume));
         let fewest = records.map(|record| u8::try_from(record.mirrors.len()).unwrap_or(u8::MAX)).min();
         fewest.map_or(written.copies, |fewest| fewest.min(written.copies))
     }
 
-    /// The first check, when a write arrives. Records the bucket's budget in the request's trace for the second check,
-    /// and refuses the write if it is already clear that it can't be acknowledged.
+    /// The first check, when a write arrives. Records the bucket's budget in the request's trace for the second check.
+    /// Refuses the write at once if the budget already rules out an acknowledgement.
     ///
     /// # Errors
     /// `Unavailable`, with advice for the operator.
@@ -164,12 +167,12 @@ impl Inner {
     /// waits for every datacenter that stores some.
     async fn await_one_copy(&self, through: Timestamp, written: &Written) -> Result<(), RemoteError> {
         if written.unstamped {
-            return Err(unreachable("its log position could not be read"));
+            return Err(unreachable("the write's log position could not be read"));
         }
         if self.is_kept_here_alone(&written.volumes) {
             return Err(unreachable("some of its data has a replica code with no remote copy"));
         }
-        // The wait for a slot is bounded, because the writes ahead of this one have a time limit.
+        // The wait for the semaphore is bounded, because each write that holds a permit has a time limit.
         let _place = self.remote_waits.acquire().await;
         let Some(holders) = self.holders(&written.volumes).filter(|_| !written.everywhere) else {
             let others = self.buckets.others_count();

@@ -1,14 +1,15 @@
 //! Computes the MD5 of several bodies at once. Each body uses one lane of the processor's vector registers.
 //!
-//! The MD5 of one body is sequential and limited to about 0.6 GB per second, and S3 requires one for every object.
-//! Eight bodies in parallel take little longer than one. So a single thread hashes all large bodies while they arrive.
-//! Each body is passed to the thread in pieces. To fill the lanes, the thread waits until it has pieces of as many
-//! bodies as it recently hashed together, eight at most. It starts earlier if a body can't continue until its piece is
-//! hashed. The thread hashes in steps of `STEP_SIZE`, and adds newly arrived pieces between two steps.
+//! S3 requires an MD5 for every object. Hashing a single body is sequential, and limited to about 0.6 GB per second.
+//! Hashing eight bodies in parallel takes only slightly longer than hashing one body. So a single thread hashes all
+//! large bodies while they arrive. Each body is passed to the thread in pieces. To fill the lanes, the thread waits for
+//! pieces of several bodies. It expects as many bodies as it recently hashed together, but at most eight. The thread
+//! stops waiting if a body can't continue until its piece is hashed. The thread hashes in steps of `STEP_SIZE`, and
+//! adds newly arrived pieces between two steps.
 //!
-//! Invariants: a body is hashed in order, because the thread has only one piece of it at a time. The digests equal
-//! those of `Md5` (tested against that implementation). At most `QUEUE_MAX` pieces wait for the thread, and at most
-//! `UNHASHED_SIZE_MAX` bytes of one body are buffered for it.
+//! Invariants: a body is hashed in order, because the thread has only one piece of each body at a time. The digests
+//! equal those of `Md5` (tested against that implementation). At most `QUEUE_MAX` pieces wait for the thread, and at
+//! most `UNHASHED_SIZE_MAX` bytes of one body are buffered for it.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::OnceLock;
@@ -28,7 +29,7 @@ const LANES_MAX: usize = 16;
 const LANES_HALF: usize = 8;
 /// The number of bytes of each body that one step hashes. New pieces can join only between steps.
 const STEP_SIZE: usize = 64 << 10;
-/// The most pieces that wait for a lane; further ones wait for room in the queue.
+/// The maximum number of pieces in the thread's queue. When the queue is full, senders wait.
 const QUEUE_MAX: usize = 256;
 
 /// Up to this size, hashing costs less than passing the data to another thread.
@@ -84,7 +85,7 @@ impl BodyMd5 {
         Ok(())
     }
 
-    /// Hashes everything that has arrived, so that no bytes are held.
+    /// Hashes everything that has arrived, so that no bytes remain buffered.
     ///
     /// # Errors
     /// As `update`.
@@ -106,7 +107,7 @@ impl BodyMd5 {
         Ok(self.here().await?.finalize())
     }
 
-    /// Whether the thread still has the state.
+    /// Whether the thread is still hashing a piece of this body.
     fn is_away(&mut self) -> Result<bool, ObjectError> {
         if let Hashed::Away(result) = &mut self.state {
             match result.try_recv() {
@@ -142,7 +143,8 @@ impl BodyMd5 {
 }
 
 impl Drop for BodyMd5 {
-    /// If the client has disconnected, makes the thread finish its piece without waiting for other bodies.
+    /// A body is dropped early when its client disconnects. If the thread still has a piece of this body, the thread
+    /// must then finish that piece without waiting for other bodies.
     fn drop(&mut self) {
         if let Hashed::Away(_) = self.state
             && let Ok(queue) = queue()
@@ -226,7 +228,8 @@ fn run(mut messages: mpsc::Receiver<Message>) {
     }
 }
 
-/// Hashes the next blocks of all lanes, completes the finished ones and returns the others.
+/// Hashes the next blocks of all lanes, and returns the pieces that are not finished yet. The hash state of each
+/// finished piece is sent back to its body.
 fn step(engine: Md5Many, lanes: Vec<Piece>) -> Vec<Piece> {
     let mut running = Vec::with_capacity(LANES_MAX);
     let mut size = STEP_SIZE;

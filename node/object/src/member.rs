@@ -2,7 +2,7 @@
 //! and own no resources themselves.
 //!
 //! The gateway checks permissions and handles IAM's formats. Invariants: a member's row is stored under its unique id,
-//! which is never reused. Its name is unique among the account's members of the same kind, ignoring case. That
+//! which is never reused. The member's name is unique among the account's members of the same kind, ignoring case. That
 //! uniqueness is checked only against the rows that this datacenter has.
 
 use meridian_index::{MemberKind, Profile, UserChange, UserRow, queries};

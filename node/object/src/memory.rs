@@ -14,10 +14,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::ObjectError;
 
-/// The most memory held for a client that has not proved to be fast, in bytes. It equals the size of the blocks in
-/// which a volume verifies a large needle.
+/// The most memory held for a client that has not proved to be fast, in bytes. A volume verifies a large needle in
+/// blocks of the same size.
 pub(crate) const SMALL_SIZE_MAX: usize = 64 << 10;
-/// The most small pieces at once. It equals the connection limit of a port.
+/// The maximum number of small pieces that are held at the same time. It equals the connection limit of a port.
 const SMALL_PIECES_MAX: usize = 4096;
 /// How long a request waits for memory before it is refused with `Busy`.
 pub(crate) const MEMORY_WAIT: Duration = Duration::from_secs(5);

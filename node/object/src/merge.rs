@@ -1,8 +1,8 @@
 //! Merges the sorted listings of the partitions ("lanes") into one page. The only I/O is in the fetch functions of the
 //! lanes.
 //!
-//! A lane fetches slightly more than its share of the page, and more only when it runs out, so that a page of a
-//! thousand keys does not read a thousand rows of every partition.
+//! A lane first fetches slightly more than its share of the page. It fetches again only when it runs out of items. A
+//! page of a thousand keys therefore does not need a thousand rows from every partition.
 //!
 //! Invariants: each lane is in ascending order of `Item::at`, and so is the page. The page has no duplicates, although
 //! many lanes may return the same common prefix. A page is truncated exactly when another item follows its last one.
@@ -10,9 +10,9 @@
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
-/// A lane's share is the page size divided by the number of lanes. A lane reads its share, and some extra rows: this
-/// factor times the square root of the share. Keys are distributed by hash, so with a factor of 3, only one page in a
-/// few hundred needs a second fetch.
+/// A lane's share is the page size divided by the number of lanes. A lane reads its share plus some extra rows. The
+/// number of extra rows is this factor times the square root of the share. Keys are distributed by hash, so with a
+/// factor of 3, only one page in a few hundred needs a second fetch.
 const SHARE_EXTRA_ROOTS: usize = 3;
 
 /// An entry, or a common prefix when `value` is `None`.
@@ -50,7 +50,7 @@ where
     }
 }
 
-/// How many rows each of `lanes` lanes reads at a time for a page of `limit`.
+/// The number of rows that one lane reads at a time. `limit` is the page size, and `lanes` is the number of lanes.
 pub(crate) fn share_of(limit: usize, lanes: usize) -> usize {
     let all = limit + 1; // one more, to detect truncation
     let share = all.div_ceil(lanes.max(1));
@@ -83,7 +83,8 @@ impl<K: Ord, T> PartialEq for Head<K, T> {
 
 impl<K: Ord, T> Eq for Head<K, T> {}
 
-/// The first `limit` items of all lanes, and whether more follow. A limit of 0 fetches nothing and is not truncated.
+/// The first `limit` items of all lanes, and whether more follow. With a limit of 0, nothing is fetched, and the empty
+/// page does not count as truncated.
 ///
 /// # Errors
 /// The first error of any lane. A partial page is never returned (listing-complete-or-error).

@@ -28,8 +28,9 @@ use crate::{KmsKeys, ObjectError, OldStore, RemoteBuckets, RemoteBytes, RequestT
 
 /// How long one linearizable read waits for its partition.
 const READ_WAIT: Duration = Duration::from_secs(10);
-/// The smallest memory budget. It covers two chunks, one being written while the next is filled, and the bytes held for
-/// a body's hash. The largest blobs need more, and are refused if the budget is too small for them.
+/// The smallest memory budget. It covers the chunk that is being written, the next chunk that is being filled, and the
+/// bytes of a body that wait to be hashed. The largest blobs need more, and are refused if the budget is too small for
+/// them.
 const CHUNK_BUDGET_BYTES_MIN: usize = 2 * CHUNK_SIZE_MAX + UNHASHED_SIZE_MAX;
 
 #[derive(Debug, Clone)]
@@ -40,12 +41,12 @@ pub struct ObjectsConfig {
     pub region: DatacenterName,
     /// The replica code of buckets that have none of their own.
     pub default_code: ReplicaCode,
-    /// The most bytes of chunks and large pieces held in memory by all running requests. A value below what one request
-    /// needs is raised to that amount.
+    /// The memory budget for chunks and other large buffers, shared by all running requests. A value below
+    /// `CHUNK_BUDGET_BYTES_MIN` is raised to that minimum.
     pub chunk_budget_bytes: usize,
-    /// Where chunks of slow uploads are gathered.
+    /// Buffers the bytes of slow uploads on disk until a whole chunk has arrived.
     pub spool: Arc<Spool>,
-    /// The keys that seal secret keys. They are the same in every datacenter.
+    /// The cluster keys, which encrypt secret keys. The cluster keys are the same in every datacenter.
     pub cluster_keys: ClusterKeys,
     /// The keys that objects may be encrypted under.
     pub kms: Arc<dyn KmsKeys>,
@@ -59,12 +60,12 @@ pub struct Objects {
     pub(crate) inner: Inner,
 }
 
-/// The state that the operations share, and the trace of the request that they are part of.
+/// The state that all operations share, and the trace of the current request.
 #[derive(Clone)]
 pub(crate) struct Inner {
     shared: Arc<Shared>,
     pub(crate) trace: RequestTrace,
-    /// If set, operations ignore the stores that buckets are imported from.
+    /// If set, operations do not access the source store of a bucket that is being imported.
     pub(crate) is_here_only: bool,
 }
 
@@ -86,14 +87,14 @@ pub(crate) struct Shared {
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) remote: Arc<dyn RemoteBytes>,
     pub(crate) buckets: Arc<dyn RemoteBuckets>,
-    /// The attempts to delete or move a bucket that run on this node, at most one per bucket
+    /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
     /// (freeze-bucket-everywhere).
     pub(crate) write_freezing: Mutex<HashMap<BucketId, WriteFreezeAttempt>>,
     pub(crate) identities: Identities,
     pub(crate) capabilities: Capabilities,
     pub(crate) bucket_cache: BucketCache,
     pub(crate) known_usage: KnownUsage,
-    /// Limits the writes whose responses wait for other datacenters.
+    /// Limits the number of writes whose responses wait for other datacenters.
     pub(crate) remote_waits: Arc<Semaphore>,
     pub(crate) memory: TransferMemory,
     pub(crate) spool: Arc<Spool>,
@@ -133,7 +134,7 @@ impl Objects {
         Self { inner: Inner { shared: Arc::new(shared), trace: RequestTrace::default(), is_here_only: false } }
     }
 
-    /// A handle for one request, which records the reads and writes of its operations in `trace`.
+    /// Returns a handle for one request. The handle records the reads and writes of its operations in `trace`.
     #[must_use]
     pub fn traced(&self, trace: &RequestTrace) -> Self {
         Self { inner: Inner { trace: trace.clone(), ..self.inner.clone() } }
@@ -158,7 +159,7 @@ impl Objects {
         self.inner.now_unix_ms()
     }
 
-    /// Free transfer memory, over both budgets.
+    /// The free transfer memory: the sum over the budgets for small and for large buffers.
     pub fn transfer_memory_free_bytes(&self) -> usize {
         self.inner.memory.free()
     }
@@ -169,7 +170,7 @@ impl Inner {
         partition_of(bucket, key, self.config.partitions)
     }
 
-    /// A view of one partition that holds everything acknowledged before the call.
+    /// Returns a view of one partition. The view contains every write that was acknowledged before the call.
     pub(crate) async fn read(&self, partition: PartitionId) -> Result<ReadView, ObjectError> {
         if let Some(reason) = self.remote.missing_metadata() {
             // Refuse the read, because rows that are not copied yet would appear not to exist.

@@ -1,5 +1,5 @@
-//! The interface to the "old store", from which a bucket is being imported, and reads of objects that are not imported
-//! yet.
+//! Defines the interface to the "old store", the store from which a bucket is being imported. Also serves reads of
+//! objects that are not imported yet.
 //!
 //! During an import, a read also checks the old store, unless a client has written or deleted the key here. A small
 //! object is imported at once and then read locally. A large object is streamed from the old store.
@@ -32,8 +32,8 @@ use crate::{Objects, VersionsPage};
 
 /// If all objects of a page were deleted here, the listing continues with pages of this size. It is S3's maximum.
 const PAGE_AFTER_EMPTY: usize = 1000;
-/// The most pages of the old store that one listing reads to learn whether folders are empty. Folders that remain
-/// unchecked are listed.
+/// To check whether folders are empty, one listing reads at most this many pages from the old store. Folders that
+/// remain unchecked are included in the listing.
 const FOLDER_PAGES_MAX: usize = 16;
 
 /// The local state of a key, or of the version that a request names.
@@ -55,7 +55,7 @@ pub enum There {
     Same,
     /// The object has just been imported. The caller must read it again.
     Arrived,
-    /// An object that is too large to wait for. It is imported in the background.
+    /// The object is so large that the read does not wait for its import. It is imported in the background.
     Object(Box<OldObject>),
 }
 
@@ -141,7 +141,7 @@ impl Inner {
         self.old_store.get().cloned()
     }
 
-    /// Imports the old store's object under a key, for an operation that needs it locally.
+    /// Imports the object with this key from the old store, for an operation that needs a local copy.
     ///
     /// # Errors
     /// `Unavailable` when the key has no local row and the old store does not respond.
@@ -205,10 +205,10 @@ impl Inner {
             Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
             Some(VersionName::Original(id)) => queries::imported_row(&view, bucket.id, key, id),
         };
-        // `Written` means that the old store is not queried. Besides keys that a client has changed here, this applies
-        // in two cases. First, the request names a version id that has a local row. Such a version is immutable, so the
-        // row is up to date. Second, the request names an id that was generated here. Such an id can't exist in the old
-        // store.
+        // `Written` means that the old store is not queried. It is returned in three cases. First, a client has changed
+        // the key here. Second, the request names a version id that has a local row. Such a version is immutable, so
+        // the row is up to date. Third, the request names an id that was generated here. Such an id can't exist in the
+        // old store.
         let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
         let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());
         Ok(match row.map_err(index_error)?.filter(|row| !is_withdrawn(row)) {
@@ -246,7 +246,7 @@ impl Inner {
         }
     }
 
-    /// Removes the objects that clients have deleted here from a page of the old store.
+    /// Filters a page of the old store: removes the objects that clients have deleted here.
     async fn remove_deleted_objects(
         &self,
         old_store: &dyn OldStore,
@@ -331,7 +331,7 @@ impl Inner {
         .await
     }
 
-    /// What a listing shows of each key that the old store lists.
+    /// Decides for each of the old store's keys whether it appears in the merged listing.
     async fn listed_states(&self, bucket: BucketId, keys: Vec<ObjectKey>) -> Result<Vec<ListedState>, ObjectError> {
         let (views, partitions) = (self.read_all().await?, self.config.partitions);
         crate::list::on_blocking_thread(move || {
@@ -340,7 +340,7 @@ impl Inner {
                 let view = &views[usize::from(partition)];
                 Ok(match queries::object_row(view, bucket, &key)? {
                     // A client may have written the key after the local page was read. The listing then shows the old
-                    // store's entry. That is correct, because it was the key's state before the write.
+                    // store's entry. That is correct, because this entry was the key's state before the write.
                     Some(row) if !row.is_imported() && !row.kind.is_visible() => ListedState::Deleted,
                     Some(row) if !row.is_imported() => ListedState::Shown,
                     _ if !queries::removed_imports(view, bucket, &key)?.is_empty() => ListedState::HasRemovals,
@@ -431,7 +431,7 @@ fn row_of(view: &dyn KvRead, id: BucketId, version: &VersionInfo) -> Result<Opti
     Ok(rows.into_iter().find(named))
 }
 
-/// What a listing shows of a key that the old store lists.
+/// Whether a key of the old store appears in the merged listing.
 enum ListedState {
     Shown,
     /// A client has deleted the key here.
@@ -453,8 +453,8 @@ fn common_end<K: Ord>(here: Option<K>, there: Option<K>) -> Option<K> {
     }
 }
 
-/// Merges two pages of the same request. For a key in both pages, the newer object is listed. An object that was
-/// written here always takes precedence.
+/// Merges two pages of the same request. For a key in both pages, an object that a client wrote here always takes
+/// precedence. If the local object was imported, the newer of the two objects is listed.
 fn merge_pages(here: ListPage, there: ListPage, limit: usize) -> ListPage {
     let end_of = |page: &ListPage| page.next.clone().filter(|_| page.truncated);
     let end = common_end(end_of(&here), end_of(&there));
@@ -512,8 +512,8 @@ fn at_of(version: &VersionInfo) -> VersionAt {
     (version.key.as_str().to_owned(), Some(Reverse(version.place)))
 }
 
-/// Merges two pages of versions of the same request. `continues` is the key whose newer versions were on an earlier
-/// page.
+/// Merges two pages of versions of the same request. If the previous page ended within the versions of a key,
+/// `continues` is that key.
 fn merge_version_pages(here: VersionsPage, there: VersionsPage, limit: usize, continues: Option<&str>) -> VersionsPage {
     let end = common_end(end_here(&here), end_there(&there));
     let mut items: BTreeMap<VersionAt, Option<VersionInfo>> = BTreeMap::new();

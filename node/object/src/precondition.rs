@@ -27,7 +27,7 @@ pub struct Preconditions {
 /// A single byte range, as a Range header gives it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RangeSpec {
-    /// First byte and, inclusive, last byte: `bytes=5-9`, `bytes=5-`.
+    /// The first byte and an optional last byte, both inclusive: `bytes=5-9`, `bytes=5-`.
     FromTo(u64, Option<u64>),
     /// The last N bytes: `bytes=-5`.
     Suffix(u64),
@@ -96,8 +96,8 @@ impl Preconditions {
 }
 
 impl RangeSpec {
-    /// The bytes that this range selects in an object of `size` bytes. An end beyond the object is clamped. A suffix
-    /// range of an empty object selects an empty range, as in S3 and unlike in RFC 9110.
+    /// The bytes that this range selects in an object of `size` bytes. An end beyond the object is clamped. For an
+    /// empty object, a suffix range selects no bytes and is not an error. This follows S3, not RFC 9110.
     ///
     /// # Errors
     /// `InvalidRange` when the range contains no byte of the object.

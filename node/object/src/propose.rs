@@ -26,7 +26,7 @@ const TRACED_LEVEL: FeatureLevel = FeatureLevel(2);
 pub(crate) struct Proposed {
     pub(crate) outcome: Result<Outcome, ObjectError>,
     /// Set if no attempt had an unknown outcome. A failed `outcome` then proves that nothing was or will be committed,
-    /// so the chunks are orphans (retry-under-request-id).
+    /// so no object refers to the chunks of the operation (retry-under-request-id).
     pub(crate) certain: bool,
 }
 
@@ -83,9 +83,9 @@ impl Inner {
 }
 
 impl Inner {
-    /// Updates the client's causal token, so that its later requests see at least the state that this response
-    /// reflects. If the outcome has a stamp, that stamp is added. Otherwise the stamp of the last applied entry of each
-    /// of the partition's logs is added.
+    /// Updates the client's causal token, so that the client's later requests see at least the state that this response
+    /// reflects. If the outcome has a stamp, that stamp is added to the token. Otherwise one stamp is added for each
+    /// log of the partition: the stamp of the last applied entry.
     async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
         match outcome {
             Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. } | Outcome::Completed { stamp, .. } => {
@@ -104,7 +104,7 @@ impl Inner {
     }
 }
 
-/// Whether `meta` guarantees with this error that the attempt neither has committed nor will commit anything.
+/// Whether this error guarantees that the attempt has not committed anything and never will.
 fn promises_nothing_happened(error: &MetaError) -> bool {
     match error {
         MetaError::NotLeader { .. }

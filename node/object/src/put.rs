@@ -43,9 +43,9 @@ pub struct PutOutcome {
     /// Bytes.
     pub size: u64,
     pub checksums: Vec<Checksum>,
-    /// A visible object existed before.
+    /// Whether the write replaced a visible object.
     pub replaced: bool,
-    /// Its encryption, if any.
+    /// The encryption of the new object, if any.
     pub encryption: Option<Box<Encryption>>,
 }
 
@@ -130,8 +130,8 @@ pub(crate) fn check_md5(expected: Option<[u8; 16]>, computed: [u8; 16]) -> Resul
 }
 
 impl Inner {
-    /// Refuses a conditional write that can't succeed now, before its body is received. `apply` checks the condition
-    /// again at the commit.
+    /// Checks the condition of a write before the body is received, and refuses the write if the condition is false.
+    /// `apply` checks the condition again at the commit.
     pub(crate) async fn check_condition_early(
         &self,
         bucket: &BucketRow,
@@ -141,7 +141,8 @@ impl Inner {
         if !matches!(condition, Condition::Absent | Condition::Etag(_)) {
             return Ok(());
         }
-        // The condition must also see an object that is not imported yet, so fetch it first.
+        // During an import, the object may exist only in the source store. Fetch it first, so that the condition is
+        // checked against it.
         self.bring(bucket, key, None).await?;
         let partition = self.partition(bucket.id, key);
         let view = self.read(partition).await?;
@@ -160,7 +161,8 @@ impl Inner {
         Err(refusal)
     }
 
-    /// Proposes a body whose bytes are durable. Its chunks are discarded if it provably was not committed.
+    /// Proposes the row of an object whose bytes are already durable. If it is certain that the proposal was not
+    /// committed, the object's chunks are discarded.
     async fn commit_object(
         &self,
         bucket: &BucketRow,

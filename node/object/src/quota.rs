@@ -1,12 +1,12 @@
 //! Quotas: the most that a bucket, or all buckets of an account, may store.
 //!
-//! A quota covers the bytes and the number of all versions, and the bytes of the parts of unfinished uploads in this
-//! datacenter. The partitions count them (`meridian_index::Usage`). A write is checked before its body is received, if
-//! its size is known, and again before it is committed.
+//! A quota covers the size and the number of all object versions. The parts of unfinished uploads in this datacenter
+//! count towards the size too. The partitions count this usage (`meridian_index::Usage`). A write is checked before it
+//! is committed. If its size is known in advance, it is also checked before its body is received.
 //!
 //! Quotas are not checked when a partition applies the write (`apply`), because a partition knows only its own share of
-//! the usage. So concurrent writes can exceed a quota: writes on other nodes may go unnoticed for `USAGE_AGE_MAX`, and
-//! writes in other datacenters also for the replication lag.
+//! the usage. So concurrent writes can exceed a quota: writes on other nodes may go unnoticed for `USAGE_AGE_MAX`. For
+//! writes in other datacenters, the replication lag adds to this time.
 //!
 //! Invariants: the refusal of a write is based on usage that was read after the write arrived. The exception is when a
 //! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Deletes are
@@ -36,17 +36,18 @@ use crate::read_row::index_error;
 use crate::user::ADMINISTRATOR;
 use crate::{ObjectError, Objects};
 
-/// From this level on every datacenter understands the quota of a bucket.
+/// From this feature level on, every datacenter understands the quota of a bucket.
 const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A write is allowed only on the basis of a usage reading that is at most this old.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a write waits for a new usage reading. After this timeout, the last known usage decides.
 const USAGE_WAIT: Duration = Duration::from_secs(2);
-/// The minimum interval between exact (linearizable) readings of the same usage. Without it, a client above its quota
-/// would cause a read of all partitions with each write. Writes that need an exact reading within the interval wait for
-/// the next one and share it.
+/// The minimum interval between exact (linearizable) readings of the same usage. Without this interval, a client above
+/// its quota would cause a read of all partitions with each write. Writes that need an exact reading within the
+/// interval wait until the interval ends, and then share one reading.
 const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
-/// The most buckets and accounts whose usage is cached; above it the whole cache is cleared.
+/// The maximum number of buckets and accounts whose usage is cached. When it would be exceeded, the whole cache is
+/// cleared.
 const SUBJECTS_MAX: usize = 1024;
 
 /// The most that a bucket or an account may store. A field that is `None` sets no limit.
@@ -182,7 +183,8 @@ impl Limit {
 #[derive(Default)]
 struct Known {
     read_at: Option<Instant>,
-    /// The start time of the last exact reading, which includes all acknowledged writes.
+    /// The start time of the last exact reading. An exact reading includes all writes that were acknowledged before it
+    /// began.
     exact_at: Option<Instant>,
     /// The usage at the last reading, plus the writes that were allowed since. A write may be counted twice. That is
     /// harmless: it only triggers the next exact reading earlier.
@@ -195,8 +197,8 @@ enum Decision {
     Allowed,
     /// The write would exceed the quota. Contains the current usage.
     Exceeded(Stored),
-    /// Read the usage and decide again. An exact reading is linearizable. Otherwise the state that this node has
-    /// applied is read.
+    /// Read the usage and decide again. If `is_exact` is true, the reading is linearizable. Otherwise it uses the state
+    /// that this node has applied.
     Read {
         is_exact: bool,
     },
@@ -227,8 +229,8 @@ impl Known {
     }
 }
 
-/// The usage of buckets and accounts that have a quota. A subject is locked while it is read, so that concurrent writes
-/// share one reading.
+/// The usage of buckets and accounts that have a quota. The entry of a bucket or account is locked while its usage is
+/// read, so that concurrent writes share one reading.
 #[derive(Default)]
 pub(crate) struct KnownUsage(Mutex<HashMap<Subject, Arc<tokio::sync::Mutex<Known>>>>);
 
@@ -332,8 +334,8 @@ impl Inner {
             if self.exceeds(limit, addition.stored(), None).await.is_none() {
                 continue;
             }
-            // The write may fit once the data that it replaces is subtracted. Check that first, because it costs less
-            // than an exact reading of all partitions.
+            // The write may fit once the data that it replaces is subtracted. Look up the replaced data first, because
+            // this costs less than an exact reading of all partitions.
             let added = addition.stored() - self.replaced(bucket, key, &addition).await?;
             if let Some(used) = self.exceeds(limit, added, Some(arrived)).await {
                 return Err(limit.exceeded(used, added));
@@ -425,7 +427,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotas_keep_their_limits_in_the_catalog() {
+    fn quotas_round_trip_through_their_text_form() {
         for (bytes, objects) in [(None, None), (Some(0), None), (None, Some(7)), (Some(1 << 40), Some(9))] {
             let quota = Quota { bytes, objects };
             assert_eq!(quota.to_string().parse(), Ok(quota));
@@ -473,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_arrive_together_share_a_reading_and_a_delete_counts_for_the_next_one() {
+    fn simultaneous_writes_share_a_reading_and_a_later_write_needs_a_new_reading() {
         let quota = Quota { bytes: Some(10), objects: None };
         let (full, one) = (Stored { count: 1, bytes: 10 }, Stored { count: 1, bytes: 1 });
         let now = Instant::now();
@@ -481,7 +483,8 @@ mod tests {
         for _ in 0..100 {
             assert_eq!(known.decide(quota, one, Some(now), now), Decision::Exceeded(full));
         }
-        // Something may have been deleted since: the old reading must not refuse.
+        // An object may have been deleted since the last reading, so that reading must not be used to refuse a later
+        // write.
         let later = now + Duration::from_millis(1);
         assert_eq!(known.decide(quota, one, Some(later), later), Decision::Wait(now + EXACT_INTERVAL_MIN));
         let next = now + EXACT_INTERVAL_MIN;

@@ -1,10 +1,10 @@
 //! Limits how long a download may continue after its object was replaced or deleted. A download begins by reading the
 //! object's row in the index, which contains the locations of the bytes.
 //!
-//! The bytes of an object are deleted some time after every datacenter has applied its replacement or deletion
-//! (reclaim-after-all-members). A download therefore reads its row again from time to time. While the row exists, the
-//! download continues without a time limit. After the row is removed, the download ends within
-//! `READ_AFTER_REPLACEMENT_MS_MAX`.
+//! When an object is replaced or deleted, its bytes are kept until some time after every datacenter has applied that
+//! change (reclaim-after-all-members). A long download could outlast the bytes, so it reads the row again from time to
+//! time. While the row exists, the download continues without a time limit. After the row is removed, the download ends
+//! within `READ_AFTER_REPLACEMENT_MS_MAX`.
 //!
 //! Invariant: no byte is read later than `READ_AFTER_REPLACEMENT_MS_MAX` after the row was last known to exist.
 
@@ -31,7 +31,7 @@ pub(crate) struct ReadLease {
     pub(crate) key: ObjectKey,
     pub(crate) version: VersionId,
     pub(crate) stamp: Stamp,
-    /// The time just before the read that last found the row.
+    /// When the row was last found. The time is taken just before the index is read.
     pub(crate) found_at: Instant,
     /// The row no longer exists.
     pub(crate) is_replaced: bool,

@@ -1,4 +1,4 @@
-//! Reads the row for GET, HEAD and the sources of copies.
+//! Reads an object's row from the index, for a GET, a HEAD or the source of a copy.
 //!
 //! Invariant: a row is read at a raft read index, so that every write acknowledged in this datacenter is visible.
 
@@ -25,8 +25,8 @@ pub(crate) struct ReadRow {
     pub(crate) chunks: Vec<ChunkRef>,
     /// Limits how long a download may use this row. Only `row_here` sets it.
     pub(crate) lease: Option<ReadLease>,
-    /// Set while the bucket is imported from another store and this object has not been copied yet. It provides the
-    /// object's bytes from that store. `chunks` is then empty.
+    /// Provides the object's bytes from the store that the bucket is being imported from. This field is set only if the
+    /// object has not been copied yet. `chunks` is then empty.
     pub(crate) there: Option<Arc<dyn OldBytes>>,
 }
 
@@ -38,7 +38,7 @@ impl ReadRow {
 }
 
 impl Inner {
-    /// The row, and the data key if its bytes are encrypted.
+    /// Returns the object's row. If the object is encrypted, also returns its data key.
     ///
     /// # Errors
     /// `Refused` for a customer's key that does not match, and those of `row_in`.
@@ -87,8 +87,8 @@ impl Inner {
         let found = found.map_err(index_error)?;
         match &found {
             // Record which writes this read has seen, for the causal token of the response. Without versioning, a key
-            // has only one row. That row carries the stamp of the last write, or of the last delete if it is a
-            // tombstone. So the row's stamp is enough.
+            // has only one row. That row carries the stamp of the last write or delete of the key, so it is enough to
+            // record that stamp.
             Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
                 self.trace.note_row(partition, row, self.config.datacenter);
             }

@@ -1,7 +1,7 @@
 //! The interface through which object operations reach other datacenters. `meridian-replication` implements it. In a
 //! cluster of one datacenter, calls return `Unreachable`.
 //!
-//! Invariants: a datacenter that receives a fetch never forwards it to another one. Fetched bytes are verified.
+//! Invariants: a datacenter never forwards a fetch request to another datacenter. Fetched bytes are verified.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,13 +20,13 @@ use crate::BudgetEvent;
 /// Reads bytes of needles from a datacenter that has them.
 #[async_trait]
 pub trait RemoteBytes: Send + Sync {
-    /// `range` is relative to the needle's data; the result has exactly its length.
+    /// `range` is relative to the needle's data. The result is exactly as long as the range.
     ///
     /// # Errors
     /// `RemoteError` if no datacenter that stores the volume can be reached, or if none of them has the needle.
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError>;
 
-    /// The first bytes of a needle's data, at most `size_max`, and its total size.
+    /// Returns up to `size_max` bytes from the start of a needle's data, and the total size of that data.
     ///
     /// # Errors
     /// As `fetch`; `NotFound` only when all possible holders have responded.
@@ -38,7 +38,7 @@ pub trait RemoteBytes: Send + Sync {
     /// The deletion is durable when the call returns.
     ///
     /// # Errors
-    /// `NotFound`: the owner has no such needle. `Unreachable`: not all of its nodes could be reached.
+    /// `NotFound`: the owner has no such needle. `Unreachable`: not all of the owner's nodes could be reached.
     async fn delete_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
         Err(RemoteError::NotFound { reason: format!("no other datacenter owns {fid:?}") })
     }
@@ -55,8 +55,8 @@ pub trait RemoteBytes: Send + Sync {
         None
     }
 
-    /// Delays the append of a chunk of `size` bytes while a reachable datacenter does not keep up with replication
-    /// (`replication_backpressure`). The delay is limited.
+    /// Called before a chunk of `size` bytes is appended. Delays the append if a reachable datacenter is falling behind
+    /// in replication (`replication_backpressure`). The delay is limited.
     async fn before_append(&self, _size: usize) {}
 
     /// A causal token contains, for each datacenter, the greatest stamp that a client has seen. Waits until this
@@ -64,14 +64,16 @@ pub trait RemoteBytes: Send + Sync {
     /// a time limit.
     ///
     /// # Errors
-    /// `RemoteError`: one of the datacenters is not a member (`NotFound`), or its writes did not arrive in time.
+    /// `RemoteError`: one of the datacenters is not a member (`NotFound`), or a datacenter's writes did not arrive in
+    /// time.
     async fn await_seen(&self, _wanted: &CausalToken) -> Result<(), RemoteError> {
         Ok(())
     }
 
-    /// Waits until other datacenters have all writes of this datacenter up to `through`: the log entries, and the bytes
-    /// that they mirror. Every datacenter of `holders` must have them, and at least `needed` datacenters in total. The
-    /// wait has a time limit (remote-ack-needs-bytes).
+    /// Waits until other datacenters have all writes of this datacenter up to `through`. A datacenter has a write when
+    /// it has the log entry and, if it mirrors the volume, the bytes. Every datacenter in `holders` must have the
+    /// writes. In total, at least `needed` datacenters must have them. The wait has a time limit
+    /// (remote-ack-needs-bytes).
     ///
     /// # Errors
     /// `Unreachable` with the names of the datacenters that do not have the writes, and the reasons.
@@ -84,7 +86,8 @@ pub trait RemoteBytes: Send + Sync {
         Ok(())
     }
 
-    /// Which of this datacenter's writes each other datacenter has, according to its last report (loss-within-budget).
+    /// For each other datacenter, returns which local writes it had received at the time of its last report
+    /// (loss-within-budget).
     fn known_copies(&self) -> Vec<KnownCopy> {
         Vec::new()
     }
@@ -106,12 +109,13 @@ pub trait RemoteBytes: Send + Sync {
     fn count_budget(&self, _bucket: BucketId, _event: BudgetEvent) {}
 }
 
-/// The calls to the other datacenters (members) that are needed to delete a bucket or to move its home. Each attempt at
-/// such an operation first blocks writes to the bucket in every member. This block is called a write freeze
+/// Deleting a bucket or moving its home requires these calls to the other member datacenters. Each attempt at such an
+/// operation first blocks writes to the bucket in every member. This block is called a write freeze
 /// (freeze-bucket-everywhere).
 #[async_trait]
 pub trait RemoteBuckets: Send + Sync {
-    /// Makes every other member take one step of the write freeze. On success there is one report from each of them.
+    /// Makes every other member take one step of the write freeze. On success there is one report from each of these
+    /// members.
     ///
     /// # Errors
     /// `RemoteError::Unreachable` naming the first unreachable member. Other members may already be frozen.
@@ -122,7 +126,8 @@ pub trait RemoteBuckets: Send + Sync {
         step: WriteFreezeStep,
     ) -> Result<Vec<WriteFreezeReport>, RemoteError>;
 
-    /// The outcome of an attempt that another datacenter led, from that datacenter's catalog.
+    /// Returns the outcome of an attempt that was led by another datacenter. The outcome is read from that datacenter's
+    /// catalog.
     ///
     /// # Errors
     /// `RemoteError::Unreachable`. The outcome is then unknown, so the attempt's write freezes must stay.
@@ -159,9 +164,9 @@ pub struct WriteFreezeReport {
     pub datacenter: DatacenterId,
     /// No object of the bucket is visible there.
     pub empty: bool,
-    /// The positions of its own logs, one per partition, after the write freeze was committed.
+    /// The positions of the reporting datacenter's own logs, one per partition, after the write freeze was committed.
     pub positions: Vec<WriteFreezePosition>,
-    /// How far it has applied the logs of the other datacenters.
+    /// How far the reporting datacenter has applied the logs of the other datacenters.
     pub applied: Vec<(DatacenterId, WriteFreezePosition)>,
 }
 
@@ -188,7 +193,7 @@ impl WriteFreezePosition {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemoteError {
-    /// `datacenter` is the name of the one that does not respond (or of all that were tried).
+    /// `datacenter` names the datacenter that does not respond, or all datacenters that were tried.
     #[error("datacenter {datacenter} is unreachable: {reason}")]
     Unreachable { datacenter: String, reason: String },
     /// Every datacenter that could have the data has responded, and none has it yet.

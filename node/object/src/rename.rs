@@ -32,15 +32,15 @@ use crate::{
 
 /// From this level on every datacenter understands renames.
 const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
-/// The maximum number of attempts if the version was replaced meanwhile, or is being renamed by another request.
+/// The maximum number of attempts. A rename is retried if another request has replaced the object or is renaming it.
 const ATTEMPTS_MAX: u32 = 8;
 /// The pause before a retry if another request is renaming the object. It doubles with each attempt.
 const RENAMED_PAUSE: Duration = Duration::from_millis(10);
-/// The time between two searches for renames whose coordinators failed, and the age at which a rename counts as
-/// abandoned.
+/// The time between two searches (rounds) for renames whose coordinators have failed.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
+/// The age at which a rename counts as abandoned.
 const LEFT_AFTER_MS: u64 = 20_000;
-/// The most loans of a partition that one round ends.
+/// The maximum number of loans that are ended per partition in one round.
 const LOANS_IN_ROUND_MAX: usize = 512;
 const REPLACED: &str = "the object was replaced while it was renamed";
 
@@ -96,7 +96,7 @@ impl Objects {
             key: to,
             metadata: Directive::Copy,
             tags: Directive::Copy,
-            // Locks stay with the old version, because setting them needs other permissions.
+            // Object locks are not copied, because setting a lock needs other permissions than a rename does.
             attributes: Attributes { retention: None, legal_hold: None, ..attributes },
             condition,
             changes: false,
@@ -153,7 +153,8 @@ impl Objects {
                     let loan = Loan { partition, bucket: bucket.id, key: from, version: version.stamp, lent };
                     return inner.take(&bucket, loan, to, condition).await;
                 }
-                // Another rename holds the loan. It ends soon unless its coordinator has failed, so wait and retry.
+                // The chunks are lent to another rename. That rename ends soon unless its coordinator has failed, so
+                // wait and retry.
                 Outcome::Lent { at: None } => {
                     is_lent = true;
                     tokio::time::sleep(RENAMED_PAUSE * 2_u32.pow(attempt)).await;
@@ -200,8 +201,8 @@ impl Loan {
 }
 
 impl Inner {
-    /// Returns the object under a key, and the list of old names that it would have after a rename. The list is `None`
-    /// if the rename needs a copy.
+    /// Returns the object under `key`, and the list of old names that the object would have after a rename. The list is
+    /// `None` if the object can't be renamed in place.
     async fn stored_version(
         &self,
         bucket: &BucketRow,
@@ -235,16 +236,17 @@ impl Inner {
             Ok(stamp) => {
                 // The rename has already succeeded. If ending the loan fails, `finish_left_renames` ends it later.
                 if let Err(error) = self.end(&loan, Some(stamp)).await {
-                    tracing::info!(%error, "the old name of a renamed object is removed later");
+                    tracing::info!(%error, "the old name of a renamed object will be removed later");
                 }
                 stamp
             }
-            // `TakeChunks` may have been committed despite the error, so request the decision of the new partition.
+            // `TakeChunks` may have been committed despite the error, so ask the partition of the new key for its
+            // decision.
             Err(error) => match self.settle(&loan, target).await {
                 Ok(Some(stamp)) => stamp,
                 Ok(None) => return Err(error),
                 Err(unsettled) => {
-                    tracing::info!(error = %unsettled, "a rename that failed is undone, or finished, later");
+                    tracing::info!(error = %unsettled, "a failed rename will be undone or finished later");
                     return Err(error);
                 }
             },
@@ -276,30 +278,30 @@ impl Inner {
     }
 
     /// Ends a loan according to the decision of `target`, the partition of the new key. If that partition has not
-    /// decided yet, it now decides that the chunks were not taken. Returns the stamp of the object under its new key if
-    /// it was renamed.
+    /// decided yet, it now decides that the chunks were not taken. If the object was renamed, returns its stamp under
+    /// the new key.
     async fn settle(&self, loan: &Loan, target: PartitionId) -> Result<Option<Stamp>, ObjectError> {
         let decide = Operation::DecideLoan { name: loan.name() };
         let taken = match self.propose(target, decide, Timestamp::ZERO).await.outcome? {
             Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Some(stamp),
             Outcome::LoanDecided(LoanDecision::NotTaken) => None,
             Outcome::LoanDecided(LoanDecision::Forgotten) => {
-                tracing::warn!(key = %loan.key, "the decision about a rename is forgotten; its loan stays");
+                tracing::warn!(key = %loan.key, "the outcome of a rename is no longer stored; its loan stays");
                 return Ok(None);
             }
             outcome => return Err(unexpected("the decision about a rename", &outcome)),
         };
         match self.end(loan, taken).await {
             Err(error) if taken.is_some() => {
-                tracing::debug!(key = %loan.key, %error, "the old name of a renamed object is removed later");
+                tracing::debug!(key = %loan.key, %error, "the old name of a renamed object will be removed later");
             }
             ended => ended?,
         }
         Ok(taken)
     }
 
-    /// Ends the loan in the partition of the old key. `taken` is the stamp of the object under its new key, if it has
-    /// one.
+    /// Ends the loan in the partition of the old key. `taken` is the stamp of the object under its new key, or `None`
+    /// if the object was not renamed.
     async fn end(&self, loan: &Loan, taken: Option<Stamp>) -> Result<(), ObjectError> {
         let Loan { partition, bucket, ref key, version, lent } = *loan;
         let end = Operation::EndLoan { bucket, key: key.clone(), version, lent, is_taken: taken.is_some() };
@@ -312,7 +314,8 @@ impl Inner {
 
     /// Ends loans of the partitions that this node leads, if the loans are at least `LEFT_AFTER_MS` old.
     async fn finish_old_loans(&self) {
-        // After one failure, skip that target partition, so that it does not delay the loans to other partitions.
+        // If settling a loan fails, skip the remaining loans with the same target partition. Otherwise one unreachable
+        // partition would delay all other loans.
         let mut silent = BTreeSet::new();
         for partition in self.meta.partitions().filter(|one| !one.is_catalog() && self.meta.serving(*one)) {
             let loans = self.meta.local_view(partition).map_err(meta_error);

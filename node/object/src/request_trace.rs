@@ -1,9 +1,10 @@
-//! Builds a response's causal token: the greatest stamp of each datacenter among the writes that the response reveals.
-//! Also delays a request until this datacenter has the writes that the request's token names (session-waits-for-token).
+//! Builds the causal token of a response. The token identifies the writes that the response reveals to the client: for
+//! each datacenter, it contains the greatest stamp of these writes. If a request carries a token, this module delays
+//! the request until this datacenter has the writes that the token identifies (session-waits-for-token).
 //!
-//! A gateway creates a `RequestTrace` for each request and carries out its operations with `Objects::traced`. Reads and
-//! proposals note in the trace the stamps that they encounter. A listing also reveals what is absent, so it notes
-//! everything that its partitions have applied.
+//! A gateway creates a `RequestTrace` for each request and carries out its operations with `Objects::traced`. When a
+//! read or a raft proposal encounters a stamp, it records the stamp in the trace. A listing also reveals which keys do
+//! not exist, so it records everything that the listed partitions have applied.
 //!
 //! Invariants: the token covers everything that a response reveals, including tombstones and catalog rows. Recording a
 //! stamp never fails a request.
@@ -70,8 +71,8 @@ impl RequestTrace {
         self
     }
 
-    /// The partitions in which the request has written or read log entries of this datacenter. `None` unless
-    /// `with_places` was called.
+    /// The partitions in which the request has written or read log entries. Only entries that originate in this
+    /// datacenter count. `None` unless `with_places` was called.
     pub fn places(&self) -> Option<WrittenPlaces> {
         self.0.as_ref()?.record.lock().places.clone()
     }
@@ -113,7 +114,7 @@ impl RequestTrace {
         });
     }
 
-    /// Notes in how many other datacenters a bucket of the request stores its bytes.
+    /// Notes the number of other datacenters that keep a copy of the data of the request's bucket.
     pub(crate) fn note_copies(&self, copies: u8) {
         self.record(|record| record.written.copies = record.written.copies.max(copies));
     }
@@ -151,13 +152,13 @@ impl RequestTrace {
         }
     }
 
-    /// Notes everything that a partition has applied. This is for responses that reveal an absence, which has no stamp
-    /// of its own.
+    /// Notes everything that a partition has applied. This is for responses that reveal that a key does not exist. Such
+    /// a key has no stamp that could be noted.
     pub(crate) fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
         self.record(|record| {
             // Note the stamp of the last entry of each log, not the log's closed timestamp. A closed timestamp is not a
-            // write, so the client can't have seen it. It may also have reached only this datacenter. If the datacenter
-            // that issued it then went down, requests with this token would block in all other datacenters.
+            // write, so the client can't have seen it. Also, a closed timestamp may have reached only this datacenter.
+            // If its origin datacenter then went down, requests with this token would block in all other datacenters.
             let Ok(state) = queries::state(view) else { return };
             let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
             for (origin, last) in state.cursors.iter().chain([(own, head)]) {
@@ -177,7 +178,7 @@ impl Objects {
     ///
     /// # Errors
     /// `InvalidArgument` if `text` is not a token of this cluster. `SessionBehind` if the writes do not arrive within
-    /// the time limit. That error names the datacenter that has them and the link that delays them.
+    /// the time limit. That error names the datacenter that has the writes, and the link on which they are delayed.
     pub async fn await_seen(&self, text: &str) -> Result<(), ObjectError> {
         let refused = |reason| ObjectError::InvalidArgument { argument: AFTER_HEADER, reason };
         let wanted =
@@ -185,7 +186,7 @@ impl Objects {
         self.inner.remote.await_seen(&wanted).await.map_err(|error| match error {
             RemoteError::NotFound { reason } => refused(reason),
             RemoteError::Unreachable { datacenter, reason } => {
-                let reason = format!("what this session has seen of datacenter {datacenter} is not here yet: {reason}");
+                let reason = format!("this session still waits for writes from datacenter {datacenter}: {reason}");
                 ObjectError::SessionBehind { origin: self.inner.datacenter_named(&datacenter), reason }
             }
         })?;
@@ -200,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clones_of_a_trace_share_its_record_and_the_default_has_none() {
+    fn clones_share_one_record_and_the_default_trace_records_nothing() {
         let trace = RequestTrace::new(Ack::Remote);
         trace.clone().note_unstamped();
         assert!(trace.written().unstamped && trace.token_text().is_none());

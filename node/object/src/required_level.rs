@@ -1,4 +1,5 @@
-//! Checks that every datacenter runs a release that supports the feature that a request needs.
+//! Some requests need a feature that older releases do not have. This module checks that every datacenter supports that
+//! feature.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! Restores a write that lost a conflict: its bytes are copied into a new write of its key (docs/adr/0224).
+//! Restores a write that lost a conflict: its bytes are written again under the same key (docs/adr/0224).
 //!
-//! Invariants: the new write is encrypted at least as strongly as the lost write; a failure changes nothing.
+//! Invariants: the new write is encrypted at least as strongly as the write that lost; a failure changes nothing.
 
 use meridian_index::{Attributes, Condition, EncryptionMethod, queries};
 use meridian_types::limits::OBJECT_SIZE_MAX;
@@ -11,7 +11,8 @@ use crate::read_row::{index_error, read_row};
 use crate::{ObjectError, Objects, PutOutcome, PutRequest, RequestedEncryption};
 
 impl Objects {
-    /// Makes the content and the attributes of the write with the stamp `loser` the current object of its key.
+    /// Restores the write that has the stamp `loser`. The content and the attributes of that write are stored again as
+    /// the current object of `key`.
     ///
     /// # Errors
     /// `InvalidArgument` if that write is no longer stored; `Refused` if it is encrypted with a customer's key (SSE-C);
@@ -28,7 +29,7 @@ impl Objects {
         let kept = queries::kept_loser(&view, (id, &key), loser, inner.clock.wall()).map_err(index_error)?;
         drop(view);
         let Some(row) = kept.and_then(|version| read_row(key.clone(), version)) else {
-            let reason = "that write is not kept; `meridian replication conflicts` shows those that are".to_owned();
+            let reason = "that write is not kept; `meridian replication conflicts` lists the kept writes".to_owned();
             return Err(ObjectError::InvalidArgument { argument: "id", reason });
         };
         let info = &row.info;

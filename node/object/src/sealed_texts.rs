@@ -45,8 +45,8 @@ impl Objects {
     }
 
     /// Counts the secret keys that are sealed under `version` of the cluster key. This covers the keys of users and the
-    /// keys for the stores that buckets are imported from. The count comes from this node's copy of the catalog, which
-    /// may be behind.
+    /// keys for the source stores of imports. The count comes from this node's copy of the catalog, which may be
+    /// behind.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
@@ -58,8 +58,8 @@ impl Objects {
         Ok(imports + users.iter().map(|user| keys_under(user, version).len() as u64).sum::<u64>())
     }
 
-    /// The objects of one partition whose data keys are sealed under this version, including everything acknowledged
-    /// before the call. Reads all rows of the partition.
+    /// Finds the objects in `partition` that have a data key sealed under `version` of the cluster key. The search
+    /// covers every write that was acknowledged before the call. Reads all rows of the partition.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.

@@ -1,6 +1,6 @@
 //! Temporary credentials: an access key, a secret key, and a token that contains the identity, the expiry and the
 //! limits. None of this is stored. The token is sealed (encrypted) under the cluster key. The secret key is derived
-//! from the cluster key and the access key. So every datacenter can verify both locally.
+//! from the cluster key and the access key. So every datacenter can verify the token and the secret key locally.
 //!
 //! The plaintext of a token:
 //!
@@ -9,9 +9,9 @@
 //! ```
 //!
 //! Invariants: a token can be opened only with the access key that it was created for. Rights are looked up at each
-//! request, so deleting or changing a role or user also affects its sessions. A token names the long-lived access key
-//! that it derives from, even through a chain of sessions. Each use of the session checks that this key is still
-//! active.
+//! request, so deleting or changing a role or user also affects its sessions. A token names its source key: the
+//! long-lived access key that created the session. If one session creates another, the new session inherits the source
+//! key. Each use of a session checks that the source key is still active.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,14 +34,16 @@ const VERSION: u8 = 1;
 /// The prefix of the access keys of sessions. Callers can't create a long-lived access key in this format.
 const ACCESS_KEY_PREFIX: &str = "ASIA";
 const ACCESS_KEY_LENGTH: usize = 20;
-/// If the version of the cluster key is above 0, a session's access key ends with that version in this many hex digits.
-/// The version is needed to derive the secret key, which happens before the token is read.
+/// The number of hex digits for the version of the cluster key. If that version is above 0, these digits end the access
+/// key of a session. The version is needed to derive the secret key, and the secret key is derived before the token is
+/// read.
 const KEY_VERSION_DIGITS: usize = 8;
-/// The longest duration of a session. All tokens under a replaced cluster key have expired this long after the
-/// replacement.
+/// The longest duration of a session. When this time has passed since the cluster key was replaced, all tokens under
+/// the old key have expired.
 pub const SESSION_MS_MAX: u64 = 36 * 3600 * 1000;
-/// The tag in which a token stores its source key. Callers can't set tags whose names begin with `aws:`. It is a tag
-/// and not a new field, so that older nodes can read the token and no session fails during an upgrade.
+/// The tag in which a token stores its source key. Callers can't set tags whose names begin with `aws:`. The source key
+/// is stored in a tag and not in a new field, so that older nodes can read the token and no session fails during an
+/// upgrade.
 const SOURCE_TAG: &str = "aws:SourceAccessKey";
 /// Longest token that is decoded, in bytes.
 const TOKEN_LENGTH_MAX: usize = 8192;
@@ -125,8 +127,8 @@ pub(crate) fn is_session_key(access_key: &str) -> bool {
     key_version(access_key).is_some()
 }
 
-/// Checks that this node knows the version of the cluster key that a session's access key names. Without that version,
-/// a valid key would be refused as invalid.
+/// A session's access key names a version of the cluster key. This function checks that this node knows that version.
+/// Otherwise the node would refuse a valid access key as invalid.
 ///
 /// # Errors
 /// `Unavailable`: the version is not known yet. This node gets it within seconds.
@@ -278,7 +280,7 @@ mod tests {
 
     /// The node learns a new cluster key within seconds. So it must report a retryable error, not an invalid session.
     #[test]
-    fn a_session_of_an_unknown_cluster_key_is_unavailable() {
+    fn an_unknown_cluster_key_version_is_reported_as_unavailable() {
         let keys = ClusterKeys::from(ClusterKey::new([1; 32]));
         let of_version = |version: u32| check_key_version(&keys, &format!("ASIAABCDEFGHIJKLMNOP{version:08X}"));
         assert!(matches!(of_version(7), Err(ObjectError::Unavailable { .. })));

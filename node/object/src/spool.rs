@@ -1,5 +1,5 @@
-//! Stores the bytes of slow uploads on disk until a whole chunk has arrived. So a slow client holds no memory for a
-//! chunk, and its objects are stored like any other.
+//! Stores the bytes of slow uploads on disk until a whole chunk has arrived. So an incomplete chunk occupies no memory,
+//! and the objects of a slow client are stored like all other objects.
 //!
 //! Each chunk has its own file, which is unlinked once it is open, so a crash leaves nothing behind. The file is
 //! encrypted under keys that exist only in memory. So the plaintext of an encrypted object never reaches the disk, and
@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::ObjectError;
 
-/// The most chunks on disk at once. It equals the connection limit of a port.
+/// The maximum number of chunks on disk at the same time. It equals the maximum number of connections to one port.
 const SPOOLED_CHUNKS_MAX: usize = 4096;
 /// The spool accepts no more bytes when the disk has less free space than this. Appends to volumes have a lower
 /// threshold, so the disk still accepts needles after the spool has stopped.

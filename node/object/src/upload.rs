@@ -1,8 +1,8 @@
-//! Multipart uploads: create, parts, complete, abort. An upload belongs to the datacenter that its id names
-//! (upload-has-one-datacenter).
+//! Multipart uploads: create, parts, complete, abort. An upload belongs to one datacenter, which is encoded in the
+//! upload's id (upload-has-one-datacenter).
 //!
-//! Invariants: no byte of a part is received before its upload is known to be in this datacenter. The index state
-//! machine of the key's partition serializes UploadPart, Complete and Abort.
+//! Invariants: the node checks that an upload exists in this datacenter before it receives any byte of a part. The
+//! index state machine of the key's partition serializes UploadPart, Complete and Abort.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub struct PartOutcome {
     pub stored: Timestamp,
     /// Empty unless the upload requires a checksum or the client sent one.
     pub checksums: Vec<Checksum>,
-    /// The part's encryption, if any. It is that of the upload.
+    /// The part's encryption, if any. All parts use the encryption of the upload.
     pub encryption: Option<Box<Encryption>>,
 }
 
@@ -147,8 +147,9 @@ impl Objects {
         check_attributes(&attributes)?;
         let bucket = inner.bucket_for_write(&bucket).await?;
         self.mark_if_expiring(&bucket, &attributes).await?;
-        // The start time must not precede the key's last change, which a node with a faster clock may have stamped. A
-        // conditional Complete compares the two times to detect changes during the upload.
+        // A conditional Complete detects changes during the upload by comparing the upload's start time with the time
+        // of the key's last change. So the start time must not precede an earlier change, even if a node with a faster
+        // clock stamped that change.
         let initiated = inner.clock.wall().max(inner.last_change(bucket.id, &key).await?);
         let upload = new_upload_id(inner.config.datacenter, initiated);
         let mut attributes = with_default_lock(&bucket, attributes, initiated.unix_ms())?;
@@ -202,8 +203,8 @@ impl Objects {
         if let Some(size) = length {
             inner.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
         }
-        // Compute the part's checksum here, unless the client sends the one that the upload requires. As in S3, the
-        // object's checksum is later derived from the checksums of its parts.
+        // Compute the part's checksum here, unless the upload requires a checksum and the client sends it. As in S3,
+        // the object's checksum is later derived from the checksums of its parts.
         let (body, computed) = match row.checksum {
             Some(_) if finish.is_some() => (body, None),
             wanted => {
@@ -240,7 +241,7 @@ impl Objects {
         self.copy_part_with_keys(request, None, None).await
     }
 
-    /// Copies a part, with the customer's keys of the source and of the upload.
+    /// Like `copy_part`, but with customer-provided keys (SSE-C) for the source object and for the upload.
     ///
     /// # Errors
     /// Those of `copy_part`; `Refused` for keys that do not match.
@@ -256,7 +257,7 @@ impl Objects {
         let range = match range {
             None => 0..size,
             // Unlike in a GET, the range of a copy is not clamped to the object's size: copying less than requested
-            // would be a silent loss (S3).
+            // would silently lose data. S3 behaves in the same way.
             Some(RangeSpec::FromTo(_, Some(last))) if last >= size => return Err(ObjectError::InvalidRange { size }),
             Some(range) => range.resolve(size)?,
         };
@@ -333,8 +334,8 @@ impl Objects {
     }
 }
 
-/// Creates a unique id that begins with the start time. S3 lists the uploads of a key in the order of their start
-/// times, and the rows are sorted by id.
+/// Creates a unique id that begins with the start time. The rows of a key's uploads are sorted by id, so they are in
+/// the order of their start times. S3 lists uploads in this order.
 fn new_upload_id(datacenter: DatacenterId, initiated: Timestamp) -> UploadId {
     let mut bytes = [0; 15];
     entropy::fill(&mut bytes);
@@ -383,8 +384,8 @@ impl Inner {
         Ok(current.map_or(Timestamp::ZERO, |row| row.stamp.timestamp))
     }
 
-    /// Refuses a conditional Complete whose condition holds, but whose key was written or deleted since the upload
-    /// began (S3).
+    /// Refuses a conditional Complete if the key was written or deleted since the upload began. As in S3, the Complete
+    /// is refused even if its condition holds.
     async fn check_key_unchanged(&self, bucket: &BucketRow, request: &CompleteRequest) -> Result<(), ObjectError> {
         let header = match request.condition {
             Condition::None | Condition::Matches(_) => return Ok(()),
@@ -460,7 +461,8 @@ impl Inner {
         Ok((checksums, row.attributes.encryption))
     }
 
-    /// Proposes a part whose bytes are durable. Its chunks are discarded if it provably was not committed.
+    /// Proposes a part whose bytes are durable. If it is certain that the proposal was not committed, the part's chunks
+    /// are discarded.
     async fn commit_part(
         &self,
         bucket: &BucketRow,

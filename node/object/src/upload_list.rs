@@ -1,8 +1,8 @@
 //! ListParts and ListMultipartUploads. Uploads are not replicated, so only those of this datacenter are listed
 //! (upload-has-one-datacenter).
 //!
-//! Invariants: uploads are ordered by key and then by upload id; each page is read at a raft read index taken after the
-//! request arrived, in every partition (listing-complete-or-error).
+//! Invariants: uploads are ordered by key and then by upload id; for each page, every partition is read at a raft read
+//! index that was taken after the request arrived (listing-complete-or-error).
 
 use meridian_index::{Attributes, Checksum, Part, UploadChecksum, UploadRow, queries};
 use meridian_types::limits::LIST_PAGE_MAX;

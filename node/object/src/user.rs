@@ -1,7 +1,8 @@
 //! Users and groups: creates, changes and lists them, and looks up users by name.
 //!
 //! Signatures and policies are checked by the gateways, not here. Secret keys are created and sealed (encrypted) here.
-//! They are returned in plain text only once, to their creator. `identity` looks up access keys for requests.
+//! A secret key is returned in plain text only once, to the caller that creates it. The module `identity` looks up
+//! access keys for requests.
 //!
 //! Invariants: no secret key reaches the catalog unsealed.
 
@@ -22,10 +23,10 @@ use crate::read_row::index_error;
 use crate::session::is_session_key;
 use crate::{ObjectError, Objects};
 
-/// The name and id of the user that the cluster was created with, whose access key is stored in the nodes' secrets.
+/// The name and id of the cluster's initial user. The access key of this user is stored in the nodes' secrets.
 pub const ADMINISTRATOR: &str = "admin";
-/// The maximum lengths of access keys and secret keys that callers choose, in characters. Unlike IAM, Meridian also
-/// accepts very short keys.
+/// The maximum lengths, in characters, of an access key and a secret key that are supplied by the caller. Unlike IAM,
+/// Meridian also accepts very short keys.
 const ACCESS_KEY_LENGTH_MAX: usize = 128;
 const SECRET_KEY_LENGTH_MAX: usize = 256;
 /// The maximum length of names and ids, in bytes.
@@ -210,7 +211,7 @@ impl NewKey {
             return Err(invalid("access_key", "looks like a temporary access key; choose another"));
         }
         if key.access_key.contains(['/', ',']) {
-            return Err(invalid("access_key", "must hold no slash and no comma"));
+            return Err(invalid("access_key", "must not contain a slash or a comma"));
         }
         Ok(Some(key))
     }

@@ -1,8 +1,8 @@
 //! Versions as clients see them: their visible ids, the default retention of new versions, and listings of all
 //! versions.
 //!
-//! Invariants: a bucket that never had versioning shows no version ids. Every page reads each partition at a raft read
-//! index taken after the request arrived (listing-complete-or-error).
+//! Invariants: a bucket that never had versioning shows no version ids. For every page, each partition is read at a
+//! raft read index that was obtained after the request arrived (listing-complete-or-error).
 
 use std::cmp::Reverse;
 
@@ -67,12 +67,12 @@ pub struct VersionsPage {
     pub next_version: Option<VersionId>,
 }
 
-/// The id of a version that clients see; none in a bucket that never had versioning.
+/// The version id that clients see. Returns `None` for a bucket that never had versioning.
 pub(crate) fn shown_version<V>(bucket: &BucketRow, version: V) -> Option<V> {
     (bucket.settings.versioning != Versioning::Off).then_some(version)
 }
 
-/// Gives a new version the bucket's default retention if it has none of its own.
+/// Applies the bucket's default retention to a new version, unless the version has its own retention.
 ///
 /// # Errors
 /// `NoObjectLock` for a lock in a bucket that was created without object lock.
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn default_retention_starts_at_the_write_and_yields_to_an_explicit_one() {
+    fn default_retention_starts_at_the_write_and_explicit_retention_overrides_it() {
         let mode = RetentionMode::Governance;
         let locking = |days, years| bucket(Some(ObjectLock { default: Some(DefaultRetention { mode, days, years }) }));
         let given = |bucket: &BucketRow, attributes| with_default_lock(bucket, attributes, 1000).map(|it| it.retention);

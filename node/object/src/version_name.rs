@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_our_ids_or_those_of_other_stores() {
+    fn native_version_ids_and_ids_of_other_stores_are_parsed() {
         assert_eq!("null".parse(), Ok(VersionName::Own(VersionId::Null)));
         for id in
             ["3sL4kqtJlcpXroDTDmJ+rmSpXd3dIbrHY+MTRCxf3vjVBH40Nr8X8gdRQBpUMLUo", "0a1b6c1e-24a5-4b4f-9c4e-1de1a4bd5f6c"]

@@ -1,17 +1,18 @@
 //! Freezes a bucket in all member datacenters, which blocks its writes (freeze-bucket-everywhere). Deleting a bucket
 //! and moving its home (home-takes-all-writes) both build on this.
 //!
-//! Every datacenter commits a write freeze in each of its partitions. It reports whether the bucket is empty there, the
-//! positions of its logs, and how far it has applied the logs of the other datacenters. The catalog of the coordinating
-//! datacenter is frozen first, and decides the outcome. Each run of this protocol is an attempt, and each freeze
-//! belongs to one attempt. The agreed change commits only while its attempt holds the catalog's freeze. The log entry
-//! that commits the change also lifts that freeze. If the coordinator fails or does not reach all members, each
-//! partition that is still frozen queries the coordinator's catalog for the outcome, and lifts its freeze itself
-//! (`left_write_freezes`).
+//! Every datacenter commits a write freeze in each of its partitions. The datacenter then reports three things: whether
+//! the bucket is empty there, the positions of its own logs, and how far it has applied the logs of the other
+//! datacenters. The catalog of the coordinating datacenter is frozen first, and decides the outcome. Each run of this
+//! protocol is an attempt, and each freeze belongs to one attempt. The agreed change (the deletion or the move) commits
+//! only while the catalog is still frozen by the same attempt. The log entry that commits the change also lifts that
+//! freeze. If the coordinator fails or does not reach all members, each partition that is still frozen queries the
+//! coordinator's catalog for the outcome, and lifts its freeze itself (`left_write_freezes`).
 //!
-//! Invariants: an attempt raises (sets) the catalog's freeze only once. It is raised and lifted before those of the
-//! partitions. A freeze is lifted only when its attempt can no longer commit, so it stays while the catalog is
-//! unreachable. The entry that lifts a partition's freeze also records the bucket's current home from the catalog.
+//! Invariants: an attempt raises (sets) the catalog's freeze only once. The catalog's freeze is raised before the
+//! freezes of the partitions, and is also lifted before them. A freeze is lifted only when its attempt can no longer
+//! commit. Only the coordinator's catalog can confirm this, so the freeze stays while that catalog is unreachable. The
+//! entry that lifts a partition's freeze also records the bucket's current home, which is read from the catalog.
 
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ use crate::{ObjectError, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep
 
 /// How long the other datacenters may take to raise or lift a write freeze.
 const WRITE_FREEZE_WAIT: Duration = Duration::from_secs(15);
-/// How long the coordinator waits for replication after the members are frozen. Their logs must be applied, up to the
-/// write freezes, in the datacenters that need them.
+/// How long the coordinator waits for replication after the members are frozen. Within this time, each datacenter that
+/// needs the members' logs must apply them up to the write freezes.
 pub(crate) const LOGS_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two requests to members that are behind.
 pub(crate) const LAGGING_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -58,8 +59,8 @@ pub async fn freeze_bucket(
         .map_err(meta_error)?;
     let empty = is_empty(meta, bucket).await?;
     let (mut positions, mut applied) = (Vec::new(), Vec::new());
-    // No mutation of the bucket can follow the write freeze. So the log positions that are read now cover all of its
-    // mutations.
+    // No mutation of the bucket can follow the write freeze. So the log positions that are read now cover all mutations
+    // of the bucket.
     for partition in meta.partitions() {
         let view = meta.read(partition).await.map_err(meta_error)?;
         let head = queries::log_head(&view, datacenter).map_err(index_error)?.position;
@@ -101,10 +102,11 @@ async fn within<T>(wait: Duration, slow: &str, work: impl Future<Output = T>) ->
     tokio::time::timeout(wait, work).await.map_err(|_| ObjectError::unavailable(slow))
 }
 
-/// The outcome of an attempt that this datacenter led, from everything that its catalog has committed.
+/// Returns the outcome of an attempt that this datacenter coordinated. The result reflects everything that the local
+/// catalog has committed.
 ///
 /// # Errors
-/// `Unavailable`: the outcome is unknown, and its write freezes must stay.
+/// `Unavailable`: the outcome is unknown, so the write freezes of the attempt must stay.
 pub async fn write_freeze_outcome(
     meta: &Meta,
     bucket: BucketId,
@@ -178,7 +180,8 @@ impl WriteFreezeCoordinator {
         proposed
     }
 
-    /// Waits until the other members' logs of the `needed` partitions, up to their write freezes, are applied here.
+    /// Waits until this datacenter has applied the logs of the other members up to their write freezes. Only the
+    /// partitions that `needed` selects are awaited.
     pub(crate) async fn await_logs(
         &self,
         reports: &[WriteFreezeReport],
@@ -207,9 +210,9 @@ impl WriteFreezeCoordinator {
         Ok(())
     }
 
-    /// Ends the attempt, whatever its outcome. After this call the attempt can't commit. Lifts its write freezes
-    /// everywhere and gives every partition the bucket's home from the catalog. The write freezes of a deleted bucket
-    /// stay.
+    /// Ends the attempt, whatever its outcome. After this call the attempt can't commit. Lifts the attempt's write
+    /// freezes everywhere, and copies the bucket's home from the catalog to every partition. The write freezes of a
+    /// deleted bucket stay.
     ///
     /// # Errors
     /// `Unavailable`: an unreachable member stays frozen until it has queried the outcome itself.
@@ -230,8 +233,8 @@ impl WriteFreezeCoordinator {
         Ok(outcome)
     }
 
-    /// Calls `end` after a failed agreement, and only logs an error, because unreachable members later query the
-    /// outcome themselves. Returns the outcome, or `None` if `end` failed.
+    /// Calls `end` after a failed agreement. If `end` fails, the error is only logged, because unreachable members
+    /// later query the outcome themselves. Returns the outcome, or `None` if `end` failed.
     pub(crate) async fn give_up(&self) -> Option<WriteFreezeOutcome> {
         match self.end().await {
             Ok(outcome) => Some(outcome),
@@ -243,7 +246,8 @@ impl WriteFreezeCoordinator {
     }
 }
 
-/// Creates an attempt's name from the id of its node, so that the node recognises abandoned attempts at its next start.
+/// Creates a name for an attempt. The name begins with the id of the coordinating node, so that this node recognises
+/// its abandoned attempts after a restart.
 fn name_of(node: NodeId) -> RequestId {
     let RequestId(mut name) = entropy::request_id();
     name[..4].copy_from_slice(&node.0.to_be_bytes());

@@ -7,7 +7,7 @@
 //! that stamp, which can take seconds. Waiting for one entry of one partition takes only a round trip.
 //!
 //! Invariants: each stamp belongs to an entry of this datacenter's own log in that partition. The text form has at most
-//! `TEXT_LENGTH_MAX` bytes, because more than `PLACES_MAX` partitions are written as `many`.
+//! `TEXT_LENGTH_MAX` bytes, because a list of more than `PLACES_MAX` partitions is replaced by the word `many`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ pub const WRITTEN_HEADER: &str = "meridian-written";
 
 /// The maximum number of partitions that are listed individually.
 const PLACES_MAX: usize = 64;
-/// The longest accepted text. Each place takes at most 5 digits for the partition, 16 for the stamp, and two
+/// The longest accepted text. Each item of the list takes at most 5 digits for the partition, 16 for the stamp, and two
 /// separators.
 const TEXT_LENGTH_MAX: usize = PLACES_MAX * (5 + 16 + 2);
 /// The text that replaces the list if there are more than `PLACES_MAX` partitions.

@@ -4,7 +4,7 @@
 //! {"version":1,"grants":[["user:ID","FULL_CONTROL"],["group:AllUsers","READ"]]}      the stored form
 //! ```
 //!
-//! Invariants: an ACL grants rights and denies none; the owner's own rights do not depend on it.
+//! Invariants: an ACL only grants rights and never denies them; the owner's rights do not depend on the ACL.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/acl-overview.html>
 

@@ -1,4 +1,5 @@
-//! Lists the statements of a policy that apply to a request. The list only explains a decision; `decide` makes it.
+//! Lists the statements of a policy that apply to a request. The list is used only to explain a decision. The function
+//! `decide` makes the decision.
 
 use crate::caller::{Caller, Context};
 use crate::document::{Effect, Policy};
@@ -16,7 +17,7 @@ pub struct AppliedStatement {
 
 impl Policy {
     /// The statements that apply to an action on a resource, in the order of the document. For a resource policy,
-    /// `visitor` is the caller and the resource's owner. For an identity policy, it is `None`.
+    /// `visitor` is a pair: the caller, and the owner of the resource. For an identity policy, `visitor` is `None`.
     pub fn applying(
         &self,
         visitor: Option<(Caller<'_>, &str)>,
@@ -39,7 +40,7 @@ mod tests {
     use crate::DocumentKind;
 
     #[test]
-    fn statements_are_named_by_place_and_id() {
+    fn applicable_statements_are_listed_with_their_position_and_id() {
         let policy = r#"{"Version":"2012-10-17","Statement":[
             {"Effect":"Allow","Action":"s3:Put*","Resource":"*"},
             {"Sid":"Read","Effect":"Allow","Action":"s3:Get*","Resource":"arn:aws:s3:::b/*"},

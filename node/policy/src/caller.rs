@@ -23,8 +23,8 @@ pub struct UserCaller {
     pub tenant: Option<String>,
     /// Has all permissions.
     pub admin: bool,
-    /// Whether the user was created by its account and not through the admin API. The name of such a user is unique
-    /// only within the account.
+    /// Whether an account created this user through the IAM API. If so, the user's name is unique only within that
+    /// account. False for users created through the admin API.
     pub is_member: bool,
     /// The policies of the user and of its groups.
     pub policies: Vec<Arc<Policy>>,
@@ -35,7 +35,7 @@ pub struct UserCaller {
 }
 
 impl UserCaller {
-    /// Whether it is an account itself, with all permissions on its own resources.
+    /// Whether the user is itself an account. An account has all permissions on its own resources.
     pub fn is_account(&self) -> bool {
         self.account == self.id
     }
@@ -62,7 +62,7 @@ impl<'a> Caller<'a> {
 }
 
 /// The values of a request's condition keys, by lower-case name. A key without an entry counts as absent from the
-/// request, which a condition can test for.
+/// request. A condition can test whether a key is absent.
 #[derive(Debug, Clone, Default)]
 pub struct Context(BTreeMap<String, Vec<String>>);
 

@@ -1,7 +1,8 @@
 //! Parses and evaluates the conditions of a policy, such as `{"StringLike": {"s3:prefix": ["home/*"]}}`.
 //!
-//! Invariants: all operators and keys must match. Several values of one key are alternatives. A key that is absent from
-//! the request matches only negated operators, `…IfExists`, `ForAllValues:` and `Null`.
+//! Invariants: all operators and keys must match. If a condition lists several values for a key, the values are
+//! alternatives. If the key is absent from the request, only these operators can match: the negated operators,
+//! `…IfExists`, `ForAllValues:` and `Null`.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_elements_condition_operators.html>
 

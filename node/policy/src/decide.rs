@@ -7,8 +7,8 @@
 //!   and not only to its role.
 //! - A caller of another account, or an anonymous one, needs an allow from the bucket: its policy, or an ACL.
 //! - ACLs apply only to the permissions that they can grant: reading and writing. Everything else is reserved for the
-//!   bucket's owner. An ACL can grant rights to others. It never removes rights from the owner of its bucket or object,
-//!   even if it does not list the owner.
+//!   bucket's owner. An ACL can grant rights to others. The owner of a bucket or object keeps its rights, even if the
+//!   ACL does not list the owner.
 
 use crate::access_block::{Ownership, PublicAccessBlock};
 use crate::acl::{Acl, Permission};
@@ -109,8 +109,8 @@ pub fn decide_assume(caller: &UserCaller, role: &str, account: &str, trust: &Pol
 }
 
 /// Whether a caller may use a named encryption (KMS) key for objects of a bucket. Keys have no policies of their own,
-/// so the caller's policies decide. `is_managed` is true for the key that Meridian manages. Like the key that AWS
-/// manages, it may be used by every caller whose policies do not deny it.
+/// so the caller's policies decide. `is_managed` is true for the key that Meridian manages. As in AWS, every caller may
+/// use the managed key unless the caller's policies deny the action.
 ///
 /// Source: <https://docs.aws.amazon.com/kms/latest/developerguide/key-policy-default.html>
 pub fn decide_key(user: &UserCaller, action: &str, key: &str, is_managed: bool, context: &Context) -> bool {
@@ -143,7 +143,8 @@ fn may_by_itself(
     closeness >= Some(needed)
 }
 
-/// The effect of the caller's own policies. If none of them applies, a caller that is an account itself is allowed.
+/// The effect of the caller's own policies. If no policy applies, the effect is `Allow` for the root user of an
+/// account.
 fn of_user(user: &UserCaller, action: &str, resource: &str, context: &Context) -> Option<Effect> {
     let effects = user.policies.iter().filter_map(|policy| policy.effect(None, action, resource, context));
     let effect = effects.reduce(|one, other| if one == Effect::Deny { one } else { other });

@@ -55,7 +55,7 @@ pub enum DocumentKind<'a> {
     Bucket(&'a str),
     /// A user, group or session: the document names no principals.
     Identity,
-    /// A role: the document names the principals that may assume it, and no resources.
+    /// A role: the document names the principals that may assume the role. It names no resources.
     Trust,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct Statement {
     pub conditions: Vec<Condition>,
 }
 
-/// An element or its `Not` form.
+/// An element of a statement, such as `Action`, or its negated form, such as `NotAction`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Rule<T> {
     Is(T),
@@ -118,8 +118,9 @@ impl Policy {
         Ok(Self { variables, statements })
     }
 
-    /// The document's effect on a request: a deny if any statement denies, else an allow if any allows. `visitor` is
-    /// `None` for the caller's own policies and its session policy, which name no principals.
+    /// The document's effect on a request: `Deny` if any statement denies it, otherwise `Allow` if any statement allows
+    /// it. `visitor` is `None` for the caller's identity policies and session policy, because these policies name no
+    /// principals.
     pub(crate) fn effect(
         &self,
         visitor: Option<Visitor<'_>>,
@@ -143,8 +144,8 @@ impl Policy {
         found
     }
 
-    /// How specifically the `Allow` statements that apply to the request name `user`. The most specific one counts.
-    /// `owner` is the account that owns the resource.
+    /// Finds the `Allow` statements that apply to the request, and returns how specifically they identify `user`. The
+    /// most specific statement determines the result. `owner` is the account that owns the resource.
     pub(crate) fn closeness(
         &self,
         user: &UserCaller,

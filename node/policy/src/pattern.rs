@@ -1,9 +1,9 @@
 //! Matches patterns that contain `*`, `?` and policy variables such as `${aws:username}`.
 //!
 //! The pattern's parts before the first `*` and after the last `*` are compared character by character. The rest uses
-//! the shift-and algorithm of Baeza-Yates and Gonnet. Each position in the pattern is one bit, which is set if the text
-//! read so far can reach that position. Each character of the text advances all bits at once. The bit at a `*` also
-//! stays set, because `*` matches any number of characters. There is no backtracking.
+//! the shift-and algorithm of Baeza-Yates and Gonnet. Each position in the pattern has one bit. The bit is set if the
+//! text read so far matches the pattern up to that position. Each character of the text advances all bits at once. The
+//! bit at a `*` also stays set, because `*` matches any number of characters. There is no backtracking.
 //!
 //! Invariants: a match reads the text once, and each character costs one step per 64 characters of the pattern. A
 //! pattern that contains a variable without a value matches nothing. A variable's value is taken literally, so that no
@@ -63,7 +63,8 @@ pub(crate) fn matches(pattern: &str, text: &str, context: Option<&Context>) -> b
 }
 
 /// Returns `text` with its variables replaced. `*` and `?` have no special meaning here. Returns `None` when a variable
-/// has no value, or when the result is much longer than the `found` text that it is compared with.
+/// has no value, or when the result is much longer than `found`. The caller compares the result with `found`, so such a
+/// result could not match.
 pub(crate) fn expanded<'a>(text: &'a str, context: Option<&Context>, found: &str) -> Option<Cow<'a, str>> {
     let Some(context) = context.filter(|_| text.contains("${")) else { return Some(Cow::Borrowed(text)) };
     let plain = |token: Token| match token {
@@ -99,8 +100,8 @@ fn match_tokens(mut tokens: impl DoubleEndedIterator<Item = Token> + Clone, text
     false // unreachable: the pattern has a `*`
 }
 
-/// Whether a text contains the tokens in their order. Any characters may appear before the first token, after the last
-/// token, and in place of each `*`.
+/// Whether `text` contains the tokens in the given order. Any characters may appear before the first token, after the
+/// last token, and in place of each `*`.
 fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
     let mut wanted = Vec::new();
     let mut after_many = vec![0];
@@ -138,7 +139,7 @@ fn search(tokens: impl Iterator<Item = Token>, text: &str) -> bool {
     is_at_end(&reached)
 }
 
-/// Maps each character to a bit set of the positions in the pattern that match it.
+/// Maps each character to a bitmap. The bitmap marks the pattern positions that match the character.
 struct Letters {
     words: usize,
     /// One row of `words` words per character. Row 0 is shared by all characters that the pattern does not contain.

@@ -8,12 +8,12 @@
 //! an account by its name                           arn:aws:iam::ID:root
 //! ```
 //!
-//! Names are reused: a new user with a deleted user's name must not get the grants of the old one. A policy is
+//! Names are reused: a new user with a deleted user's name must not get the grants of the deleted user. A policy is
 //! therefore stored with ids and shown with names; if the user no longer exists, the id is shown. Older releases stored
 //! policies with names. In those policies, callers are still matched by name.
 //!
-//! Invariant: converting names to ids never widens a policy. The stored form matches only principals that the submitted
-//! form matched at that time.
+//! Invariant: converting names to ids never widens a policy. The stored policy matches a principal only if the
+//! submitted policy matched that principal at the time of the conversion.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_elements_principal.html>
 
@@ -94,9 +94,9 @@ impl Principals {
         }
     }
 
-    /// Whether a deny with `NotPrincipal` exempts this caller. Naming an account does not exempt its users. In IAM, a
-    /// policy that exempts one user names both the user and its account, and the account's other users must still be
-    /// denied.
+    /// Whether a `Deny` statement with `NotPrincipal` exempts this caller. Naming an account does not exempt the users
+    /// of that account. The reason is that, to exempt one user, an IAM policy names both the user and the account. The
+    /// other users of the account must still be denied.
     pub fn spare(&self, visitor: Visitor<'_>) -> bool {
         match visitor.caller {
             Caller::User(user) if !user.is_account() => {
@@ -106,7 +106,7 @@ impl Principals {
         }
     }
 
-    /// How specifically these principals name a user; `None` if they do not name it.
+    /// How specifically these principals name a user; `None` if they do not name the user.
     pub fn closeness(&self, user: &UserCaller, owner: &str) -> Option<Closeness> {
         if self.everyone || self.canonical.contains(&user.id) {
             return Some(Closeness::Session);
@@ -121,9 +121,9 @@ fn is_principal(text: &str) -> bool {
     !text.is_empty() && !text.contains('*') && !text.contains(char::is_whitespace)
 }
 
-/// How specifically one value of the `AWS` element names a user. It can name the user by its account
-/// (`arn:aws:iam::ACCOUNT:root` or the bare id), by its own name (`arn:aws:iam::ACCOUNT:user/NAME`), or by its unique
-/// id.
+/// How specifically one value of the `AWS` element names a user. The value can be the user's account
+/// (`arn:aws:iam::ACCOUNT:root` or the bare id), the user's name (`arn:aws:iam::ACCOUNT:user/NAME`), or the user's
+/// unique id.
 fn named(principal: &str, user: &UserCaller, owner: &str) -> Option<Closeness> {
     if let Some(rest) = principal.strip_prefix(STS_ARN) {
         let (account, resource) = rest.split_once(':')?;
@@ -140,8 +140,9 @@ fn named(principal: &str, user: &UserCaller, owner: &str) -> Option<Closeness> {
     };
     let (account, resource) = rest.split_once(':')?;
     let belongs = match account {
-        // The ARN has no account. A user name that was created through the admin API is unique in the cluster. A name
-        // that an account created is unique only within that account, so it matches only for that account's resources.
+        // The ARN has no account. If a user was created through the admin API, the user's name is unique in the
+        // cluster. If an account created the user, the name is unique only within that account. The ARN then matches
+        // only if that account owns the resource.
         "" => !user.is_member || user.account == owner,
         account => is_account(account, user) || user.tenant.as_deref() == Some(account),
     };
@@ -157,12 +158,14 @@ fn named(principal: &str, user: &UserCaller, owner: &str) -> Option<Closeness> {
     }
 }
 
-/// How specifically an account principal names this user. A caller that is the account itself is named directly.
+/// How specifically an account principal names this user. If the caller is the account itself, the principal counts as
+/// naming the caller directly.
 fn of_account(user: &UserCaller) -> Closeness {
     if user.is_account() { Closeness::Session } else { Closeness::Account }
 }
 
-/// Whether a text identifies the account of a user: by its canonical id, its tenant or its name.
+/// Whether a text identifies the account of a user. The account's canonical id always does. If the user is the account
+/// itself, the account's name and tenant do too.
 fn is_account(text: &str, user: &UserCaller) -> bool {
     text == user.account || (user.is_account() && (text == user.name || user.tenant.as_deref() == Some(text)))
 }
@@ -170,7 +173,7 @@ fn is_account(text: &str, user: &UserCaller) -> bool {
 /// A principal that policies can name.
 #[derive(Debug, Clone)]
 pub struct KnownPrincipal {
-    /// For a role, this is a session without a name.
+    /// A role is represented by a session of that role with an empty session name.
     pub caller: UserCaller,
     pub arn: String,
 }
@@ -238,7 +241,7 @@ fn stored_forms(principal: &str, known: &[KnownPrincipal], owner: &str) -> Vec<S
     known.iter().filter(is_named).map(KnownPrincipal::stored).collect()
 }
 
-/// Whether a principal belongs to an account at AWS, as in policy templates that name AWS's service accounts.
+/// Whether a principal belongs to an account at AWS. Policy templates often name the service accounts of AWS.
 fn is_elsewhere(principal: &str, known: &[KnownPrincipal]) -> bool {
     let rest = principal.strip_prefix(IAM_ARN).or_else(|| principal.strip_prefix(STS_ARN)).unwrap_or(principal);
     let account = rest.split(':').next().unwrap_or_default();
@@ -350,7 +353,7 @@ mod tests {
     /// Any account can choose any name for its users, so an ARN without an account refers to a user of the bucket's own
     /// account.
     #[test]
-    fn user_arns_without_an_account_refer_to_the_own_account() {
+    fn user_arns_without_an_account_refer_to_the_account_of_the_bucket() {
         assert!(with_ids(&document("arn:aws:iam:::user/bob"), &known(), "5f3a").unwrap().contains("AIDA1"));
         assert!(with_ids(&document("arn:aws:iam:::user/bob"), &known(), "77b0").is_err());
         let bob = &known()[2].caller;

@@ -1,4 +1,4 @@
-//! Whether a policy is public: whether it allows anything to callers that it does not name.
+//! Decides whether a policy is public. A public policy grants access to callers that it does not name.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/access-control-block-public-access.html>
 
@@ -26,7 +26,7 @@ const SOURCE_PREFIX_BITS_MIN: u32 = 8;
 const SOURCE_V6_PREFIX_BITS_MIN: u32 = 32;
 
 impl Policy {
-    /// Whether any statement allows something to everyone without limiting it to a fixed group.
+    /// Whether any statement grants access to everyone and has no condition that limits the callers to a fixed group.
     pub fn is_public(&self) -> bool {
         self.statements.iter().any(Statement::is_public)
     }

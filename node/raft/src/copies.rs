@@ -3,12 +3,12 @@
 //!
 //! A copy is read in parts from one checkpoint, which is a point-in-time view of the state (see `snapshot`). The sender
 //! keeps the checkpoint, and the receiver keeps the parts that it has received, so a copy resumes after a broken link.
-//! Entries after the checkpoint stay in the log until the member has them. The leader also requests the other voters to
-//! keep these entries, in case one of them becomes the next leader.
+//! Entries after the checkpoint stay in the log until the receiver has them. The leader also asks the other voters to
+//! keep these entries, because any voter may become the next leader.
 //!
 //! Invariants: a group sends one checkpoint and receives one copy at a time. A copy that is idle for `IDLE_MAX` is
-//! dropped, because a checkpoint pins the overwritten rows of all groups on disk. A part's rows are used only after its
-//! checksum is verified.
+//! dropped, because overwritten rows of all groups stay on disk as long as a checkpoint exists. A part's rows are used
+//! only after its checksum is verified.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Why a host or a group does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftError {
-    #[error("members of group {group} do not name this node {node}")]
+    #[error("this node ({node}) is not a member of group {group}")]
     NotAMember { group: GroupId, node: NodeId },
     #[error("group {group} is already running")]
     Running { group: GroupId },
@@ -45,7 +45,7 @@ pub enum ReadError {
     NotLeader { leader: Option<NodeId> },
     #[error("no quorum confirms that this node leads")]
     NoQuorum,
-    /// The leader did not reply, or this node did not apply the log entries that the read needs in time.
+    /// The leader did not reply, or the read timed out while it waited for this node to apply log entries.
     #[error("the read was not confirmed in time: {reason}")]
     Unconfirmed { reason: String },
     #[error("group is stopped")]

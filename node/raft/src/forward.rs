@@ -1,9 +1,9 @@
 //! Defines how requests are encoded when a node forwards them to the leader of a group, and how the leader handles
 //! them.
 //!
-//! The bodies are opaque here. They belong to the group's owner, which is the crate that uses the group. This crate
-//! can't propose a forwarded request itself, because the owner must first assign it a stamp (a timestamp), and does
-//! that on the leader.
+//! The raft crate does not interpret the bodies of the requests. Their format is defined by the group's owner, which is
+//! the crate that uses the group. Before a request is proposed, the owner must assign it a stamp (a timestamp) on the
+//! leader. The raft crate therefore passes a forwarded request to the owner instead of proposing it.
 
 use async_trait::async_trait;
 use bytes::Bytes;

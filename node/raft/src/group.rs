@@ -1,4 +1,4 @@
-//! One raft group on this node, as its users see it.
+//! The public interface of one raft group on this node.
 //!
 //! Invariants: proposals enter the log in the order of the `propose` calls. A successful reply means that the entry is
 //! committed and applied here. An outcome that is not known is reported as `Unknown`, never as a refusal
@@ -26,7 +26,8 @@ use crate::member_changes::{self, MemberChange, MemberPlan};
 use crate::members::GroupMembers;
 use crate::types::{Command, Raft, Reply, TypeConfig};
 
-/// One raft group on this node. Cheap to clone. It keeps the store open: drop it when the host shuts down.
+/// One raft group on this node. Cheap to clone. A `Group` keeps the store open, so drop the `Group` when the host shuts
+/// down.
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,
@@ -86,7 +87,7 @@ impl Group {
     }
 
     /// Confirms that this node leads, and returns a read index. Every entry that was committed before this call is at
-    /// or below that index. A replica may serve the read once it has applied the index.
+    /// or below that index. A replica may serve the read once it has applied the log up to that index.
     ///
     /// # Errors
     /// As `read_index`.
@@ -112,7 +113,8 @@ impl Group {
 
     /// Sets the target members. Whenever this node is the leader, it changes the group to these members: new nodes join
     /// as learners, and vote once they have caught up. Returns at once. Repeating the call with the same members has no
-    /// effect. Every replica must be given the same members, so that the next leader continues a change.
+    /// effect. Every replica must be given the same target members, so that the next leader can continue an unfinished
+    /// change.
     pub fn change_members(&self, members: GroupMembers) {
         self.inner.members.set(members);
     }
@@ -129,7 +131,7 @@ impl Group {
         self.inner.members.is_alone()
     }
 
-    /// Returns the space of removed rows in this range of the state to the file system. Blocks on the disk.
+    /// Compacts this key range of the state, which frees the disk space of removed rows. Blocks on the disk.
     pub fn compact(&self, start: &[u8], end: &[u8]) {
         self.inner.store.compact(self.inner.id, start, end);
     }
@@ -150,8 +152,8 @@ pub(crate) async fn linearizable(raft: &Raft) -> Result<(), ReadError> {
     raft.ensure_linearizable(ReadPolicy::ReadIndex).await.map(drop).map_err(read_error)
 }
 
-/// Confirms leadership with a quorum, and returns the index that must be applied before a read that arrives now is
-/// served.
+/// Confirms leadership with a quorum, and returns a log index. A read that arrives now may be served once the log is
+/// applied up to that index.
 pub(crate) async fn confirm(raft: &Raft) -> Result<u64, ReadError> {
     let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(read_error)?;
     Ok(linearizer.read_log_id().log_id().index)
@@ -195,8 +197,8 @@ impl Future for ProposalReceiver {
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(ProposeError::NotLeader { leader: leader(&forward) })
             }
-            // Either another leader's log has replaced the entry here, and the entry may still commit through another
-            // node. Or the group stopped before it replied.
+            // The outcome is unknown in two cases. A new leader may have overwritten the entry in this node's log, but
+            // the entry can still commit if another node has it. Or the group stopped before it replied.
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
         })
     }

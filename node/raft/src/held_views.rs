@@ -1,9 +1,10 @@
-//! Snapshots of a group's state ("views") that this node pins for readers on nodes without a replica.
+//! Snapshots ("views") of a raft group's state. This node pins them for readers on other nodes that have no replica of
+//! the group.
 //!
-//! Invariants: at most `VIEWS_HELD_MAX` states are pinned. Whenever a new state is pinned, the states that were not
-//! used for `VIEW_AGE_MAX` are released. If the limit is still reached, the least recently used state is released too,
-//! so that readers that never close their views can't block others. A pinned state keeps the store from dropping
-//! overwritten rows, which is why both limits are small.
+//! Invariants: at most `VIEWS_HELD_MAX` views are pinned. Whenever a new view is pinned, all views that have been idle
+//! for `VIEW_AGE_MAX` are released. If there is still no room, the least recently used view is released too. So a
+//! reader can't block other readers by never closing its views. Both limits are small, because a pinned view keeps the
+//! store from dropping overwritten rows.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,9 +13,9 @@ use meridian_store::GroupView;
 use meridian_types::NodeId;
 use parking_lot::Mutex;
 
-/// The maximum number of pinned states, for all readers together.
+/// The maximum number of pinned views, for all readers together.
 const VIEWS_HELD_MAX: usize = 1024;
-/// How long a state stays pinned after its last use.
+/// How long a view stays pinned after its last use.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -29,7 +30,8 @@ struct Held {
 }
 
 impl HeldViews {
-    /// Pins `view` for `reader`, and returns its id. The id is valid on this node until it restarts.
+    /// Pins `view` for `reader`, and returns the id of the view. The id is valid only on this node, and only until the
+    /// node restarts.
     pub(crate) fn hold(&self, reader: NodeId, view: GroupView) -> u64 {
         let mut held = self.held.lock();
         let now = Instant::now();
@@ -39,7 +41,7 @@ impl HeldViews {
             oldest.and_then(|id| held.views.remove(&id));
         }
         if held.last == 0 {
-            // Start at a random id, so that an id from before a restart does not open another state.
+            // Start at a random id, so that an id from before a restart does not open another view.
             held.last = now_unique();
         }
         held.last += 1;
@@ -65,7 +67,7 @@ impl HeldViews {
         }
     }
 
-    /// Releases all pinned states: the store is about to close.
+    /// Releases all pinned views, because the store is about to close.
     pub(crate) fn clear(&self) {
         self.held.lock().views.clear();
     }

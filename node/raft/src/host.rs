@@ -60,8 +60,8 @@ pub trait PeerChannels: Send + Sync + 'static {
 pub struct HostConfig {
     /// This node; its id is its raft id in every group.
     pub local: LocalNode,
-    /// The nodes that may call, identified by certificate. With `None` every caller is accepted, as in tests within one
-    /// process.
+    /// The nodes that may send raft messages to this node, identified by their certificates. With `None` every caller
+    /// is accepted, as in tests within one process.
     pub members: Option<Members>,
     /// Whether this node is one of the first nodes of a new datacenter. Only then does `start_group` bootstrap a group.
     pub founds_groups: bool,
@@ -107,7 +107,7 @@ impl HostConfig {
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
             enable_pre_vote: Some(true),
             // The applied state is not synced, so after a restart a leader's state may be missing entries that it had
-            // applied. It must therefore win a new term and apply an entry of that term before it serves
+            // applied. The node must therefore win a new term and apply an entry of that term before it serves
             // (stamps-only-rise).
             enable_leader_restore: Some(false),
             // rollback-detected: it is an error if a follower's log has lost entries that the follower acknowledged.
@@ -129,11 +129,11 @@ pub struct RaftHost {
     /// hold groups of this host.
     handlers: Mutex<BTreeMap<GroupId, Weak<dyn ForwardHandler>>>,
     pub(crate) views: HeldViews,
-    /// Set while this node can't assign timestamps (stamps) to writes. It then declines the leadership that another
-    /// voter offers.
+    /// Set while this node can't assign timestamps (stamps) to writes. The node then declines when another voter offers
+    /// to transfer the leadership to it.
     declines_leads: AtomicBool,
-    /// Set when the node learns, before it starts any group, that the groups of its datacenter have already been
-    /// bootstrapped.
+    /// Set when the node learns that the groups of its datacenter have already been bootstrapped. The node learns this
+    /// before it starts any group.
     is_founded: AtomicBool,
 }
 
@@ -172,7 +172,7 @@ impl Running {
 /// Whether this node founds a group or joins an existing one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// This node is one of its first members.
+    /// This node is one of the group's first members.
     Founded,
     Joined,
 }
@@ -267,8 +267,8 @@ impl RaftHost {
     }
 
     /// Starts the replica of a group that other nodes have founded. The replica uses its stored state, or starts empty
-    /// and waits until the leader adds this node. It never bootstraps. `members` need not include this node. If it does
-    /// not, the replica still takes part in the group until a membership change removes it.
+    /// and waits until the leader adds this node. It never bootstraps. `members` need not include this node. Even if
+    /// this node is not in `members`, the replica takes part in the group until a membership change removes it.
     ///
     /// # Errors
     /// As `start_group`.
@@ -398,10 +398,10 @@ impl RaftHost {
         Duration::from_millis(self.config.heartbeat_ms)
     }
 
-    /// Transfers the leadership of every group that this node leads to another voter that keeps up, if possible to the
-    /// group's preferred leader. Returns once every group has another leader or has no other voter, at the latest after
-    /// `HAND_OVER_MAX`. Call it before a node stops, while it still serves. Groups with a single member keep their
-    /// leader.
+    /// Transfers all leaderships of this node to other voters. Each group goes to its preferred leader if possible,
+    /// otherwise to another voter that is up to date. Returns once every group has another leader or has no other
+    /// voter, at the latest after `HAND_OVER_MAX`. Call this function before the node stops, while the node still
+    /// serves requests. Groups with a single member keep their leader.
     pub async fn hand_over(&self) {
         let led: Vec<_> = {
             let groups = self.groups.lock();
@@ -417,7 +417,7 @@ impl RaftHost {
             let transferred = preferred_leader::hand_over(&raft, home, heartbeat, leadership);
             match tokio::time::timeout(HAND_OVER_MAX, transferred).await {
                 Ok(Some(to)) => tracing::info!(%group, %to, "transferred leadership"),
-                Ok(None) => tracing::debug!(%group, "no other member can become its leader"),
+                Ok(None) => tracing::debug!(%group, "no other member can become the leader"),
                 Err(_) => tracing::warn!(%group, "the leadership transfer timed out"),
             }
         });
@@ -425,8 +425,8 @@ impl RaftHost {
     }
 
     /// Sets whether this node accepts the leadership of a group from another voter. A node that can't stamp writes
-    /// declines, and must call `hand_over`. It still starts an election if no other voter does, because reads need a
-    /// leader.
+    /// declines, and must call `hand_over`. Such a node still starts an election if no other voter does, because reads
+    /// need a leader.
     pub fn set_takes_leads(&self, takes: bool) {
         self.declines_leads.store(!takes, Ordering::Relaxed);
     }

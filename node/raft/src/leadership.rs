@@ -1,7 +1,7 @@
-//! The leadership of a group, as a value to watch.
+//! Publishes the leadership of a raft group through a watch channel.
 //!
 //! Invariants: `serving` is true only while this node leads and has applied an entry of its own term
-//! (stamps-only-rise). After the group stops here, the value reports no leader, and `serving` is false.
+//! (stamps-only-rise). After the group stops on this node, the value reports no leader, and `serving` is false.
 
 use meridian_types::NodeId;
 use openraft::ServerState;
@@ -35,8 +35,8 @@ impl Leadership {
 
 /// Publishes the leadership of a group until the group stops. The task wakes only when something has changed.
 ///
-/// It also stops the ticks of a group whose only member is this node. No other node can lead or follow, so the group
-/// needs no timer, and an idle process with many such groups does not wake.
+/// The task also disables raft's timer ticks if this node is the only member of the group. Such a group needs no timer,
+/// because no other node can lead or follow. Without the ticks, these groups do not wake an idle process.
 pub(crate) async fn follow(raft: Raft, mut applied_term: watch::Receiver<u64>, publish: watch::Sender<Leadership>) {
     let mut metrics = raft.server_metrics();
     loop {

@@ -1,17 +1,17 @@
 //! A group's raft log, its vote, and its committed and purged positions, in the store's log column.
 //!
 //! Invariants:
-//! - An append returns as soon as its entries can be read. It invokes its callback when they are durable. All groups of
-//!   the node share one sync (`Store::sync`).
+//! - An append returns as soon as its entries can be read. The callback of the append is invoked later, when the
+//!   entries are durable. All groups of the node share one sync (`Store::sync`).
 //! - The vote is durable when `save_vote` returns.
 //! - The log has no gaps, because entries are removed only from its start or its end. A removal from the start updates
 //!   the purged position in the same batch.
-//! - Entries that are read back immediately to be applied come from memory (`recent`). The log's only writer updates
-//!   this cache right after each write.
-//! - The committed position is written with the next append. A separate write would delay every proposal. The stored
-//!   value may therefore be out of date. This is safe, because a restart continues from the applied position.
-//! - Rows are removed one by one, so that reads do not have to process RocksDB range tombstones. Only a large removal,
-//!   as in a follower that got a snapshot, uses a range delete.
+//! - New entries are read again immediately in order to be applied. A cache in memory (`recent`) serves these reads.
+//!   The log has only one writer, which updates the cache right after each write.
+//! - The committed position is written with the next append, because a separate write would delay every proposal. The
+//!   stored position may therefore be out of date. This is safe, because a restart continues from the applied position.
+//! - Rows are removed one by one, so that reads do not have to process RocksDB range tombstones. A range delete is used
+//!   only for a large removal, for example after a follower has received a snapshot.
 
 use std::convert::Infallible;
 use std::fmt::Debug;
@@ -91,7 +91,8 @@ impl LogStore {
         Ok(last.transpose().map_err(io_error)?.map(|entry| entry.log_id))
     }
 
-    /// The entries in `[start, end)`. The result ends early with the entry at which the total size reaches `bytes_max`.
+    /// The entries in `[start, end)`. Reading stops early when the total size reaches `bytes_max`. The entry that
+    /// reaches this limit is included.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if let Some(mut entries) = self.recent.lock().get(start, end) {
             cut(&mut entries, bytes_max);

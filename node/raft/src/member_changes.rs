@@ -1,13 +1,14 @@
 //! Changes the members of a group while it runs.
 //!
-//! Each replica knows the target members, and the leader changes the group to match. It adds new nodes as learners, and
-//! waits until future voters have caught up. It then changes the voters by joint consensus. If the leader itself is no
-//! longer a voter, it transfers leadership. Finally it removes the nodes that left. Each step is derived from the
-//! group's current members, so the next leader can continue after a crash, even during a joint change. Proposals
-//! continue meanwhile.
+//! Each replica knows the target members, and the leader changes the group to match. The leader adds new nodes as
+//! learners, and waits until the future voters among them have caught up. It then changes the voters by joint
+//! consensus. If the leader itself is no longer a voter, it transfers leadership. Finally, the leader removes the nodes
+//! that are not target members. Each step is derived from the group's current members, so the next leader can continue
+//! after a crash, even during a joint change. Proposals continue meanwhile.
 //!
-//! Invariants: a node becomes a voter only when it has all but the last few entries. A restarted replica begins no
-//! change until it is given the target members again, because the members that it was started with may be outdated.
+//! Invariants: a node becomes a voter only when it has all but the last few entries. After a restart, a replica's
+//! initial list of target members may be outdated. The replica therefore begins no change until it is given the target
+//! members again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,10 +30,10 @@ use crate::network::CommittedMembers;
 use crate::preferred_leader::{BEHIND_MAX, HAND_OVER_MAX, HEARTBEATS_FRESH, hand_over};
 use crate::types::{Membership, Raft, TypeConfig};
 
-/// The pause before a change that was refused is tried again.
+/// The pause before a refused change is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// A change of a group's members that has not ended yet, as its leader sees it.
+/// A membership change in progress, as seen by the leader of the group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberChange {
     pub joining: Vec<JoiningReplica>,
@@ -50,18 +51,19 @@ pub struct JoiningReplica {
     pub entries_behind: Option<u64>,
 }
 
-/// The members that a group should have, shared by the replica's tasks and its users.
+/// The target members of a group. The plan is shared between the replica's background tasks and the code that uses the
+/// replica.
 pub(crate) struct MemberPlan {
     wanted: watch::Sender<Wanted>,
-    /// No other node has, or is about to receive, any data of the group.
+    /// True if no other node has any data of the group or is about to receive any.
     is_alone: AtomicBool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     pub members: GroupMembers,
-    /// Whether `members` can be trusted: they were set after the replica started, or this node founded the group with
-    /// them.
+    /// Whether `members` is known to be up to date. This is true if `members` was set after the replica started, or if
+    /// this node founded the group with these members.
     pub is_current: bool,
 }
 
@@ -203,7 +205,7 @@ pub(crate) async fn run(
         }
         tracing::info!(%group, ?step, "changing the members of a group");
         if let Err(reason) = perform(&raft, step, members.first(), heartbeat, &leadership).await {
-            tracing::debug!(%group, reason, "the members do not change yet");
+            tracing::debug!(%group, reason, "could not change the members; will retry");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -262,8 +264,8 @@ fn entries_behind(metrics: &RaftMetrics<TypeConfig>, node: u64) -> Option<u64> {
     Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched.index))
 }
 
-/// The committed members of the group, as of some moment during the call. `None` if this node does not lead the group,
-/// or while a membership change is not committed yet.
+/// The committed members of the group. The result was current at some moment during the call. `None` if this node does
+/// not lead the group, or while a membership change is not committed yet.
 pub(crate) async fn committed_members(raft: &Raft) -> Option<CommittedMembers> {
     let committed = confirm(raft).await.ok()?;
     let members = raft.with_raft_state(move |state| {
@@ -276,7 +278,7 @@ pub(crate) async fn committed_members(raft: &Raft) -> Option<CommittedMembers> {
     members.await.ok()?
 }
 
-/// The change that is in progress, if this node leads the group and there is one.
+/// The membership change in progress. `None` if there is no change, or if this node does not lead the group.
 pub(crate) fn progress(
     group: GroupId,
     raft: &Raft,
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_replaced_gives_its_lead_away_before_it_is_removed() {
+    fn a_replaced_leader_transfers_leadership_before_it_is_removed() {
         let expected = [
             Step::AddLearners([4].into()),
             Step::ChangeVoters([2, 3, 4].into()),

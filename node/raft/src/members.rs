@@ -1,4 +1,4 @@
-//! The members of a group: voters, and learners that hold a copy of its state without a vote.
+//! The members of a raft group: voters and learners. A learner holds a copy of the group's state, but does not vote.
 //!
 //! Invariants: no node is both a voter and a learner. There is at least one voter.
 
@@ -16,8 +16,8 @@ pub struct GroupMembers {
 }
 
 impl GroupMembers {
-    /// Creates members that are all voters. `first` bootstraps the group and leads it when it can. Choosing a different
-    /// `first` for each group spreads the leaders over the nodes.
+    /// Creates members that are all voters. `first` bootstraps the group and is its preferred leader. Choosing a
+    /// different `first` for each group spreads the leaders over the nodes.
     ///
     /// # Panics
     /// When `first` is not a voter.
@@ -42,7 +42,7 @@ impl GroupMembers {
         &self.learners
     }
 
-    /// The node that bootstraps the group, and leads it when it can.
+    /// The node that bootstraps the group and is its preferred leader.
     pub fn first(&self) -> NodeId {
         self.first
     }

@@ -38,14 +38,14 @@ use crate::snapshot::{Rows, SnapshotData, SnapshotHead, checksum, read_rows};
 use crate::types::{TypeConfig, Vote};
 
 const BODY_VERSION: u8 = 1;
-/// The base deadline of a message with entries. A follower may need this long to write them to its disk, and an earlier
-/// timeout would only cause them to be sent again. Heartbeats keep openraft's own, shorter deadline.
+/// The base deadline of a message with entries. A follower may need this long to write the entries to its disk. A
+/// shorter deadline would only make the leader send them again. Heartbeats keep openraft's own, shorter deadline.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 /// The slowest link over which a message with entries still arrives in time: 50 KB/s.
 const LINK_BYTES_PER_MS_MIN: u64 = 50;
 /// The target size of the first part of a snapshot transfer, in bytes. The row that crosses the limit is sent whole.
-/// Parts grow while each takes less than `PART_TIME_MIN`, and shrink when one takes more than `PART_TIME_MAX`, because
-/// heartbeats wait behind them on a slow link.
+/// If a part is sent in less than `PART_TIME_MIN`, the next part is larger. If it takes more than `PART_TIME_MAX`, the
+/// next part is smaller, because large parts delay heartbeats on a slow link.
 const PART_SIZE_FIRST: usize = 256 << 10;
 const PART_SIZES: RangeInclusive<usize> = 64 << 10..=4 << 20;
 const PART_TIME_MIN: Duration = Duration::from_millis(200);
@@ -95,8 +95,8 @@ impl Network {
         self.to(node).takes_lead(deadline).await
     }
 
-    /// Requests that `node` keep the log entries after `index`. A lagging member still needs them, and `node` must be
-    /// able to send them if it becomes the next leader. A failure is only logged; the caller repeats the request.
+    /// Requests that `node` keep the log entries after `index`. A lagging member still needs these entries. If `node`
+    /// becomes the next leader, it must be able to send them. A failure is only logged; the caller repeats the request.
     pub async fn hold_log(&self, node: NodeId, index: u64, deadline: Duration) {
         let sent = self.to(node).exchange::<u64, ()>(MessageKind::HoldLog, &index, deadline).await;
         if sent.is_err() {

@@ -1,12 +1,14 @@
 //! Chooses the leader of a group. The first voter of the group, called `home` here, is the preferred leader. Leadership
-//! returns to it, so that leaders are spread over the nodes again after a restart. When the current leader stops or is
-//! no longer a voter, it transfers leadership to another voter, so that writes need not wait for an election timeout.
+//! returns to the home, so that leaders are spread over the nodes again after a restart. When the current leader stops
+//! or is no longer a voter, it transfers leadership to another voter, so that writes need not wait for an election
+//! timeout.
 //!
 //! openraft performs the transfer: the leader stops accepting proposals and informs the voters, and the chosen voter
-//! starts an election at once. If that voter fails in between, an ordinary election follows. Membership changes are in
-//! `member_changes`.
+//! starts an election at once. If that voter fails during the transfer, an ordinary election follows. Membership
+//! changes are in `member_changes`.
 //!
-//! Invariant: leadership is given only to a voter that has all but a few entries of the log and replied recently.
+//! Invariant: leadership is given only to a voter that keeps up. A voter keeps up if it has replied recently and is
+//! missing at most `BEHIND_MAX` log entries.
 
 use std::time::Duration;
 
@@ -25,23 +27,24 @@ use crate::types::{Raft, TypeConfig};
 /// The preferred leader must keep up for this many consecutive checks, one per heartbeat, before it gets the
 /// leadership. The delay is needed because a node that has just restarted is still busy.
 const LOOKS: u32 = 20;
-/// The maximum number of checks before a transfer. Each failed transfer costs the group an election. So if the home did
-/// not become the leader, or soon lost leadership again, the number of checks before the next attempt doubles, up to
-/// this limit. It returns to `LOOKS` once `LOOKS_MAX` heartbeats have passed since the last attempt.
+/// The maximum number of checks before a transfer. A transfer fails if the home does not become the leader, or soon
+/// loses leadership again. Each failure costs the group an election. So after a failure, the number of checks doubles,
+/// up to this limit. The number is reset to `LOOKS` once `LOOKS_MAX` heartbeats have passed since the last attempt.
 const LOOKS_MAX: u32 = 1000;
-/// How many entries the successor may lag; openraft sends them before it transfers the lead.
+/// The maximum number of log entries that the successor may be missing. openraft sends these entries before it
+/// transfers leadership.
 pub(crate) const BEHIND_MAX: u64 = 256;
-/// A voter replied recently if it did so within this many heartbeats.
+/// A reply of a voter counts as recent for this many heartbeats.
 pub(crate) const HEARTBEATS_FRESH: u32 = 3;
 /// If a transfer to the preferred leader has not succeeded within this many heartbeats, the checks start again.
 const HEARTBEATS_TAKEN: u32 = 8;
 /// If the chosen successor does not lead within this many heartbeats, `hand_over` tries the next voter.
 const HEARTBEATS_HEIR: u32 = 3;
-/// The longest that a node waits for another one to take over leadership.
+/// The maximum time that a node waits for another node to take over leadership.
 pub(crate) const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
-/// Transfers the leadership of a group to its preferred leader, whenever this node leads and the preferred leader keeps
-/// up and would accept it. Returns when the group stops.
+/// Whenever this node leads the group, tries to transfer leadership to the preferred leader. The preferred leader must
+/// keep up, and must be willing to lead. Returns when the group stops.
 pub(crate) async fn restore_preferred_leader(
     group: GroupId,
     raft: Raft,
@@ -95,9 +98,9 @@ pub(crate) async fn restore_preferred_leader(
 }
 
 /// Transfers the leadership of a group from this node to another voter: to `home` if it keeps up, otherwise to the
-/// voter with the longest log. If a voter does not accept it, the next one is tried. If all voters that respond are
-/// behind, the function waits for one to catch up. Returns the new leader, or `None` if no voter took over. The caller
-/// must set a timeout.
+/// voter with the longest log. If the chosen voter does not take over, the next voter is tried. If all voters that
+/// respond are behind, the function waits until one of them has caught up. Returns the new leader, or `None` if no
+/// voter took over. The caller must set a timeout.
 pub(crate) async fn hand_over(
     raft: &Raft,
     home: NodeId,
@@ -124,8 +127,8 @@ pub(crate) async fn hand_over(
             if !requested.is_empty() || heirs.behind.is_empty() {
                 return None;
             }
-            // Also wake up after one heartbeat. A voter's last reply can become too old without any change of the
-            // metrics.
+            // Also wake up after one heartbeat. A voter can stop counting as responsive merely because time passes, and
+            // the metrics do not change in that case.
             let _ = tokio::time::timeout(heartbeat, metrics.changed()).await;
             continue;
         };
@@ -156,7 +159,8 @@ pub(crate) fn keeping_up(raft: &Raft, heartbeat: Duration) -> Vec<NodeId> {
 /// The other voters that replied to this leader recently.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Heirs {
-    /// The voters that have all but a few entries of the log, each with its log position.
+    /// The voters that are missing at most `BEHIND_MAX` log entries. Each pair is the index of the voter's last entry
+    /// and the voter's id.
     ready: Vec<(u64, NodeId)>,
     behind: Vec<NodeId>,
 }
@@ -180,8 +184,8 @@ impl Heirs {
         heirs
     }
 
-    /// Chooses the home if it is ready, because it would get the leadership later anyway. Otherwise chooses the voter
-    /// with the longest log, and the smaller id on a tie. Nodes that were tried already are skipped.
+    /// Chooses the home if it is ready, because leadership would return to the home later anyway. Otherwise chooses the
+    /// voter with the longest log, and the smaller id on a tie. Nodes that were tried already are skipped.
     fn choose(&self, home: NodeId, requested: &[NodeId]) -> Option<NodeId> {
         let left = self.ready.iter().filter(|(_, node)| !requested.contains(node));
         left.max_by_key(|(index, node)| (*node == home, *index, std::cmp::Reverse(*node))).map(|(_, node)| *node)
@@ -193,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_home_is_the_heir_if_it_keeps_up_and_then_who_has_most_of_the_log() {
+    fn the_successor_is_the_home_if_it_keeps_up_or_else_the_voter_with_the_longest_log() {
         let [a, b, c, d] = [1, 2, 3, 4].map(NodeId);
         let heirs = Heirs { ready: vec![(70, a), (90, b), (90, c)], behind: vec![d] };
         assert_eq!(heirs.choose(a, &[]), Some(a), "a home that keeps up must be chosen");

@@ -4,7 +4,8 @@
 //! It does not cache the whole log: a replica that is far behind is served from the store.
 //!
 //! Invariants: the cache holds the end of the log without a hole, and each entry equals the one in the store. It holds
-//! at most `ENTRIES_MAX` entries and `BYTES_MAX` bytes of commands, except for a single larger entry.
+//! at most `ENTRIES_MAX` entries and `BYTES_MAX` bytes of commands. An entry that is larger than `BYTES_MAX` is cached
+//! alone.
 
 use std::collections::VecDeque;
 
@@ -12,7 +13,7 @@ use openraft::EntryPayload;
 
 use crate::types::Entry;
 
-/// The maximum number of cached entries. This is more than one group has in flight.
+/// The maximum number of cached entries. It exceeds the number of entries that a group has in flight.
 const ENTRIES_MAX: usize = 256;
 /// Limit for the bytes of cached commands. It is small because a node has tens of groups.
 const BYTES_MAX: usize = 512 << 10;
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_ranges_are_given() {
+    fn a_range_is_returned_only_if_it_is_completely_cached() {
         let mut recent = RecentEntries::default();
         assert_eq!(indexes(&recent, 0, 1), None);
         recent.append((5..9).map(|index| entry(1, index, 10)).collect());
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_follow_takes_the_place_of_all() {
+    fn a_non_consecutive_entry_replaces_all_cached_entries() {
         let mut recent = RecentEntries::default();
         recent.append((1..4).map(|index| entry(1, index, 10)).collect());
         // Index 3 is written again in a new term, as after a truncation of the log.
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_a_bounded_part() {
+    fn the_cache_limits_its_entries_and_bytes() {
         let mut recent = RecentEntries::default();
         recent.append((0..1000).map(|index| entry(1, index, 10)).collect());
         assert_eq!((recent.entries.len(), recent.bytes), (ENTRIES_MAX, ENTRIES_MAX * 10));

@@ -9,7 +9,7 @@
 //! v                 the vote
 //! ```
 //!
-//! The records are types of this crate and not openraft's, so that another openraft release reads the same bytes.
+//! The record types are defined in this crate, so that the stored bytes do not depend on the version of openraft.
 //!
 //! Invariants: each record is framed with kind, version and checksum; a row that does not decode stops the group.
 

@@ -1,8 +1,9 @@
-//! A linearizable view of a group's state. It reads the local replica or, if this node has none, a snapshot that is
-//! pinned at the leader.
+//! A linearizable view of a group's state. The view reads the local replica. If this node has no replica, the view
+//! reads a snapshot that is pinned at the leader.
 //!
-//! Reading is synchronous, like the queries that use it. A remote read blocks the calling thread for a round trip
-//! inside the datacenter. On a tokio worker thread, it first moves the other tasks to another thread.
+//! Reads are synchronous, because the queries that use a view are synchronous. A remote read blocks the calling thread
+//! for a round trip inside the datacenter. If that thread is a tokio worker, the read first moves the worker's other
+//! tasks to another thread.
 //!
 //! Invariants: all reads of one view see the same point in time. Each round trip has a deadline. Reading a view that
 //! the leader has released is an error, never an empty result.
@@ -121,7 +122,7 @@ impl Drop for Inner {
         let request = self.request(true, None);
         let mut client = raft_client(self.channel.clone());
         self.runtime.spawn(async move {
-            // If this request is lost, the leader releases the view later, when it has been unused for too long.
+            // If this request is lost, the leader releases the view after the view has been unused for too long.
             let _ = call(READ_DEADLINE, request, |request| async move { client.read_view(request).await }).await;
         });
     }

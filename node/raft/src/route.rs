@@ -1,8 +1,8 @@
 //! Access to a group from any node of its datacenter: the leader, another replica, or a node without a replica.
 //!
-//! This module finds the leader, forwards requests to it, and provides reads that see everything acknowledged before
-//! them. It does not retry a request whose outcome is unknown. The caller does that, under a request id
-//! (retry-under-request-id).
+//! This module finds the leader, forwards requests to it, and provides linearizable reads: a read sees everything that
+//! was acknowledged before the read began. The module does not retry a request whose outcome is unknown. The caller
+//! retries it, using a request id (retry-under-request-id).
 //!
 //! Invariants: every call has a deadline. A forwarded request is sent to at most one node. A read uses only a read
 //! index that was requested after the read arrived. Reads that wait together share one read index.
@@ -31,7 +31,7 @@ use crate::leadership::Leadership;
 use crate::members::GroupMembers;
 use crate::remote_view::{ReadView, RemoteView};
 
-/// The deadline of one request to a leader. It is longer than a busy node needs to respond, and shorter than a client's
+/// The deadline of one request to a leader. It is long enough for a busy node to respond, and shorter than a client's
 /// timeout.
 const READ_INDEX_DEADLINE: Duration = Duration::from_millis(1500);
 /// The pause before the next search for a leader.
@@ -69,8 +69,8 @@ struct Search {
     voters: BTreeSet<NodeId>,
 }
 
-/// The last read index. It serves the reads up to number `through`, which had all arrived before the index was
-/// requested.
+/// The last read index. It is valid for the reads with numbers up to `through`, because these reads arrived before the
+/// index was requested.
 #[derive(Default)]
 struct Confirmed {
     through: u64,
@@ -108,8 +108,8 @@ impl Route {
         self.inner.here.as_ref()
     }
 
-    /// The replica on this node, unless its disk is full. Such a replica can't follow the leader, so reads go to the
-    /// leader.
+    /// The replica on this node, unless its disk is full. A replica with a full disk can't follow the leader, so reads
+    /// then go to the leader.
     fn follower(&self) -> Option<&Group> {
         self.here().filter(|group| group.room() > Room::Nothing || self.is_serving())
     }
@@ -132,8 +132,8 @@ impl Route {
         self.inner.channels.channel(node).filter(|_| node != self.inner.local.node)
     }
 
-    /// Chooses the node to try next after `node` has refused a request or not responded. This is `named`, the leader
-    /// that the refusal named. If `named` is 0, it is the next voter.
+    /// Chooses the node to try next after `node` has refused a request or not responded. If the refusal named a leader,
+    /// `named` is that leader, and it is tried next. If `named` is 0, the next voter is tried.
     fn look_elsewhere(&self, node: NodeId, named: u32) {
         let mut search = self.inner.search.lock();
         if search.next != node {
@@ -231,8 +231,9 @@ impl Route {
         }
     }
 
-    /// Like `read`, but falls back to the leader if the local replica does not serve the read in time. This is needed
-    /// because a replica that was removed from its group gets no more entries, and its node learns that only later.
+    /// Like `read`, but falls back to the leader if the local replica does not serve the read in time. The fallback is
+    /// needed when the local replica was removed from its group. The replica then gets no more entries, and this node
+    /// learns of the removal only later.
     ///
     /// # Errors
     /// As `read`.
@@ -245,7 +246,8 @@ impl Route {
                 if let Some(leader) = leader {
                     self.inner.search.lock().next = leader;
                 }
-                // Try twice, because the first node may not be the leader. It then names the leader for the second try.
+                // Try twice, because the first node may not be the leader. Its refusal then names the leader for the
+                // second try.
                 for _ in 0..2 {
                     if let Ok(view) = self.open_view().await {
                         return ReadView::There(view);
@@ -261,10 +263,11 @@ impl Route {
     }
 
     /// Like `read`, but without any request to another node. Returns `None` unless this node leads the group and is its
-    /// only member. In that case the applied state is linearizable. No other node can become the leader, so no lease is
-    /// needed. A proposal is acknowledged only when its effect is visible here. And no other node applies the log, so
-    /// no reader can have seen an entry that is not yet applied here. A learner could apply an entry before this node
-    /// does, so a group with a learner uses a read index.
+    /// only member. If this node is the only member, a read of its applied state is linearizable for three reasons.
+    /// First, no other node can become the leader, so no lease is needed. Second, a proposal is acknowledged only when
+    /// its effect is visible here. Third, no other node applies the log, so no reader can have seen an entry that is
+    /// not yet applied here. A learner could apply an entry before this node does, so a group with a learner uses a
+    /// read index.
     pub fn read_at_once(&self) -> Option<ReadView> {
         let group = self.inner.here.as_ref()?;
         let is_alone = || group.is_alone() && self.is_serving();

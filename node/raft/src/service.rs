@@ -1,9 +1,9 @@
 //! Receives raft messages from the other members.
 //!
 //! Invariants: A message for another cluster, datacenter or node id is refused before it is decoded. This matters
-//! because a wiped node comes back under a new id. A group that does not run here replies NOT_FOUND, so that the sender
-//! backs off before it retries. Only the leader executes reads and proposals from other nodes; a follower refuses them
-//! and names the leader.
+//! because a wiped node comes back under a new id. A message for a group that does not run here gets the reply
+//! NOT_FOUND, so that the sender backs off before it retries. Only the leader executes reads and proposals from other
+//! nodes; a follower refuses them and names the leader.
 
 use std::sync::Arc;
 
@@ -51,8 +51,9 @@ impl RaftService {
         self.host.raft(GroupId(group)).ok_or_else(|| Status::not_found(format!("group {group} does not run here")))
     }
 
-    /// A replica that has left the group and rejoined must catch up before it votes. It has deleted entries that it had
-    /// acknowledged, so it could otherwise elect a leader that is missing them.
+    /// A replica that has left the group and rejoined must catch up before it votes. When the replica left, it deleted
+    /// entries that it had acknowledged. If it voted before catching up, it could elect a leader that does not have
+    /// these entries.
     #[allow(clippy::result_large_err)] // tonic's own error type
     fn check_votes(&self, group: u32) -> Result<(), Status> {
         let votes = self.host.may_vote(GroupId(group));
@@ -163,8 +164,8 @@ impl RaftRpc for RaftService {
         let handler = self.host.handler(GroupId(request.group));
         let handler = handler.ok_or_else(|| Status::not_found("the group's request handler has not started here"))?;
         let body = handler.handle(request.body).await.map_err(malformed)?;
-        // Read the applied index from the state after the handler has replied, so that it covers all effects of the
-        // request. openraft's metrics can't be used, because they are updated later.
+        // Read the applied index from the state after the handler has replied, so that the index covers all effects of
+        // the request. openraft's metrics can't be used, because they are updated later.
         let view = self.host.store().view(GroupId(request.group));
         let index = applied_in(&view).map_err(stopped)?.last.map_or(0, |applied| applied.index);
         Ok(Response::new(ForwardReply { body, index }))

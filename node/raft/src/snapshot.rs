@@ -2,8 +2,8 @@
 //!
 //! The sender reads from a point-in-time view of the store, so the group keeps running. The state is sent in parts of
 //! up to 4 MiB, each with its own deadline and checksum; each part begins after the last key that the member has
-//! received (see the module `copies`). The receiver stores the rows separately from its current state, in an
-//! `Installation`, and switches to them when the last part has arrived.
+//! received (see the module `copies`). The member stores the received rows in an `Installation`, separately from its
+//! current state. When the last part has arrived, these rows replace the current state.
 //!
 //! ```text
 //! meta    record GroupSnapshot v1: vote, last applied log id, membership
@@ -83,7 +83,8 @@ pub(crate) struct Rows {
     pub last: bool,
 }
 
-/// Reads the rows of a view after the key `after` until they reach `size_target`. Blocks.
+/// Reads the rows of a view that follow the key `after`. Stops when their encoded size reaches `size_target` bytes.
+/// Blocks.
 ///
 /// # Errors
 /// When the view can't be read.

@@ -2,11 +2,11 @@
 //!
 //! Invariants:
 //! - One batch holds the machine's writes and the applied position. The batch is not synced. The log is synced, and
-//!   changes lost in a crash are applied again from it.
+//!   changes that were lost in a crash are applied again from the log.
 //! - A reply is sent after its batch is visible.
-//! - A machine's error stops the group before anything of that batch is written.
-//! - A snapshot is a view of the store as of now, made when it is requested. It is kept only while it is being sent to
-//!   a member (`copies`), because an open view keeps the overwritten rows of all groups on disk.
+//! - If the machine returns an error, the group stops, and nothing of the current batch is written.
+//! - A snapshot is a view of the store at the time when the snapshot is requested. It is kept only while it is being
+//!   sent to a member (`copies`), because overwritten rows of all groups stay on disk as long as a view is open.
 
 use std::convert::Infallible;
 use std::io;

@@ -3,8 +3,8 @@
 //! Use this only for a group that has lost its majority permanently (`explicit-restart`). Every entry in the log is
 //! then treated as committed, because any of them may have reached a majority and been acknowledged to a client.
 //!
-//! Invariants: nothing is written before `restart`, which adds all its writes to the caller's batch. Afterwards this
-//! node is the only member of the group, and the log is empty. Future members receive the state as a snapshot.
+//! Invariants: only `restart` writes, and it adds all its writes to the caller's batch. Once that batch is written,
+//! this node is the only member of the group, and the log is empty. Future members receive the state as a snapshot.
 
 use std::collections::BTreeSet;
 
@@ -70,10 +70,10 @@ impl StoppedReplica {
         Ok(has_state.then_some(Self { group, applied, vote, log }))
     }
 
-    /// Applies the log entries that are not applied yet to a view of the state.
+    /// Applies all unapplied log entries to `view`.
     ///
     /// # Errors
-    /// `Start` when the machine fails.
+    /// `Start` when the state machine fails.
     pub fn apply_log(&self, machine: &dyn Machine, view: &mut Overlay<'_>) -> Result<(), RaftError> {
         for entry in &self.log {
             if let EntryPayload::Normal(command) = &entry.payload {

@@ -1,5 +1,5 @@
-//! Runs openraft's storage test suite on our log and state machine. Further tests cover durability, which the suite
-//! does not.
+//! Runs openraft's storage test suite on our log and state machine. The suite does not cover durability, so this file
+//! has additional tests for that.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -84,7 +84,7 @@ async fn indexes(log: &mut LogStore) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn log_vote_and_marks_are_there_after_a_reopen() {
+async fn entries_vote_and_log_positions_survive_a_reopen() {
     let directory = tempfile::tempdir().unwrap();
     let (mut log, _) = open(directory.path());
     append(&mut log, (0..20).map(|index| entry(1, index))).await;
@@ -155,7 +155,7 @@ async fn groups_of_one_store_keep_their_logs_apart() {
 }
 
 #[tokio::test]
-async fn nothing_applied_is_no_snapshot() {
+async fn there_is_no_snapshot_before_an_entry_is_applied() {
     let directory = tempfile::tempdir().unwrap();
     let (_, mut state) = open(directory.path());
     assert!(state.get_current_snapshot().await.unwrap().is_none());

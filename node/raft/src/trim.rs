@@ -5,9 +5,9 @@
 //! entries alone would let the log grow to gigabytes. openraft trims only what a snapshot covers. So each trim first
 //! takes a snapshot, which is cheap because it is only a view of the store.
 //!
-//! Invariants: if a member responds or is being sent a snapshot, the entries that it needs are kept until they reach
-//! `HELD_BYTES_MAX`. The leader requests that the other voters keep these entries too, because one of them may become
-//! the next leader. The trim task does not wake while the group is idle.
+//! Invariants: if a member responds or is being sent a snapshot, the entries that this member needs are kept (held), up
+//! to a total size of `HELD_BYTES_MAX`. The leader requests that the other voters keep these entries too, because any
+//! voter may become the next leader. The trim task does not wake while the group is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,11 +23,11 @@ use crate::network::Network;
 use crate::preferred_leader::HEARTBEATS_FRESH;
 use crate::types::Raft;
 
-/// The maximum number of entries that a trim keeps if the byte limit triggered it. They are kept for followers that lag
-/// slightly.
+/// A trim that was triggered by the byte limit keeps at most this many entries. The entries are kept for followers that
+/// lag slightly.
 const ENTRIES_KEPT: u64 = 64;
-/// While entries are held for a member, the trim is retried this often, and the leader repeats its request that the
-/// other voters hold these entries.
+/// The interval at which a trim is retried while entries are held for a member. At the same interval, the leader again
+/// requests that the other voters hold these entries.
 const HELD_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum bytes of log that are held for a member. A member that needs more is sent a new snapshot.
 const HELD_BYTES_MAX: u64 = 4 << 30;
@@ -83,7 +83,7 @@ impl LogSize {
     }
 }
 
-/// Trims the log of a group whenever it is due; ends with the group.
+/// Trims the log of a group whenever a trim is due. Ends when the group stops.
 pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, network: Network, heartbeat: Duration) {
     let group = network.group;
     // `due`: the number of entries that the pending trim keeps. `held_bytes`: the bytes appended since the last
@@ -104,7 +104,7 @@ pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, net
             copies.needed_behind().into_iter().chain(followers.as_ref().and_then(|known| known.all_have)).min();
         let needed = needed.filter(|_| held_bytes <= HELD_BYTES_MAX);
         if held_bytes > HELD_BYTES_MAX {
-            tracing::warn!(%group, held_bytes, "trimming a log that a member needs; it will be sent a copy");
+            tracing::warn!(%group, held_bytes, "trimming entries that a member needs; the member will get a snapshot");
             copies.clear();
         }
         if let Some(kept) = due {
@@ -125,8 +125,8 @@ pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, net
     }
 }
 
-/// Removes all but the last `kept` applied entries, but never an entry after the index `needed`. Returns false if
-/// `needed` limited the trim.
+/// Removes the applied entries, except for the last `kept`. Entries after the index `needed` are never removed. Returns
+/// false if `needed` limited the trim.
 async fn trim(raft: &Raft, kept: u64, needed: Option<u64>) -> Result<bool, String> {
     let mut metrics = raft.data_metrics();
     let Some(target) = metrics.borrow_watched().last_applied else { return Ok(true) };

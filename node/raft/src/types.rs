@@ -1,8 +1,8 @@
 //! openraft's types as this crate uses them.
 //!
-//! This crate uses standard raft terms (one leader per term) rather than openraft's default, so that a term alone
-//! identifies the leader whose entries are applied (stamps-only-rise). Members carry no address: `PeerChannels` knows
-//! the addresses.
+//! By default, openraft allows several leaders in one term. This crate configures standard raft, with at most one
+//! leader per term. The term of an applied entry therefore identifies the leader that wrote the entry
+//! (stamps-only-rise). Members carry no address: `PeerChannels` knows the addresses.
 
 use std::fmt;
 
@@ -80,7 +80,7 @@ impl fmt::Debug for AppliedResponse {
     }
 }
 
-/// Passes the outcome of a proposal to the caller, if it still waits.
+/// Passes the outcome of a proposal to the caller, if the caller is still waiting.
 pub(crate) struct Reply<T>(oneshot::Sender<T>);
 
 impl<T> Reply<T> {

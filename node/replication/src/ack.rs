@@ -3,9 +3,9 @@
 //! Another datacenter can confirm a write only after this datacenter has advanced its closed timestamp to the write's
 //! stamp. The closed timestamp is a promise that no later mutation gets a stamp at or below it.
 //!
-//! Invariants: A datacenter confirms a write only by reporting its own watermarks. Writes that begin to wait while the
-//! closed timestamp is being advanced share the next advance, so many waiting writes cause few advances. No write waits
-//! longer than `remote_ack_wait`, plus the grace period of the last request to another datacenter.
+//! Invariants: A datacenter confirms a write only by reporting its own watermarks. Writes may arrive while the closed
+//! timestamp is being advanced. A single further advance then covers all of these writes. No write waits longer than
+//! `remote_ack_wait`, plus a grace period (`RESPONSE_GRACE`) for the last response of another datacenter.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +29,9 @@ impl Replication {
         self.copies_among(through, None, holders.clone(), needed).await
     }
 
-    /// Waits until every datacenter in `missing`, and at least `needed` datacenters in total, have all writes up to
-    /// `through`. If `among` is given, only those datacenters are called.
+    /// Waits until other datacenters have confirmed all writes up to `through`. Every datacenter in `missing` must
+    /// confirm, and at least `needed` datacenters must confirm in total. If `among` is given, only those datacenters
+    /// are called.
     pub(crate) async fn copies_among(
         &self,
         through: Timestamp,
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn acknowledgements_count_data_only_where_a_copy_is_stored() {
+    async fn a_write_needs_enough_confirmations_including_all_holders_of_its_bytes() {
         assert!(count(&[2], &[3], &[], 1).await.is_ok());
         assert!(count(&[2], &[3], &[2], 1).await.is_ok());
         assert!(count(&[2], &[3], &[3], 1).await.is_err(), "dc-2 has no copy of the bytes");

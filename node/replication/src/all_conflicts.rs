@@ -1,12 +1,12 @@
-//! Lists the writes that lost against a concurrent write. The records of all datacenters are merged, so every region
-//! returns the same list.
+//! Lists the writes that lost against a concurrent write. The records of all datacenters are merged, so every
+//! datacenter returns the same list.
 //!
-//! A loser is recorded only in a datacenter that compares it with its winner. A datacenter that receives the two in one
-//! batch, or only the winner, has nothing to record. So every member is queried, and the result lists the members that
-//! were unreachable.
+//! The write that lost is called the loser, and the other write is the winner. A datacenter records a loser only when
+//! it compares the two writes. It records nothing if it receives both writes in one batch, or if it receives only the
+//! winner. So every datacenter is queried, and the result names the datacenters that were unreachable.
 //!
-//! Invariants: The list is ordered by the loser's stamp, oldest first. If a loser has several records, the record whose
-//! winner has the greatest stamp is shown, so that the result does not depend on which datacenter is queried.
+//! Invariants: The list is ordered by the loser's stamp, oldest first. If a loser has several records, the record with
+//! the newest winner is shown. The result therefore does not depend on which datacenter the client asks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,9 @@ type Stamped = (Stamp, Stamp, Conflict);
 #[derive(Default)]
 struct Merged {
     found: BTreeMap<Place, (Stamp, Conflict)>,
-    /// The merged list is complete up to this stamp. Among the datacenters that have more pages, it is the smallest
-    /// stamp at which a page ended. `None` if no datacenter has more pages.
+    /// The merged list is complete up to this stamp. A datacenter that has more pages has reported its conflicts only
+    /// up to the last stamp of its page. This field is the smallest of those stamps, or `None` if no datacenter has
+    /// more pages.
     complete_through: Option<Stamp>,
 }
 
@@ -46,7 +47,8 @@ impl Merged {
             match self.found.get(&place) {
                 Some((known, _)) if *known >= winner => {}
                 known => {
-                    // Keep the restore id of the record that is replaced, because only local records have one.
+                    // Only local records have a restore id, so keep the id when a remote record replaces a local
+                    // record.
                     let restore_id = conflict.restore_id.clone().or_else(|| known?.1.restore_id.clone());
                     self.found.insert(place, (winner, Conflict { restore_id, ..conflict }));
                 }
@@ -54,9 +56,9 @@ impl Merged {
         }
     }
 
-    /// Removes the restore id from the losers that `datacenter` wrote but that can't be restored. These are the ones
-    /// missing from `recorded`, the datacenter's own list of losers. The datacenter overwrote such a write before it
-    /// knew of the conflict. It therefore treats the write as a normal overwritten one, and will delete its bytes.
+    /// Removes the restore id from losers that can't be restored. `recorded` is the list of losers that `datacenter`
+    /// has recorded. If `datacenter` wrote a loser that is missing from this list, it overwrote the loser before it
+    /// knew of the conflict. The datacenter treats that as a normal overwrite, and will delete the loser's bytes.
     fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
         let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
         for ((loser, ..), (_, conflict)) in &mut self.found {
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_can_be_restored_only_if_its_own_datacenter_knows_that_it_lost() {
+    fn a_loser_can_be_restored_only_if_the_writing_datacenter_recorded_the_conflict() {
         let kept = |(loser, winner, conflict): Stamped| {
             (loser, winner, Conflict { restore_id: Some(token_of(loser)), ..conflict })
         };
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_ends_at_the_first_incomplete_datacenter() {
+    fn a_merged_page_ends_at_the_last_stamp_of_a_datacenter_with_more_pages() {
         let mut merged = Merged::default();
         merged.add(vec![lost(5, 8, "a"), lost(6, 8, "b")], true);
         merged.add(vec![lost(9, 12, "c")], false);

@@ -1,5 +1,6 @@
-//! Trace spans for sampled writes that arrive from other datacenters. One span lasts until the log entry is applied, a
-//! second one until the bytes are here too. The log entry carries the trace context of the original write.
+//! Trace spans for sampled writes that arrive from other datacenters. Each write has two spans. The first lasts until
+//! the log entry is applied. The second lasts until the bytes have arrived too. The log entry carries the trace context
+//! of the original write.
 //!
 //! Invariants: An entry is decoded and measured only if a tracer is set and the entry has a trace context. The number
 //! of writes that are traced at the same time is limited.
@@ -19,7 +20,7 @@ use crate::sources::Source;
 
 /// The maximum number of open "bytes arrive" spans. Further writes get no such span.
 const WAITS_MAX: usize = 64;
-/// The maximum number of entries in one batch that get spans.
+/// At most this many entries of one batch get spans.
 const ENTRIES_IN_BATCH_MAX: usize = 16;
 /// The longest wait for bytes, and the pause between checks.
 const BYTES_WAIT: Duration = Duration::from_secs(60);
@@ -65,7 +66,8 @@ impl ArrivalTraces {
 pub(crate) struct Arrivals(Vec<(Span, Timestamp)>);
 
 impl Arrivals {
-    /// Call this when the batch is applied. Ends its spans, and begins a "bytes arrive" span for each write.
+    /// Call this after the batch has been applied. Ends the spans of the batch, and begins a "bytes arrive" span for
+    /// each write.
     pub fn applied(self, inner: &Arc<Inner>, source: &Arc<Source>) {
         for (span, written) in self.0 {
             let Ok(place) = Arc::clone(&inner.arrival_traces.places).try_acquire_owned() else { continue };

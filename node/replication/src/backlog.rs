@@ -40,7 +40,8 @@ pub struct BacklogPage {
     pub bytes: u64,
     /// The token of the next page; `None` on the last page.
     pub next: Option<String>,
-    /// True if the destination does not respond. The page then shows what was missing there when it last reported.
+    /// True if the destination does not respond. The page then shows the writes that were missing at the time of the
+    /// destination's last report.
     pub stale: bool,
     /// The nodes that did not respond, with the reasons. The page omits their partitions.
     pub silent: Vec<String>,
@@ -67,7 +68,7 @@ pub struct MissingWrite {
 }
 
 impl Inner {
-    /// The writes in the partitions that this node leads, and whether there are more.
+    /// Returns one page of missing writes from the partitions that this node leads, and whether more writes follow.
     pub(crate) async fn led_backlog(&self, request: &BacklogRequest) -> Result<(Vec<MissingWrite>, bool), String> {
         let led: Vec<_> = self.meta.partitions().filter(|partition| self.meta.serving(*partition)).collect();
         let (meta, request) = (self.meta.clone(), request.clone());
@@ -146,9 +147,8 @@ fn page(mut writes: Vec<MissingWrite>, limit: usize) -> (Vec<MissingWrite>, bool
 impl Replication {
     /// A page of the writes that a datacenter does not have.
     ///
-    /// # Errors
-    /// `NoSuchDatacenter` or `BadToken`. A node that does not respond or can't read a partition is not an error: it is
-    /// listed in the page.
+    /// # Errors `NoSuchDatacenter` or `BadToken`. If a node does not respond or can't read a partition, the call still
+    /// succeeds, and the node is listed in `BacklogPage::silent`.
     pub async fn backlog(&self, query: &BacklogQuery) -> Result<BacklogPage, ReplicationError> {
         let inner = &self.inner;
         let after = match &query.after {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_the_oldest_writes_of_all_nodes_and_splits_no_time() {
+    fn a_page_has_the_oldest_writes_of_all_nodes_and_keeps_equal_timestamps_together() {
         let (merged, more) = merge(vec![(writes(&[1, 5, 9]), false), (writes(&[2, 5, 6]), false)], 3);
         assert_eq!((times(&merged), more), (vec![1, 2, 5, 5], true));
         let (merged, more) = merge(vec![(writes(&[1, 9]), false), (writes(&[2, 4]), true)], 10);

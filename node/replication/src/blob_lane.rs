@@ -1,5 +1,5 @@
-//! The blob lane: one task per source datacenter polls the source's list of volumes, and starts fetching those that
-//! this datacenter mirrors.
+//! The blob lane replicates the bytes of objects. It runs one task per source datacenter. The task polls the source's
+//! list of volumes, and starts fetching the volumes that this datacenter mirrors.
 //!
 //! W_data is the time up to which this datacenter has both the metadata and the bytes of the source's writes.
 //! `replicator::DataWatermark` computes it, and `mirror_fetch` fetches the bytes. Chunks are transferred when they are
@@ -9,9 +9,9 @@
 //! their bytes from its own mirrors (`relay`).
 //!
 //! Invariants: Each volume has at most one fetch. A mirror that can't be created is shown in the status and retried,
-//! and does not delay other mirrors. If the source reports fewer bytes than the mirror had before the request, the
-//! source has lost committed bytes, for example because its disk was restored from an older copy. W_data then does not
-//! advance (seal-keeps-acknowledged, closed-before-watermark).
+//! and does not delay other mirrors. W_data does not advance if the source reports fewer bytes than the mirror had
+//! before the request. The source has then lost committed bytes, for example because its disk was restored from an
+//! older copy (seal-keeps-acknowledged, closed-before-watermark).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::relay::{MirrorRelay, RELAY_WAIT, Way};
 use crate::sealed_volumes::SealedVolumes;
 use crate::sources::{LaneState, Source, SourceFacts};
 
-/// The length of each volume's file here at one moment.
+/// A snapshot of the lengths of this node's volume files.
 type Lengths = BTreeMap<VolumeId, u64>;
 
 /// A volume of the source, validated.
@@ -59,7 +59,7 @@ pub(crate) struct RemoteVolume {
     held: Option<u64>,
 }
 
-/// The pause between requests for a forgotten datacenter's volume list. That list changes only when a mirror does.
+/// The pause between requests for a forgotten datacenter's volume list. That list changes only when a mirror changes.
 const ADOPTED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Follows one source's volumes until the driver stops.
@@ -86,8 +86,8 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         };
         let is_relayed = via.id() != source.id();
         if std::mem::replace(&mut previous_via, via.id()) != via.id() {
-            // A different datacenter is queried now. The previous one sent a version of the volume list, and a token (a
-            // hash) that identifies the sealed volumes. Neither is valid in another datacenter.
+            // A different datacenter is queried now. Discard the version number of the volume list, and the token (a
+            // hash) that identifies the sealed volumes. Both are valid only in the datacenter that sent them.
             (known_version, sealed) = (0, SealedVolumes::default());
             if !is_relayed {
                 source.set_mirror_relay(None);
@@ -107,8 +107,9 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         let link = via.link();
         let mut client = link.client();
         let deadline = wait + limits.call_grace;
-        // Read the lengths before the request. By the time the response arrives, the mirrors may have grown beyond the
-        // lengths that it reports, and the source would wrongly seem to have lost bytes.
+        // Read the lengths before the request. While the response is in transit, the mirrors may grow beyond the
+        // lengths in the response. If the lengths were read afterwards, the source would wrongly seem to have lost
+        // bytes.
         let had: Lengths = inner.volumes.growing_lengths();
         let reply = call(deadline, request, |request| async move { client.list_volumes(request).await }).await;
         let problem = match reply {
@@ -154,7 +155,7 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
                 if is_relayed {
                     source.choice.lock().relay_failed(inner.monotonic_ms(), via.id());
                 }
-                known_version = 0; // versions of an earlier start of the source are meaningless
+                known_version = 0; // if the source has restarted, the old version number is invalid
                 via.reason_of(link.node, &status)
             }
         };
@@ -185,9 +186,10 @@ fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes:
     }
 }
 
-/// Processes a volume list from `queried_node` of the source, or from a relay if that is `None`. Creates the files of
-/// new mirrors, then updates the watermark. Returns the volumes to fetch, and whether that list is complete. A mirror
-/// that can't be created now is shown in the status and retried with the next report. It does not delay other mirrors.
+/// Processes a volume list. `queried_node` is the source's node that sent the list, or `None` if a relay sent it.
+/// Creates the files of new mirrors, then updates the watermark. Returns the volumes to fetch, and whether all new
+/// mirrors were created. A mirror that can't be created now is shown in the status and retried with the next report. It
+/// does not delay other mirrors.
 async fn take_report(
     inner: &Arc<Inner>,
     source: &Source,
@@ -197,12 +199,12 @@ async fn take_report(
 ) -> Result<(Vec<RemoteVolume>, bool), String> {
     let is_relayed = queried_node.is_none();
     let check = |info| check_volume(info, source.id(), is_relayed);
-    // A relay also lists its mirrors of volumes that the source has not reported since the relay's last start. Skip
-    // those volumes here.
+    // After a restart, a relay may have mirrors of volumes that the source has not reported to the relay yet. The relay
+    // marks such volumes as `unreported`. Skip these volumes here.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
     let mut volumes = listed.map(check).collect::<Result<Vec<_>, String>>()?;
-    // Read the count of mirror moves before the assignments of the mirrors, so that the count never includes a move
-    // that the assignments do not show.
+    // `mirror_moves` counts how often mirrors were moved to this node. Read the count before `share_mirrors` reads the
+    // assignments of mirrors to nodes. Every counted move is then visible in the assignments.
     let mirror_moves = inner.control.mirror_moves(source.id());
     let unassigned = share_mirrors(inner, &mut volumes).await?;
     let (mut made, mut failed) = (Vec::new(), BTreeMap::new());
@@ -235,11 +237,12 @@ async fn take_report(
         }
         if facts.watermark.begins_mirrors(&report) {
             // This node's W_data did not cover the new mirror, so W_data must be lowered and then advance again
-            // (closed-before-watermark). With several nodes, W_data restarts from zero. The node that held the mirror
-            // before deletes its file as soon as this node's W_data reaches the datacenter's committed watermark
-            // (`old-mirror-counts`). If W_data restarted from that watermark, the file would be deleted before this
-            // node had fetched the bytes. In a datacenter of one node, W_data restarts from the committed watermark,
-            // because that node still has all data up to that time.
+            // (closed-before-watermark). In a datacenter of several nodes, W_data restarts from zero, because the
+            // mirror may have been moved from another node. That node deletes the old mirror as soon as this node's
+            // W_data reaches the datacenter's committed watermark (`old-mirror-counts`). If W_data restarted from that
+            // watermark, the old mirror would be deleted before this node had fetched the bytes. In a datacenter of one
+            // node, W_data restarts from the committed watermark, because the single node still has all data up to the
+            // watermark.
             let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
@@ -251,9 +254,9 @@ async fn take_report(
         }
         facts.watermark.report(&report);
         for volume in volumes.iter().filter(|volume| volume.mirrored_here && !volume.unreported) {
-            // Only the primary knows the committed length. Another node may report a length that the local mirror has
-            // already passed. After a power failure not even the primary knows that length until its secondaries have
-            // responded.
+            // Only the primary knows the committed length. Another node may report an outdated length, shorter than the
+            // local mirror. After a power failure, even the primary does not know the committed length until its
+            // secondaries have responded.
             let knows = queried_node == Some(volume.primary) && !volume.unsettled;
             let had = if knows { had.get(&volume.id).copied().unwrap_or(0) } else { 0 };
             take_mirror_state(inner, facts, volume, had);
@@ -272,8 +275,8 @@ async fn take_report(
     Ok((due, failed.is_empty()))
 }
 
-/// Creates the mirror files for a forgotten datacenter's volumes that are assigned to this node. The headers are taken
-/// from the relay's mirrors.
+/// Creates mirror files for the volumes of a forgotten datacenter, if the mirrors are assigned to this node. The
+/// headers are taken from the relay's mirrors.
 async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[VolumeInfo]) {
     let is_due = |info: &&VolumeInfo| info.unreported && info.held_bytes > 0 && !info.code.is_empty();
     for info in volumes.iter().filter(is_due) {
@@ -289,9 +292,9 @@ async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[Vol
     }
 }
 
-/// Returns the volumes that both the relay and this node mirror, and for which the relay has no report from the source.
-/// They are fetched up to the length of the relay's mirror, because the volumes of a forgotten datacenter survive only
-/// in mirrors.
+/// Returns the volumes for which the relay has no report from the source. A volume is included only if both the relay
+/// and this node have a mirror of it. These volumes are fetched up to the length of the relay's mirror, because the
+/// volumes of a forgotten datacenter survive only in mirrors.
 fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
     let unreported = volumes.iter().filter(|info| info.unreported && info.held_bytes > 0);
     let known = unreported.filter_map(|info| {
@@ -318,8 +321,8 @@ fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
 }
 
 /// Assigns each unassigned mirror to a node of this datacenter. Afterwards `mirrored_here` is set only for the mirrors
-/// that are assigned to this node. Returns the mirrors that could not be assigned. They count as missing for every node
-/// (closed-before-watermark).
+/// that are assigned to this node. Returns the mirrors that could not be assigned. Every node counts the bytes of such
+/// a mirror as missing when it computes W_data (closed-before-watermark).
 async fn share_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> Result<BTreeSet<VolumeId>, String> {
     if inner.siblings.is_empty() {
         return Ok(BTreeSet::new());
@@ -343,9 +346,9 @@ async fn share_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> Result<BT
     Ok(unassigned)
 }
 
-/// Updates the watermark with this node's progress on a volume. Ranges that are damaged, or that the source has lost,
-/// are parked first: they are recorded as missing, so that they hold the watermark back. `had` is the length of the
-/// mirror before the request.
+/// Updates the watermark with this node's progress on a volume. Before that, it parks the ranges that are damaged or
+/// that the source has lost. A parked range is recorded as missing, and holds the watermark back. `had` is the length
+/// of the mirror before the request.
 fn take_mirror_state(inner: &Inner, facts: &mut SourceFacts, volume: &RemoteVolume, had: u64) {
     let Some(state) = inner.volumes.state(volume.id) else { return };
     if !state.mirror || state.header.generation != volume.generation {
@@ -417,7 +420,8 @@ fn start_fetch(
     volume: &RemoteVolume,
 ) {
     let have = inner.volumes.state(volume.id).map_or(0, |state| state.committed);
-    // A relay can serve only the bytes of its own mirror. That mirror may be longer than the source last reported.
+    // A relay can serve only the bytes of its own mirror. That mirror may exceed the length that the source last
+    // reported.
     let committed = match volume.held {
         Some(held) if volume.sealed => held.min(volume.committed),
         Some(held) => held,

@@ -1,12 +1,13 @@
-//! Before a booting node starts any group, it queries other nodes for their clocks (stamps-below-durable-bound), and
-//! for the last boot of this node that they remember (rollback-detected).
+//! Before a booting node starts any raft group, it queries other nodes. Each of them reports its clock
+//! (stamps-below-durable-bound) and the last boot that it remembers for the booting node (rollback-detected).
 //!
-//! A booting node can't detect two faults by itself. The first is a wrong wall clock: the node has no earlier readings
-//! of the monotonic clock to compare it with. The second is a disk that was restored to an earlier state. So a booting
-//! node queries other nodes, for a limited time. A node responds to these queries as soon as its port is open, even
-//! while it is still booting. Otherwise nodes that start at the same time would wait for each other.
+//! A booting node can't detect two faults by itself. The first is a wrong wall clock: a running node checks its wall
+//! clock against its monotonic clock, but a booting node has no earlier readings to compare. The second is a disk that
+//! was restored to an earlier state. So a booting node queries other nodes, for a limited time. A node responds to
+//! these queries as soon as its port is open, even while it is still booting. Otherwise nodes that start at the same
+//! time would wait for each other.
 //!
-//! Invariants: the wait is limited, and a datacenter whose peers are all unreachable still serves;
+//! Invariants: the wait is limited, and a datacenter serves clients even if all its peers are unreachable;
 //! `ClockGuard::check_peers` decides which clocks count, both at boot and while the node runs.
 
 use std::collections::BTreeMap;
@@ -41,22 +42,23 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct PeerReports {
     /// The number of nodes and datacenters whose clocks are known.
     pub clocks: usize,
-    /// The number of other datacenters that have responded. `remembering_datacenters` counts those in which a
-    /// responding node has a used disk, because only they can remember this datacenter.
+    /// The number of other datacenters that have responded. `remembering_datacenters` counts only those in which a
+    /// responding node has a used disk. A node with an unused (new or replaced) disk remembers nothing about this
+    /// datacenter.
     pub datacenters: usize,
     pub remembering_datacenters: usize,
-    /// The latest boot of this node that a peer remembers, with the incarnation that this datacenter's logs had at that
-    /// boot.
+    /// This node's latest boot, as remembered by the peers. It includes the incarnation of this datacenter's logs at
+    /// that boot.
     pub remembered: Option<RememberedBoot>,
-    /// The latest incarnation of this datacenter's logs that a peer has heard of from any node here.
+    /// The latest incarnation of this datacenter's logs that any node of this datacenter has reported to a peer.
     pub incarnation: Incarnation,
     /// Another node of this datacenter remembers a boot of this node.
     pub is_remembered_here: bool,
     /// The disk state of each sibling (another node of this datacenter) that has responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
-    /// For each sibling that has founded the datacenter again after the loss of all its disks, the new incarnation of
-    /// the datacenter's logs. `map_versions` holds the version of the cluster map that each sibling knows, or 0 if it
-    /// has none.
+    /// After a datacenter has lost all its disks, it is founded again, and its logs get a new incarnation. This map
+    /// holds the new incarnation for each sibling that reports such a founding. `map_versions` holds the version of the
+    /// cluster map that each sibling knows, or 0 for a sibling without a map.
     pub foundings: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
     /// The newest cluster map of this datacenter that any responding node has.
@@ -70,9 +72,9 @@ pub struct PeerReports {
 }
 
 impl PeerReports {
-    /// Returns the remembered boot if it shows that this node's disk went back in time or was replaced
-    /// (rollback-detected). The boot counter is incremented on disk before it is sent to any peer. So a peer can
-    /// remember a counter at or above `boot_counter` only if the disk has lost an increment.
+    /// Returns the remembered boot if that boot shows that this node's disk was restored to an earlier state or
+    /// replaced (rollback-detected). The boot counter is incremented on disk before it is sent to any peer. So a peer
+    /// can remember a counter at or above `boot_counter` only if the disk has lost an increment.
     pub fn went_back(&self, boot_counter: u64, disk: DiskState) -> Option<RememberedBoot> {
         self.remembered.filter(|remembered| disk == DiskState::Unused || remembered.boot_counter >= boot_counter)
     }
@@ -138,8 +140,8 @@ impl PeerReports {
 }
 
 /// Queries every other datacenter and every other node of this one, for at most `QUERY_WAIT_MAX`. Compares `clock` with
-/// their clocks. If most of those clocks disagree with `clock`, it issues no stamps until they agree. `disk` is the
-/// state of this node's disk.
+/// their clocks. If most of those clocks disagree with `clock`, this node issues no stamps until the clocks agree
+/// again. `disk` is the state of this node's disk.
 ///
 /// # Errors
 /// The configuration of a peer is not usable. A peer that does not respond is not an error.
@@ -214,8 +216,9 @@ struct Response {
     sibling: Option<NodeId>,
 }
 
-/// Queries `nodes` in turn until one replies. If this node's disk is unused, also queries each remaining node once. One
-/// of them may remember a later boot than the first reply reports, and all of them must learn that a disk was lost.
+/// Queries `nodes` in turn until one replies. If this node's disk is unused, also queries each remaining node once.
+/// There are two reasons: a remaining node may remember a later boot than the first node does, and every node must
+/// learn that a disk was lost.
 async fn query_peer(
     (config, identity, clock, disk): (&ReplicationConfig, &Identity, &HybridClock, DiskState),
     datacenter: &DatacenterName,
@@ -288,7 +291,7 @@ mod tests {
         };
         let mut reports = PeerReports::default();
         reports.add(&reply(0, 0));
-        assert_eq!((reports.went_back(1, DiskState::Unused), reports.remembered), (None, None), "no node knows it");
+        assert_eq!((reports.went_back(1, DiskState::Unused), reports.remembered), (None, None), "no boot is known");
         reports.add(&reply(5, 0));
         reports.add(&reply(4, 2));
         let remembered = RememberedBoot { boot_counter: 5, incarnation: Incarnation(2) };

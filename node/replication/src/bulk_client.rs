@@ -1,8 +1,8 @@
 //! Fetches bulk bytes from one peer node over the cluster's mutual TLS. It uses HTTP/1.1 bodies with Content-Length,
-//! because they cost a quarter as much as gRPC streams.
+//! because such bodies cost a quarter as much as gRPC streams.
 //!
-//! Invariants: at most `BULK_CONNECTIONS_MAX` connections per node; every request has a deadline; a body longer than
-//! requested is refused, never buffered.
+//! Invariants: at most `BULK_CONNECTIONS_MAX` connections per node; every request has a deadline; if a body is longer
+//! than requested, it is refused and is not buffered.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::bulk_server::COMMITTED_HEADER;
 
-/// The most connections to one peer node at once.
+/// The maximum number of concurrent connections to one peer node.
 pub const BULK_CONNECTIONS_MAX: usize = 8;
 
 /// Why a request failed.

@@ -56,7 +56,7 @@ use crate::delete_sets::encode_counts;
 use crate::forward::{FORWARD_PREFIX, ForwardBody, ForwardedClient, RESPONDED_HEADER, patient, unwrapped};
 use crate::port_body::PortBody;
 
-/// The most connections at the bulk port.
+/// The maximum number of connections at the bulk port.
 const CONNECTIONS_MAX: usize = 256 + FORWARDED_MAX;
 /// The maximum number of concurrent S3 requests that other datacenters forward to this node. It is below
 /// `CONNECTIONS_MAX`, so that connections remain for replicas and mirrors.
@@ -69,13 +69,13 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The longest time that a range request waits for bytes, even if its `wait_ms` is larger.
 pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The response header with the committed length of the volume that a range was read from.
+/// In the response to a range request, this header gives the committed length of the volume.
 pub const COMMITTED_HEADER: &str = "meridian-committed";
 /// The largest range of a volume in one response.
 pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
 
-/// Serves the bulk port until `shutdown`, to members only. A new connection uses the certificate that `identity` holds
-/// when the connection is accepted. A node's connections are closed when the node is removed from the cluster.
+/// Serves the bulk port until `shutdown`, to members only. A new connection uses the certificate that is current in
+/// `identity` at the time of the connection. A node's connections are closed when the node is removed from the cluster.
 pub async fn serve_bulk(
     listener: impl Listener,
     (identity, members): (Identity, Members),
@@ -168,7 +168,7 @@ pub async fn serve_bulk(
 
 type HttpResponse = Response<Full<Bytes>>;
 
-/// Serves forwarded requests of other datacenters' clients.
+/// Serves client requests that other datacenters have forwarded.
 pub type ForwardHandler =
     Arc<dyn Fn(Request<Incoming>, ForwardedClient) -> BoxFuture<'static, Forwarded> + Send + Sync>;
 /// The gateway's response; `None` while no gateway is running yet.
@@ -214,7 +214,7 @@ async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch
         return delete(volumes, request.uri().path()).await;
     }
     if request.method() != Method::GET {
-        return refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET, and DELETE of a needle");
+        return refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed, or DELETE for a needle");
     }
     let Some(wanted) = Wanted::parse(request.uri().path(), request.uri().query().unwrap_or("")) else {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
@@ -262,8 +262,8 @@ async fn delete(volumes: &VolumeSet, path: &str) -> HttpResponse {
     }
 }
 
-/// Waits until the volume has bytes at `offset`, can no longer grow, or `wait` has passed. The caller has to check
-/// which of these happened.
+/// Waits until the volume has bytes at `offset`, until the volume can no longer grow, or until `wait` has passed. The
+/// caller has to check which of these happened.
 async fn await_bytes(
     volumes: &VolumeSet,
     (volume, offset): (VolumeId, u64),

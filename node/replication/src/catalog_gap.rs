@@ -1,9 +1,9 @@
-//! Names the catalog changes that another datacenter is missing. The names explain, for example, why a bucket does not
-//! exist there yet.
+//! Describes the catalog changes that another datacenter is missing. Each change is described by the name of the
+//! changed item, such as "bucket photos". These names explain, for example, why a bucket does not exist there yet.
 //!
-//! The other datacenter's report gives its log positions. The changes after these positions are read from this node's
-//! copy of the logs. Invariant: only changes that this node has are named. The caller computes the number of missing
-//! changes from the log positions, so that number can exceed the number of names.
+//! The other datacenter reports how far it has applied each log. The changes after these positions are read from this
+//! node's copy of the logs. Invariant: only changes that this node has are named. The caller computes the number of
+//! missing changes from the log positions, so that number can exceed the number of names.
 
 use meridian_index::{IndexError, Mutation, queries};
 use meridian_replicator::LogEntry;
@@ -11,10 +11,10 @@ use meridian_store::GroupView;
 use meridian_types::{DatacenterId, PartitionId, Sequence};
 use meridian_wire::replication::{PartitionSequence, StatusReply};
 
-/// The most changes that are read and named.
+/// The maximum number of changes that are read and named.
 const NAMED_MAX: usize = 8;
 
-/// Names the newest catalog changes that the sender of `reply` does not have, at most `missing` of them.
+/// Names the newest catalog changes that the sender of `reply` does not have. Returns at most `missing` names.
 pub(crate) fn missing_changes(
     catalog: &GroupView,
     own: DatacenterId,

@@ -1,5 +1,5 @@
-//! Delays a request until this datacenter has the writes that the request's session has seen in other datacenters
-//! (session-waits-for-token).
+//! Waits for a request's causal token. The token identifies the writes that a client session has seen in other
+//! datacenters. The request is delayed until this datacenter has those writes (session-waits-for-token).
 //!
 //! Invariants: A request waits only for the datacenters that its causal token names. These waits run concurrently and
 //! have the same time limit. No peer is queried, because this datacenter knows what it has received.
@@ -14,14 +14,14 @@ use crate::error::reason_of;
 use crate::service::await_watermark;
 
 /// # Errors
-/// `NotFound` for a datacenter that is not a member, `Unreachable` for one whose writes do not arrive in time.
+/// `NotFound` for a datacenter that is not a member, `Unreachable` for a datacenter whose writes do not arrive in time.
 pub(crate) async fn await_seen(inner: &Inner, wanted: &CausalToken) -> Result<(), RemoteError> {
     let bound = inner.config.limits.session_wait;
     // Skip this datacenter's own stamp, because every local read already sees all locally acknowledged writes.
     let others = wanted.iter().filter(|(origin, _)| *origin != inner.own());
     let waits = others.map(|(origin, through)| async move {
-        // Do not wait for a lost datacenter. Everything that any survivor has from it is already here, and the rest
-        // will never arrive.
+        // Do not wait for a lost datacenter. Its writes are already here if they reached any surviving datacenter. Its
+        // other writes will never arrive.
         let is_gone = origin.get() == FALL_BACK_DATACENTER || inner.departures.adopted.contains(origin);
         if is_gone || inner.departures.is_given_up(origin) {
             return Ok(());

@@ -2,8 +2,9 @@
 //! will be stamped at or below T any more (closed-before-watermark).
 //!
 //! To close a volume or a partition at T means to make this promise for it. Each node closes its own volumes, the
-//! leader of the control group closes the registry of volumes, and `Meta` closes the partitions. `close_now` closes all
-//! of them at one timestamp, "now", which is above every write that any node has acknowledged.
+//! leader of the control group closes the registry of volumes, and `Meta` closes the partitions. `close_now` closes the
+//! volumes, the registry and the partitions at one timestamp, "now", which is above every write that any node has
+//! acknowledged.
 //!
 //! Invariants: "now" is above the stamp of every write that was acknowledged before the call. The volumes of an
 //! unreachable node are not closed, so that the data watermark (W_data) waits for that node.
@@ -28,8 +29,8 @@ impl Inner {
     pub async fn close_now(&self) -> Result<Timestamp, ReplicationError> {
         let datacenter = self.own();
         let own = self.clock.next_waiting().await?;
-        // Take the latest clock of all nodes here. Another node's clock may be ahead, and "now" must also cover the
-        // writes that this other node acknowledged.
+        // Take the greatest clock reading of all nodes in this datacenter. Another node's clock may be ahead, and "now"
+        // must also cover the writes that this other node acknowledged.
         let now = self.query_siblings(Timestamp::ZERO).await.into_iter().fold(own, Timestamp::max);
         self.clock.observe(now);
         self.close_own_volumes(now);
@@ -87,9 +88,9 @@ pub(crate) async fn close_periodically(inner: Arc<Inner>) {
         // Also close when only other nodes have written. W_data is the minimum over all nodes, so an idle node would
         // appear as lag, and writers would be slowed.
         let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
-        // Keep closing while writes are slowed down because a destination datacenter lags behind. This delay ends only
-        // with the destination's next report, and the destination reports only after it has received something new,
-        // such as a closed timestamp.
+        // Writes are delayed while a destination datacenter lags behind. Keep closing during that time, because the
+        // delay ends only with the destination's next report. The destination reports only after it has received
+        // something new, such as a closed timestamp.
         let has_moved = bytes_now != bytes || others_moved || inner.write_delay().is_some();
         if !has_moved && closed_at.elapsed() < limits.close_interval_idle {
             continue;

@@ -1,10 +1,11 @@
-//! Finds the known committed lengths of this datacenter's volumes (seal-keeps-acknowledged). They come from the last
-//! report of the primary and from the lengths of the mirrors. Before a volume is sealed at the length of a replica,
-//! that length is compared with them, so that the seal loses no committed bytes.
+//! Finds the known committed lengths of this datacenter's volumes (seal-keeps-acknowledged). A committed length is
+//! known from the last report of the volume's primary, or from the length of a mirror. A volume is sealed at the length
+//! of one of its replicas. Before the seal, the replica's length is compared with the known committed lengths, so that
+//! no committed bytes are lost.
 //!
-//! Invariants: Every length was committed at some time, because mirrors accept only committed bytes
+//! Invariants: Every returned length was committed at some time, because mirrors accept only committed bytes
 //! (committed-bytes-only). If a datacenter does not respond within `RESPONSE_WAIT`, the method `mirrored` fails. The
-//! method `committed` ignores that datacenter, which has the same effect as a mirror that lags behind.
+//! method `committed` ignores that datacenter, so the result may be too small, just as when a mirror lags behind.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -39,7 +40,7 @@ impl Replication {
     }
 
     /// Returns a reader of the mirrors in other datacenters. It is used to recreate the replicas of a volume when this
-    /// datacenter has none left.
+    /// datacenter has no replica left.
     pub fn mirror_reader(&self) -> Arc<dyn MirrorReader> {
         Arc::new(Known(Arc::downgrade(&self.inner)))
     }

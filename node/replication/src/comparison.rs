@@ -1,7 +1,7 @@
 //! Lets an operator start a comparison of datacenters and list its results (`comparison_worker`).
 //!
-//! Each node compares the partitions and mirrors on its own disks with another datacenter. So every replica is checked,
-//! and a difference is found even if only one replica in a datacenter is wrong.
+//! Each node compares the partitions and mirrors on its own disks with their copies in another datacenter. So every
+//! replica is checked, and a difference is found even if only one replica in a datacenter is wrong.
 //!
 //! Invariants: a difference is listed with its key, and with what was done about it; a node lists at most
 //! `DIFFERENCES_LISTED_MAX` differences.
@@ -77,14 +77,14 @@ pub struct DifferenceListing {
     pub with: String,
     /// `None` for rows of the catalog, and for needles whose object was not found.
     pub bucket: Option<String>,
-    /// The key of the object; in the catalog the name of the bucket, user or group.
+    /// The key of the object. For a row of the catalog, this is the name of the bucket, user or group.
     pub key: String,
     /// The beginning of the needle's fid; `None` if the difference is in a row.
     pub needle: Option<String>,
     /// The datacenters whose copy was wrong; empty if that is not known.
     pub wrong_in: Vec<String>,
     pub repaired: bool,
-    /// Why it was not repaired, and what to do.
+    /// Why the difference was not repaired, and what to do.
     pub reason: String,
 }
 
@@ -120,7 +120,7 @@ pub struct CompareRequest {
     pub datacenter: Option<String>,
 }
 
-/// What the worker shares with the listing.
+/// The state that the worker updates and that status requests read.
 #[derive(Default)]
 pub(crate) struct ComparisonState {
     pub shared: Mutex<ComparisonShared>,
@@ -158,7 +158,7 @@ impl ComparisonState {
         (shared.listing.last_ended_ms.unwrap_or(0), left as u64)
     }
 
-    /// Adds a difference, or replaces what was known about the same key.
+    /// Adds a difference. It replaces an earlier entry for the same key.
     pub fn add(&self, difference: DifferenceListing) {
         let mut shared = self.shared.lock();
         let known = shared.differences.iter().position(|known| known.is_same(&difference));
@@ -177,7 +177,7 @@ impl ComparisonState {
         shared.differences.push_back(difference);
     }
 
-    /// Removes the listed differences of keys that a later comparison has found to be equal.
+    /// Removes the unrepaired differences that `is_over` selects. Used when a later comparison supersedes them.
     pub fn forget(&self, is_over: impl Fn(&DifferenceListing) -> bool) {
         self.shared.lock().differences.retain(|difference| difference.repaired || !is_over(difference));
     }
@@ -200,7 +200,7 @@ impl Inner {
 }
 
 impl Replication {
-    /// How far the nodes of this datacenter have compared their data with other datacenters, and what differed.
+    /// Returns, for each node of this datacenter, the progress of the comparison and the differences that were found.
     pub async fn comparison(&self) -> ComparisonListing {
         self.request_comparison(None).await
     }
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_differences_is_limited_and_what_is_over_leaves_it() {
+    fn the_list_of_differences_is_limited_and_forget_removes_only_unrepaired_entries() {
         let state = ComparisonState::default();
         (0..DIFFERENCES_LISTED_MAX + 5).for_each(|number| state.add(difference(&number.to_string(), number % 2 == 0)));
         assert_eq!(state.shared.lock().differences.len(), DIFFERENCES_LISTED_MAX);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_requested_comparison_is_started_once_until_it_ends() {
+    fn repeating_a_request_does_not_restart_a_running_comparison() {
         let (state, other) = (ComparisonState::default(), DatacenterId::new(2).ok());
         state.start(other, Some("dc-b".to_owned()));
         state.shared.lock().listing.run.as_mut().unwrap().done = 3;

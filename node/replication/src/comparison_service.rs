@@ -1,5 +1,5 @@
-//! The gRPC service `Comparison`: it responds to other datacenters that compare their data with this datacenter's data.
-//! It also responds to nodes of this datacenter that collect the comparison results or the backlog.
+//! The gRPC service `Comparison`: other datacenters call it to compare their data with the data here. Nodes of this
+//! datacenter call it to collect the comparison results or the backlog.
 //!
 //! Invariants: the caller is checked before anything else; reads of the store run on blocking threads, at most
 //! `READS_MAX` at once; a correction is committed by the leader of its partition, and forwarded at most once.
@@ -138,7 +138,8 @@ fn refused(error: VolumeError) -> Status {
     }
 }
 
-/// Commits corrections in a partition of this datacenter, here or through the node that leads it.
+/// Commits corrections in a partition of this datacenter. If another node leads the partition, the corrections are
+/// forwarded to that node.
 pub(crate) async fn correct_rows(
     inner: &Inner,
     partition: PartitionId,

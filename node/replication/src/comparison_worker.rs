@@ -5,8 +5,8 @@
 //! `verify_worker`.
 //!
 //! Invariants: the worker sleeps for `REST_FACTOR` times as long as its own reads took, so that client requests have
-//! priority; a datacenter that does not respond is skipped, and another one takes its place; a row is only corrected
-//! through its partition's raft group.
+//! priority; if a datacenter does not respond, the worker compares with another datacenter instead; a row is only
+//! corrected through its partition's raft group.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ const REST_FACTOR_REQUESTED: u32 = 1;
 /// A cycle compares every partition and mirror once. It is spread over this percentage of `CompareConfig::period`. The
 /// rest of the period is a reserve for interruptions.
 const CYCLE_PERCENT: u64 = 90;
-/// Keys that were changed while they were compared are compared again after this delay, at most this many times.
+/// A key that changes during its comparison is compared again after `REPEAT_AFTER`, at most `REPEATS_MAX` times.
 const REPEAT_AFTER: Duration = Duration::from_secs(3);
 const REPEATS_MAX: usize = 3;
 /// Deadline of one request: the other datacenter may have to read many rows.
@@ -58,7 +58,7 @@ pub struct CompareConfig {
     pub period: Duration,
 }
 
-/// A unit of comparison, in the order of a cycle.
+/// A unit of comparison. A cycle compares the subjects in their sort order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Partition(PartitionId),
@@ -225,8 +225,8 @@ impl Worker {
                 return;
             };
             let (began_ms, subjects) = (self.now_ms(), self.subjects());
-            // `update` changes the listed run. It does nothing and returns false if a newer request has replaced this
-            // one.
+            // `update` changes the listed run. It does nothing and returns false if a newer request has replaced the
+            // request that is being processed.
             let update = |change: &mut dyn FnMut(&mut crate::comparison::ComparisonRun)| {
                 let mut shared = self.inner().comparison.shared.lock();
                 let is_current = shared.requested.is_some_and(|(at, _)| at == began);
@@ -276,8 +276,8 @@ impl Worker {
         }
     }
 
-    /// The datacenters to compare with, in the order in which they are tried. The first datacenter changes with each
-    /// cycle, and all nodes here choose the same one.
+    /// The datacenters to compare with, in the order in which they are tried. Each cycle begins with a different
+    /// datacenter. All nodes of the local datacenter use the same order.
     fn partners(&self, with: Option<DatacenterId>) -> Vec<Arc<Source>> {
         let inner = self.inner();
         let mut sources = inner.sources.all();
@@ -451,7 +451,7 @@ mod tests {
         assert_eq!(cycle.wait_ms(0, 4, 1000, period_ms), 0);
         assert_eq!(cycle.wait_ms(2, 4, 1000, period_ms), 45_000);
         assert_eq!(cycle.wait_ms(4, 4, 1000, period_ms), 90_000);
-        assert_eq!(cycle.wait_ms(0, 0, 1000, period_ms), 90_000, "a node without any data rests");
+        assert_eq!(cycle.wait_ms(0, 0, 1000, period_ms), 90_000, "a node without data must still wait");
         // Adding or removing a mirror does not cause the others to be compared again.
         cycle.after = Some(mirror(769));
         assert_eq!(cycle.next(&subjects[3..]), (Some(mirror(770)), 0));

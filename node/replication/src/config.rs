@@ -33,7 +33,7 @@ pub struct ReplicationConfig {
     pub datacenter_name: DatacenterName,
     pub boot_counter: u64,
     /// Whether this datacenter was added to a running cluster. If so, its state is `joining` until the catalog has a
-    /// row for it.
+    /// row for this datacenter.
     pub joins: bool,
     pub peers: Vec<PeerDatacenter>,
     /// The other nodes of this datacenter.
@@ -58,9 +58,9 @@ impl ReplicationConfig {
 /// Limits of the driver; all of them apply per source datacenter.
 #[derive(Debug, Clone)]
 pub struct ReplicationLimits {
-    /// How long a source holds a pull open when it has nothing new.
+    /// How long a source keeps a pull request open while there are no new entries to send.
     pub long_poll: Duration,
-    /// The time added to `long_poll` before the call counts as lost.
+    /// A long poll counts as lost if no response arrives within `long_poll` plus this time.
     pub call_grace: Duration,
     /// Deadline of a call that is not a long poll.
     pub call_deadline: Duration,
@@ -69,8 +69,8 @@ pub struct ReplicationLimits {
     /// The initial pause after a failed call, and the maximum to which the pause grows.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    /// The size of one fetched range of a mirror. It fits two full chunks with their headers, so that no chunk is
-    /// fetched twice.
+    /// The size of one fetched range of a mirror. A range has room for two full chunks with their headers, so that no
+    /// chunk is fetched twice.
     pub mirror_range_bytes: usize,
     /// Bytes of ranges in flight on one link.
     pub link_bytes_max: usize,
@@ -81,11 +81,11 @@ pub struct ReplicationLimits {
     /// The maximum duration of a write. A slower write fails, because its bytes may already have been deleted as
     /// unused.
     pub write_max: Duration,
-    /// The maximum number of mirror range requests that wait at the source for bytes that are not written yet. Must be
-    /// below `BULK_CONNECTIONS_MAX`.
+    /// A request for a mirror range may wait at the source until its bytes are written. This is the maximum number of
+    /// such waiting requests. Must be below `BULK_CONNECTIONS_MAX`.
     pub mirror_waits_max: usize,
-    /// How often the fetched bytes of a mirror range may fail verification before the range is parked. A parked range
-    /// is listed for the operator and is still retried.
+    /// How many times the fetched bytes of a mirror range may fail verification before the range is parked. A parked
+    /// range is listed for the operator and is still retried.
     pub mirror_attempts_max: u32,
     /// How often the reports of the other datacenters are fetched. The last report is shown while a datacenter is
     /// unreachable.
@@ -93,16 +93,16 @@ pub struct ReplicationLimits {
     /// A lag of `lag_warn` or more is shown as a warning, and a lag of `lag_critical` or more as critical.
     pub lag_warn: Duration,
     pub lag_critical: Duration,
-    /// How long a request waits for the arrival of writes that its client has already seen in other datacenters
-    /// (session-waits-for-token).
+    /// A client may have seen writes in other datacenters that have not arrived here yet. This is how long a request of
+    /// that client waits for those writes (session-waits-for-token).
     pub session_wait: Duration,
     /// How long a response waits for confirmation by other datacenters (remote-ack-needs-bytes).
     pub remote_ack_wait: Duration,
     /// Watermark reports are committed at most this often.
     pub report_interval: Duration,
-    /// How often a source advances the closed timestamp of its volumes and its volume registry while bytes are written.
-    /// A closed timestamp is a promise that nothing will be stamped at or below it any more. While no bytes are
-    /// written, `close_interval_idle` applies instead.
+    /// While bytes are being written, a source advances the closed timestamps of its volumes and of its volume registry
+    /// at this interval. A closed timestamp is a promise that nothing will be stamped at or below it any more. While no
+    /// bytes are written, `close_interval_idle` applies instead.
     pub close_interval: Duration,
     pub close_interval_idle: Duration,
 }

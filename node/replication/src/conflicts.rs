@@ -80,7 +80,8 @@ pub struct ConflictPage {
     pub conflicts: Vec<Conflict>,
     /// The token of the next page; None at the end.
     pub next: Option<String>,
-    /// The datacenters that were unreachable. Conflicts that only they have recorded are missing from this page.
+    /// The datacenters that were unreachable. A conflict is missing from this page if only these datacenters have
+    /// recorded it.
     #[serde(default)]
     pub not_asked: Vec<String>,
 }

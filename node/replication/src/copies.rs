@@ -1,8 +1,9 @@
-//! Tracks which of this datacenter's writes the other datacenters have, for buckets with a loss budget
-//! (`loss-within-budget`).
+//! Tracks how far the other datacenters have received this datacenter's writes. Buckets with a loss budget need this
+//! information (`loss-within-budget`).
 //!
 //! Invariants: A report can be outdated but never wrong, because the data watermark (W_data) only grows. So an old
-//! report may delay writes, but never puts one at risk. Budget events are counted for at most `BUCKETS_MAX` buckets.
+//! report may delay writes, but never puts a write at risk. Budget events are counted for at most `BUCKETS_MAX`
+//! buckets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +31,7 @@ pub(crate) struct KnownCopies(Mutex<BTreeMap<DatacenterId, Reported>>);
 struct Reported {
     durable_through: Timestamp,
     reported_at: Timestamp,
-    /// A write has timed out waiting for this datacenter, and nothing has arrived there since.
+    /// A write has timed out waiting for the reporting datacenter, and `durable_through` has not advanced since.
     is_stalled: bool,
 }
 
@@ -70,8 +71,8 @@ impl KnownCopies {
     }
 }
 
-/// Counts, since this node started, the writes that a loss budget delayed or refused, and the writes that were
-/// acknowledged although they exceeded the budget ("uncovered").
+/// Counts the writes that a loss budget delayed or refused. Also counts the "uncovered" writes, which were acknowledged
+/// although they exceeded the budget. The counts begin at zero when this node starts.
 #[derive(Default)]
 pub(crate) struct BudgetCounts(Mutex<BTreeMap<BucketId, BudgetEvents>>);
 
@@ -161,7 +162,7 @@ pub enum BudgetState {
     Exceeded,
 }
 
-/// The loss budget of a bucket, and the datacenter with the largest replication lag for it.
+/// The loss budget of a bucket, and the datacenter whose writes to that bucket have the largest replication lag.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct BudgetStatus {
     pub bucket: String,
@@ -172,10 +173,11 @@ pub struct BudgetStatus {
     /// The datacenter whose writes are replicated with the largest lag.
     pub datacenter: String,
     /// The replication lag of `datacenter`. Its writes within this time span have no remote copy yet, and would be lost
-    /// with it. `None` if the lag is unknown.
+    /// if that datacenter were destroyed. `None` if the lag is unknown.
     pub uncopied_ms: Option<u64>,
     /// This field and the next two count the writes that waited for a copy, were refused, or were acknowledged although
-    /// they exceeded the budget. They are sums over all nodes, and each node counts from its own start.
+    /// they exceeded the budget. Each value is a sum over all nodes. A node's counts begin at zero when the node
+    /// starts.
     pub waited: u64,
     pub refused: u64,
     pub uncovered: u64,
@@ -239,15 +241,16 @@ impl Replication {
     }
 }
 
-/// Whether all other datacenters have to mirror the same bytes of a datacenter, judged by the byte counts in its
-/// report.
+/// Whether the reporting datacenter mirrors the same data to all other datacenters. This is assumed if the report has
+/// the same byte count for every destination.
 fn mirrors_alike(report: &StatusReply) -> bool {
     report.mirrored_to.windows(2).all(|pair| pair[0].bytes == pair[1].bytes)
 }
 
-/// Returns the replication lag of the datacenter `writer`, and whether it is cut off from all others. `copies` is the
-/// number of other datacenters that mirror each write. If all of them do, the smallest lag is returned. Otherwise a
-/// write may be mirrored only by the slowest datacenter, so the largest lag is returned.
+/// Returns the replication lag of the datacenter `writer`, and whether `writer` is cut off from all other datacenters.
+/// `copies` is the number of other datacenters that mirror each write. If every other datacenter mirrors each write,
+/// the smallest lag is returned. Otherwise a write may be mirrored only by the slowest datacenter, so the largest lag
+/// is returned.
 fn uncopied(status: &ReplicationStatus, writer: &str, copies: usize) -> (Option<u64>, bool) {
     let cells: Vec<_> = status.lag.iter().filter(|cell| cell.from == writer).collect();
     let lags = cells.iter().map(|cell| cell.durable_ms.unwrap_or(u64::MAX));
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_datacenter_counts_as_reachable_once_something_arrives() {
+    fn a_stalled_datacenter_counts_as_reachable_once_it_reports_progress() {
         let (copies, at) = (KnownCopies::default(), Timestamp::from_raw);
         let is_stalled = |copies: &KnownCopies| copies.0.lock()[&dc(2)].is_stalled;
         copies.report(dc(2), at(5), at(7));

@@ -1,11 +1,14 @@
 //! The source's side of a full copy. The source takes a view of a partition, which is a snapshot of its state. Another
 //! datacenter then reads that view in parts.
 //!
-//! Invariants: A view contains every write that was acknowledged here before the view was taken. A new or rebuilt
-//! datacenter sends `count_as_empty` before it requests a view, so the view is never older than that `count_as_empty`
-//! request (silent-member-counts-zero). A partition that is still being copied itself is not used as a source. At most
-//! `VIEWS_MAX` views are kept, and each is dropped after `VIEW_IDLE_MAX` without a read, because while a view exists,
-//! the store can't remove the overwritten rows of any raft group from disk.
+//! Invariants:
+//! - A view contains every write that was acknowledged here before the view was taken.
+//! - A new or rebuilt datacenter first sends `count_as_empty`, which makes this datacenter assume that the sender has
+//!   no data. Only then does it request a view. So the view is never older than the `count_as_empty` request
+//!   (silent-member-counts-zero).
+//! - A partition that is still receiving a full copy is not used as a source.
+//! - At most `VIEWS_MAX` views are kept, and a view is dropped after `VIEW_IDLE_MAX` without a read. These limits are
+//!   needed because an open view prevents the store from removing overwritten rows from disk, in all raft groups.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -161,7 +164,7 @@ pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_onl
         let request = CountAsEmptyRequest { caller, datacenter, node_only: true };
         let deadline = inner.config.limits.sibling_deadline;
         let reply = call(deadline, request, |request| async move { client.count_as_empty(request).await }).await;
-        // A node that is down can be ignored. When it starts, it counts every member as having nothing until that
+        // A node that is down can be ignored. After a restart, that node assumes that a member has no data until the
         // member has reported.
         (reply.is_err() && inner.control.is_live(sibling.node)).then(|| sibling.name.to_string())
     });

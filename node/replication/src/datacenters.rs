@@ -1,12 +1,12 @@
 //! Manages the datacenters' rows in the catalog. Adds datacenters, and reports which datacenters have received the last
 //! change of a row.
 //!
-//! The catalog's rows are authoritative. A datacenter can be without a row for two reasons. If it was configured when
-//! the cluster was created, it counts as a member. If it was added later, it does not have its own row until it has
-//! copied the catalog, and it treats itself as joining until then.
+//! The catalog's rows are authoritative. There are two cases in which a datacenter has no row. A datacenter that was
+//! configured when the cluster was created starts without a row, and counts as a member. A datacenter that was added
+//! later receives its own row only when it copies the catalog. Until then, it treats itself as joining.
 //!
-//! Invariant: an id is issued once (ids-issued-once): `meridian dc add` does not use a new id until every datacenter
-//! has the same version of the row that assigns it.
+//! Invariant: an id is issued once (ids-issued-once). A new id is assigned in a row. `meridian dc add` does not use the
+//! id until every datacenter has the same version of that row.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 /// How long to wait for the cluster maps of other datacenters.
 const NODES_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// A datacenter with its nodes, each with its addresses. Field names are part of the API.
+/// A datacenter, its nodes and their addresses. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DatacenterEntry {
@@ -70,7 +70,7 @@ pub struct DatacenterListing {
     pub state: String,
     /// The names of its nodes, as far as they are known here.
     pub nodes: Vec<String>,
-    /// The raw timestamp of the last change; 0 for a datacenter that is a member from the start.
+    /// The raw timestamp of the last change; 0 for a datacenter that has no row.
     pub changed: u64,
     /// The datacenters that have not confirmed the last change yet, each with the reason.
     pub waits_for: Vec<String>,
@@ -87,7 +87,7 @@ struct Known {
 }
 
 impl Inner {
-    /// The state of a datacenter as this one knows it.
+    /// The state of `datacenter` according to the local catalog.
     pub(crate) fn state_of(&self, datacenter: DatacenterId) -> DatacenterState {
         let row = self.meta.local_view(PartitionId::CATALOG).ok();
         let row = row.and_then(|view| queries::datacenter(&view, datacenter).ok().flatten());
@@ -106,8 +106,8 @@ impl Inner {
     }
 
     /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
-    /// have reported. Datacenters that have not reported are ignored, so that a second lost datacenter can't block the
-    /// change.
+    /// have reported. Datacenters that have not reported are ignored. Otherwise, if two datacenters were lost, each
+    /// would block the change of the other's row.
     fn understands_rows(&self, changed: DatacenterId) -> bool {
         let levels = self.feature_levels.lock();
         let mut others = levels.iter().filter(|(other, _)| **other != changed);
@@ -161,7 +161,7 @@ impl Replication {
         self.inner.sources.all().iter().map(|source| (source.id(), source.peer.name.clone())).collect()
     }
 
-    /// The copy in progress in a datacenter, as it last reported.
+    /// The progress of a datacenter's full copy, according to the last report of that datacenter.
     fn copy_at(&self, datacenter: DatacenterId) -> Option<FullCopyProgress> {
         if datacenter == self.inner.own() {
             return self.copy_progress();
@@ -206,8 +206,8 @@ impl Replication {
         Ok(ids.into_iter().map(listing).collect())
     }
 
-    /// Registers a new datacenter, which may join once every other one knows it. Repeating the call for a datacenter
-    /// that has not joined yet returns the same result.
+    /// Registers a new datacenter. It may join once all other datacenters have received its row. Repeating the call for
+    /// a datacenter that has not joined yet returns the same result.
     ///
     /// # Errors
     /// `BadDatacenter` for an entry that is not valid, a name that was used before, or a release that is too old.
@@ -271,8 +271,8 @@ impl Replication {
         let nodes = self.nodes_in(id, None);
         let bad = |reason| ReplicationError::BadDatacenter { name: name.to_owned(), reason, is_conflict: false };
         let mut nodes = nodes.iter().map(row_node).collect::<Result<Vec<_>, _>>().map_err(bad)?;
-        // Fall back to the configured nodes. A datacenter that was lost soon after the start never sent its cluster
-        // map.
+        // Fall back to the configured nodes. If a datacenter was lost soon after the cluster first started, it may
+        // never have sent its cluster map.
         if nodes.is_empty() {
             let links = self.inner.sources.get(id).map(|source| source.links_in_turn()).unwrap_or_default();
             nodes = links.iter().map(|link| configured(link.peer.clone())).collect();
@@ -289,8 +289,8 @@ impl Replication {
     pub async fn change_datacenter(&self, row: DatacenterRow, before: Option<Stamp>) -> Result<(), ReplicationError> {
         let (inner, name) = (&self.inner, row.name.to_string());
         let (request, until) = (meridian_env::entropy::request_id(), Instant::now() + CHANGE_WAIT_MAX);
-        // If the row already exists, all datacenters understand it. Otherwise wait until they all report a sufficient
-        // feature level. Shortly after a start, the reported levels may still be too low.
+        // If the row already exists, all datacenters are known to support datacenter rows. Otherwise wait until they
+        // all report a sufficient feature level. Shortly after a node starts, the reported levels may still be too low.
         while before.is_none() && !inner.understands_rows(row.id) {
             if Instant::now() + CHANGE_PAUSE >= until {
                 let reason = "a datacenter runs an older release: upgrade all nodes first".to_owned();

@@ -1,13 +1,13 @@
 //! Replicates the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
 //! replicas of the volume's own datacenter.
 //!
-//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node requests the number of deletes
-//! of each volume from all nodes that hold replicas, and fetches the deletes that it has not applied yet. After a
-//! restart a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a
-//! copy has every delete soon after a network partition ends, however long it lasted.
+//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node asks all nodes that hold
+//! replicas how many deletes each volume has. It then fetches the deletes that it has not applied yet. After a restart
+//! a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a copy has
+//! every delete soon after a network partition ends, however long the partition lasted.
 //!
-//! Invariants: the deletes of a volume are requested only from the datacenter that owns it; a failed fetch is retried;
-//! nothing is fetched while nothing has changed.
+//! Invariants: the deletes of a volume are requested only from the datacenter that owns the volume; a failed fetch is
+//! retried; nothing is fetched while nothing has changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,23 +69,23 @@ fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCo
     rest.is_empty().then_some((u64::from_le_bytes(*token), counts))
 }
 
-/// A node whose volumes have copies here.
+/// Another node that holds replicas. The local node fetches deletes from it.
 struct Holder {
     owner: DatacenterId,
     bulk: Arc<BulkClient>,
-    /// The token of the last list of counts for which all deletes were fetched.
+    /// The token of the last list of counts that was processed completely, with all its deletes fetched.
     known: u64,
     /// How many deletes of each volume were fetched from the holder since the local node started.
     taken: BTreeMap<(VolumeId, FileGeneration), u64>,
 }
 
-/// Follows the deletes of a source's volumes until the driver stops.
+/// Keeps fetching the deletes of a source datacenter's volumes until the driver stops.
 pub(crate) async fn follow_source(inner: Arc<Inner>, source: Arc<Source>) {
     let links = || source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect();
     follow(&inner, source.id(), links).await;
 }
 
-/// Follows the deletes that other nodes of this datacenter have, until the driver stops.
+/// Keeps fetching deletes from the other nodes of this datacenter until the driver stops.
 pub(crate) async fn follow_siblings(inner: Arc<Inner>) {
     let links = || inner.siblings.iter().map(|sibling| Arc::clone(&sibling.bulk)).collect();
     follow(&inner, inner.own(), links).await;
@@ -138,8 +138,8 @@ impl Holder {
     }
 }
 
-/// Fetches and applies one node's deletes of a volume, skipping the first `skip`. They are durable on return. Returns
-/// how many deletes the node has.
+/// Fetches the deletes of a volume from another node, except for the first `skip` deletes, and applies them durably.
+/// Returns how many deletes of this volume the other node has.
 pub(crate) async fn take_deletes(
     inner: &Inner,
     bulk: &BulkClient,
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_travel_without_mirrors_and_only_when_they_have_changed() {
+    fn delete_counts_exclude_mirrors_and_are_sent_only_when_changed() {
         let counted = |raw, mirror, count| DeleteCount {
             volume: VolumeId::from_raw(raw).unwrap(),
             generation: FileGeneration(3),

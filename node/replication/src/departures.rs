@@ -1,10 +1,10 @@
 //! Each node's view of the datacenters that are leaving the cluster or were lost.
 //!
-//! The catalog lists these datacenters. The remaining datacenters are called survivors. Nothing more is accepted
+//! The catalog lists these datacenters. All other datacenters are called survivors. Nothing more is accepted
 //! directly from a lost datacenter, but its data is still fetched from other survivors. A lost datacenter becomes
-//! forgotten when the survivors have agreed on how much of its data they have. They keep the mirrors of its volumes,
-//! and fetch missing bytes from each other. A datacenter that leaves, or that learns that the others have given it up
-//! (declared it lost), accepts no writes.
+//! forgotten when the survivors have agreed on how much of its data they have. The survivors keep their mirrors of the
+//! forgotten datacenter's volumes, and fetch missing bytes from each other. A leaving datacenter accepts no writes. A
+//! datacenter also stops accepting writes when it learns that the others have given it up, that is, declared it lost.
 //!
 //! This module does not change the state of a datacenter. `forgetting` and `leaving` do that, at an operator's request.
 //! Invariant: a datacenter counts as given up only after every batch already received from it has been applied or
@@ -29,12 +29,13 @@ use crate::{PeerDatacenter, PeerNode, blob_lane};
 /// How often the datacenter rows of the catalog are read.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A batch that was received from a datacenter may still be committed for this long after the datacenter is declared
-/// lost. This covers the deadline of a proposal, plus time for the other nodes here to read the row.
+/// lost. This covers the deadline of a proposal, plus the time until the other nodes here see the new state in the
+/// catalog.
 const LATE_BATCHES_MAX: Duration = Duration::from_secs(15);
 /// A write that a node has accepted may still be committed for this long after the node starts refusing writes. This
 /// exceeds the time for which a mutation is retried.
 const LATE_WRITES_MAX: Duration = Duration::from_secs(12);
-/// How often the leader of the control group checks whether volumes need other mirrors.
+/// How often the leader of the control group checks whether volumes need mirrors in different datacenters.
 const MIRRORS_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the volumes of forgotten datacenters are checked. The interval is longer, because the check queries all
 /// survivors.
@@ -48,11 +49,11 @@ pub(crate) struct Departures {
     /// The forgotten datacenters whose volumes have mirrors here. These mirrors are completed from the mirrors of the
     /// other survivors.
     pub adopted: SourceMap,
-    /// The volumes of forgotten datacenters that a single-node datacenter has to mirror. With several nodes, the
-    /// control group tracks them.
+    /// The volumes of forgotten datacenters that this node has to mirror. This set is used only if this datacenter has
+    /// a single node. With several nodes, the control group tracks these volumes.
     given: Mutex<BTreeSet<VolumeId>>,
-    /// The surviving length of each volume of each lost datacenter, which is the length of its longest mirror. The
-    /// lengths are recorded when the reports of the survivors agree.
+    /// For each lost datacenter, the surviving length of each volume. The surviving length is the length of the
+    /// volume's longest mirror. The lengths are recorded when the reports of the survivors agree.
     lengths: Mutex<BTreeMap<DatacenterId, Arc<BTreeMap<VolumeId, u64>>>>,
     /// This datacenter leaves the cluster, and accepts no writes.
     is_leaving: AtomicBool,
@@ -61,13 +62,15 @@ pub(crate) struct Departures {
 }
 
 impl Departures {
-    /// Whether a datacenter was declared lost so long ago that no batch received directly from it can still be applied.
-    /// Its data can then arrive only from other survivors.
+    /// Whether a datacenter was declared lost at least `LATE_BATCHES_MAX` ago. By then, every batch that came directly
+    /// from that datacenter has been applied or dropped. Further data of that datacenter can arrive only from other
+    /// survivors.
     pub fn is_given_up(&self, datacenter: DatacenterId) -> bool {
         self.given_up.lock().get(&datacenter).is_some_and(|since| since.elapsed() >= LATE_BATCHES_MAX)
     }
 
-    /// Whether this datacenter is leaving, and no write that this node accepted earlier can still be committed.
+    /// Whether this datacenter has been leaving for at least `LATE_WRITES_MAX`. By then, the writes that this node
+    /// accepted earlier can no longer be committed.
     pub fn takes_no_writes(&self) -> bool {
         self.leaving_since.lock().is_some_and(|since| since.elapsed() >= LATE_WRITES_MAX)
     }
@@ -173,8 +176,8 @@ fn take(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     }
 }
 
-/// Starts a blob lane that completes the local mirrors of a forgotten datacenter from the mirrors of other survivors.
-/// The lane keeps running, because mirrors may be lost later.
+/// Starts a blob lane for a forgotten datacenter. The lane fetches the missing bytes of the local mirrors from other
+/// survivors. The lane keeps running, because mirrors may be lost later.
 fn adopt(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     if inner.departures.adopted.contains(row.id) {
         return;
@@ -224,8 +227,8 @@ async fn renew_mirrors(inner: Arc<Inner>) {
     }
 }
 
-/// Finds the volumes of a forgotten datacenter that have only one mirror. Adds a second mirror here for those volumes
-/// that `Survivors::further_mirrors` assigns to this datacenter.
+/// Adds a second mirror for a forgotten datacenter's volumes that have only one mirror. This datacenter mirrors only
+/// the volumes that `Survivors::further_mirrors` assigns to it.
 async fn adopt_further(inner: &Inner, forgotten: &Source) {
     let volumes = inner.survivors_of(forgotten.id()).await.0.further_mirrors(inner.own());
     if volumes.is_empty() {

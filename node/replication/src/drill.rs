@@ -1,12 +1,12 @@
-//! Support for `meridian drill`, which closes the links of one datacenter for a while, and lists exactly which of its
-//! writes the other datacenters are missing.
+//! Support for `meridian drill`. The command closes the links of one datacenter for a while. It then lists exactly
+//! those writes of that datacenter that the other datacenters have not received.
 //!
-//! The links are closed under a lease: they open again unless the command renews the lease, so that a datacenter is
-//! never cut off for longer than `LINKS_CLOSED_MS_MAX` after the command has died. The lease is not stored on disk. If
-//! a node restarts during a drill, its links are open until the next renewal.
+//! The links are closed under a lease: they open again unless the command renews the lease. So if the command dies, the
+//! datacenter stays cut off for at most `LINKS_CLOSED_MS_MAX`. The lease is not stored on disk. If a node restarts
+//! during a drill, its links are open until the next renewal.
 //!
-//! Invariants: no setting of the machine's network is changed; clients of the closed datacenter are served; every node
-//! reports the log positions of the whole datacenter.
+//! Invariants: no setting of the machine's network is changed; the disconnected datacenter still serves its clients;
+//! every node reports the log positions of the whole datacenter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +28,9 @@ use crate::report::whole_through;
 
 /// The longest time for which links stay closed without a renewal.
 pub const LINKS_CLOSED_MS_MAX: u32 = 60_000;
-/// The most writes in one response.
+/// The maximum number of writes in one response.
 const WRITES_MAX: usize = 5_000;
-/// The most entries, and bytes of entries, that are read at once.
+/// The maximum number of log entries that are read at once, and their maximum total size in bytes.
 const ENTRIES_MAX: usize = 500;
 const ENTRIES_SIZE_MAX: usize = 4 << 20;
 
@@ -38,7 +38,7 @@ const ENTRIES_SIZE_MAX: usize = 4 << 20;
 #[derive(Default)]
 pub(crate) struct ClosedLinks(Mutex<Option<Instant>>);
 
-/// Closes the links of the datacenter that receives this request, or opens them.
+/// Closes or opens the links of the datacenter that receives this request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinksRequest {
@@ -54,9 +54,9 @@ pub struct LinksRequest {
 pub struct LinksReport {
     pub datacenter: String,
     pub is_closed: bool,
-    /// A raw timestamp. Everything that the datacenter acknowledged before its links were closed is stamped at or below
-    /// it, and everything that the datacenter accepts later is stamped above it. It is 0 if the request renewed the
-    /// lease or opened the links.
+    /// A raw timestamp. Writes that the datacenter acknowledged before its links were closed are stamped at or below
+    /// this timestamp. Writes that it accepts later are stamped above this timestamp. The value is 0 if the request
+    /// renewed the lease or opened the links.
     pub through: u64,
     /// The clock of the datacenter after the change, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -107,7 +107,7 @@ pub struct DrillWrite {
     pub at_ms: u64,
     /// `write`, `delete`, `delete version`, `rename`, `change`, `bucket`, `user`, `group` or `datacenter`.
     pub what: String,
-    /// The name of the bucket, or its id if it is deleted; empty for users and groups.
+    /// The name of the bucket, or its id if the bucket is deleted. Empty for changes of users and groups.
     pub bucket: String,
     /// The object's key, or the name of a user or group.
     pub key: String,
@@ -167,7 +167,7 @@ pub(crate) async fn close_node_links(inner: &Arc<Inner>, for_ms: u32) -> Result<
 }
 
 impl Replication {
-    /// Closes the links between this datacenter and all others, on all of its nodes, or opens them.
+    /// Closes or opens the links to all other datacenters, on every node of this datacenter.
     ///
     /// # Errors
     /// The closed timestamp of this datacenter can't be advanced. The links are then opened again.
@@ -189,7 +189,7 @@ impl Replication {
         Ok(LinksReport { datacenter, is_closed, through: through.raw(), at_ms: inner.clock.wall().unix_ms(), silent })
     }
 
-    /// Closes or opens the links of every node here. Returns the names of those that did not respond.
+    /// Closes or opens the links of every node here. Returns the names of the nodes that did not respond.
     async fn set_all_links(&self, for_ms: u32) -> Vec<String> {
         let inner = &self.inner;
         set_links(inner, for_ms);

@@ -1,8 +1,8 @@
-//! The driver runs replication on this node. A source is another datacenter that this one pulls from. For each source,
-//! the driver starts two lanes: one pulls the logs, and the other pulls the bytes of volumes. The driver also advances
-//! the closed timestamps of this datacenter's volumes and volume registry (see `closing`), and commits watermark
-//! reports. For the gateways, it reports the status, waits for replication, reads bytes from other datacenters, and
-//! requests write freezes.
+//! The driver runs replication on this node. A source is another datacenter from which this datacenter pulls changes.
+//! For each source, the driver starts two lanes: one pulls the logs, and the other pulls the bytes of volumes. The
+//! driver also advances the closed timestamps of this datacenter's volumes and volume registry (see `closing`), and
+//! commits watermark reports. On behalf of the gateways, the driver reports the status, waits for replication, reads
+//! bytes from other datacenters, and requests write freezes.
 //!
 //! Invariants: The metadata watermark (W_meta) is read from committed cursors, and the data watermark (W_data) from
 //! durable mirrors, so both survive a restart. Every wait for a peer has a time limit.
@@ -51,8 +51,8 @@ use crate::{
 /// How often this node's clock is compared with those of its peers.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A destination's lag report that is older than this is not passed on to the other nodes here, because the destination
-/// may have stopped responding since then.
+/// The maximum age of a lag report that is passed on to the other nodes of this datacenter. An older report is not
+/// passed on, because the destination that sent it may have stopped responding since then.
 const TOLD_AGE_MS_MAX: u64 = 500;
 
 /// The running driver; clones share it.
@@ -76,7 +76,7 @@ pub(crate) struct Inner {
     pub report_now: Notify,
     /// Incremented when this datacenter's volumes or registry change in a way that other datacenters must learn.
     pub volumes_moved: watch::Sender<u64>,
-    /// When this node last responded to a log pull of each datacenter.
+    /// For each other datacenter, when this node last responded to a log pull from that datacenter.
     pub responded: Mutex<BTreeMap<DatacenterId, tokio::time::Instant>>,
     /// Incremented when a volume of this node changes in a way that the other nodes of this datacenter must learn.
     pub node_volumes_moved: watch::Sender<u64>,
@@ -92,18 +92,19 @@ pub(crate) struct Inner {
     lags: Mutex<BTreeMap<DatacenterId, (u64, u64)>>,
     /// A raw timestamp at or after the last write to this datacenter's volumes, as far as this node knows.
     pub bytes_moved_at: AtomicU64,
-    /// Set when another node's volumes have grown since this node last closed its own.
+    /// Set when another node's volumes have grown since this node last advanced the closed timestamps of its own
+    /// volumes.
     pub siblings_moved: AtomicBool,
-    /// What every member has, as far as this node knows.
+    /// How far replication has progressed in every member datacenter, as far as this node knows.
     pub stable: Mutex<StableView>,
     /// The feature level that each other datacenter has reported.
     pub feature_levels: Mutex<BTreeMap<DatacenterId, FeatureLevel>>,
     /// Identifies this start of the node (rollback-detected).
     pub session: RequestId,
-    /// Set when a peer remembers a later boot of this node than its disk records.
+    /// Set when a peer remembers a boot of this node that is later than the last boot recorded on this node's disk.
     pub went_back: watch::Sender<Option<RememberedBoot>>,
-    /// A write that waits for remote acknowledgement advances this datacenter's closed timestamp. This is the last
-    /// timestamp that such a write has set. The lock is held while the timestamp is advanced.
+    /// A write that waits for remote acknowledgement advances this datacenter's closed timestamp. This field holds the
+    /// last timestamp that such a write has set. The lock is held while the timestamp is advanced.
     pub closed_for_acks: tokio::sync::Mutex<Timestamp>,
     pub forwards: Forwards,
     /// Which of this datacenter's writes the other datacenters have, according to their reports.
@@ -111,8 +112,8 @@ pub(crate) struct Inner {
     pub budget_counts: BudgetCounts,
     /// Until when this node's links to other datacenters are closed.
     pub links_closed: ClosedLinks,
-    /// The state of full copies from other datacenters. `copy_views` holds the views that other datacenters read for
-    /// their own full copies.
+    /// The state of the full copies that this datacenter makes from other datacenters. For the opposite direction,
+    /// `copy_views` holds the views of local data that other datacenters are copying.
     pub copies: CopyState,
     pub reported_members: ReportedMembers,
     pub rebuilding: RebuildState,
@@ -136,7 +137,7 @@ impl Replication {
     /// Starts pulling from every other datacenter.
     ///
     /// # Errors
-    /// A peer's address or name is not usable. An unreachable peer is not an error.
+    /// Fails if a peer's address or name is not valid. An unreachable peer is not an error.
     pub fn start(
         config: ReplicationConfig,
         identity: &Identity,
@@ -194,7 +195,8 @@ impl Replication {
             departures: Departures::default(),
             arrival_traces: ArrivalTraces::default(),
         });
-        // A datacenter that is leaving must refuse even the first write.
+        // Apply this datacenter's state now. If the datacenter is leaving, it must refuse writes from the moment that
+        // the node starts.
         inner.follow_own_state(inner.state_of(inner.own()));
         let mut tasks = JoinSet::new();
         for peer in &inner.config.peers {
@@ -223,7 +225,7 @@ impl Replication {
     /// this node stops pulling from it and stops waiting for it.
     ///
     /// # Errors
-    /// An address or a name is not valid. The datacenters earlier in the list are still applied.
+    /// An address or a name is not valid. The datacenters that precede the invalid entry in `others` are still set.
     pub fn set_datacenters(&self, others: &[(PeerDatacenter, Vec<Group>)]) -> Result<(), ReplicationError> {
         let inner = &self.inner;
         for gone in inner.sources.ids().into_iter().filter(|id| others.iter().all(|(peer, _)| peer.id != *id)) {
@@ -259,15 +261,15 @@ impl Replication {
         Ok(())
     }
 
-    /// The delay of writes in this datacenter, if a reachable destination does not keep up.
+    /// How long writes in this datacenter are delayed because a reachable destination does not keep up.
     pub fn write_delay(&self) -> Option<WriteDelay> {
         self.inner.write_delay()
     }
 
-    /// Waits until a peer remembers a later boot of this node than the node's disk records. This means that the disk
-    /// was restored from an older copy. Returns the boot that the peer remembers. Never returns if no peer reports such
-    /// a boot. After such a report no stamp is issued, and the next start has to renew volumes and logs
-    /// (rollback-detected).
+    /// Waits until a peer reports a boot of this node that is later than the last boot recorded on this node's disk.
+    /// Such a report means that the disk was restored from an older copy. Returns the boot that the peer remembers.
+    /// Never returns if no peer reports such a boot. After such a report no stamp is issued, and the node has to renew
+    /// its volumes and logs when it next starts (rollback-detected).
     pub async fn disk_went_back(&self) -> RememberedBoot {
         let mut change = self.inner.went_back.subscribe();
         match change.wait_for(Option::is_some).await.map(|change| *change) {
@@ -291,7 +293,8 @@ impl Replication {
 }
 
 impl Inner {
-    /// Monotonic time in milliseconds. It keeps running while the machine is suspended, as the clocks of peers do.
+    /// Monotonic time in milliseconds. This time keeps advancing while the machine is suspended, because the clocks of
+    /// the peers advance too.
     pub fn monotonic_ms(&self) -> u64 {
         self.clock.monotonic_ms()
     }
@@ -300,7 +303,8 @@ impl Inner {
         self.config.local.datacenter
     }
 
-    /// Creates the `Source` for another datacenter. The local mirrors of its volumes are complete through `data`.
+    /// Creates the `Source` for another datacenter. The local mirrors of that datacenter's volumes are complete up to
+    /// the timestamp `data`.
     pub fn new_source(&self, peer: &PeerDatacenter, data: Timestamp) -> Result<Source, ReplicationError> {
         let (config, clock) = (&self.config, Arc::clone(&self.clock));
         let dialer = (&config.dialer.gated(&config.gate), &config.timings);
@@ -329,7 +333,7 @@ impl Inner {
         Ok(queries::cursor(&view, origin)?)
     }
 
-    /// W_meta of a source as far as this node knows: the minimum over the partitions on this node and the catalog.
+    /// W_meta of a source as far as this node knows: the minimum over the catalog and the partitions on this node.
     pub fn meta_watermark(&self, origin: DatacenterId) -> Timestamp {
         let through =
             self.meta.partitions().filter(|partition| self.meta.is_here(*partition)).map(|partition| {
@@ -356,9 +360,9 @@ impl Inner {
         self.pressure.lock().delay(self.monotonic_ms())
     }
 
-    /// Records up to which time a destination has this datacenter's writes (its W_data). Zero means that replication to
-    /// the destination is blocked rather than slow. This node passes the report on to the other nodes here. It does so
-    /// immediately if the lag may delay writers.
+    /// Records a destination's W_data: the time up to which the destination has this datacenter's writes. Zero means
+    /// that replication to the destination is blocked rather than slow. This node passes the report on to the other
+    /// nodes here. It does so immediately if the lag may delay writers.
     pub fn receive_lag(&self, destination: DatacenterId, durable_through: u64) {
         self.apply_lag(destination, durable_through);
         self.lags.lock().insert(destination, (self.monotonic_ms(), durable_through));
@@ -377,16 +381,17 @@ impl Inner {
         fresh.map(|(destination, (_, durable_through))| (*destination, *durable_through)).collect()
     }
 
-    /// Updates the delay of writes from a destination's W_data for this datacenter. The destination may have reported
-    /// the value to any node here. Zero means that replication is blocked rather than slow, and delays no write.
+    /// Updates the write delay. `durable_through` is the time up to which `destination` has this datacenter's writes
+    /// (W_data). The destination may have reported this value to any node of this datacenter. Zero means that
+    /// replication is blocked rather than slow, and delays no write.
     pub fn apply_lag(&self, destination: DatacenterId, durable_through: u64) {
         self.known_copies.report(destination, Timestamp::from_raw(durable_through), self.clock.wall());
         let age_ms = (durable_through > 0).then(|| self.clock.wall().ms_since(Timestamp::from_raw(durable_through)));
         self.pressure.lock().report(self.monotonic_ms(), destination, age_ms);
     }
 
-    /// Returns the raw timestamp that this datacenter reports to a source, from which the source computes the
-    /// replication lag. This is W_data, or zero if replication is blocked rather than slow, for example by a parked
+    /// Returns the raw timestamp that this datacenter reports to a source. The source computes the replication lag from
+    /// this timestamp. The value is W_data, or zero if replication is blocked rather than slow, for example by a parked
     /// range or a held stream.
     pub fn own_lag(&self, source: &Source) -> u64 {
         if self.state_of(self.own()) != DatacenterState::Member {
@@ -431,7 +436,8 @@ impl Inner {
         }
     }
 
-    /// This node's report on one source: the partitions that it leads, and the mirrors assigned to it.
+    /// This node's report on one source. The report covers the partitions that this node leads and the mirrors that are
+    /// assigned to this node.
     fn report_on(&self, source: &Source) -> NodeReport {
         let led = self.meta.partitions().filter(|partition| self.meta.serving(*partition));
         let applied = led.filter_map(|p| Some((p, self.cursor(p, source.id()).ok()?.applied_through))).collect();
@@ -462,8 +468,8 @@ impl Inner {
         source.facts.lock().clock.offset_ms(self.monotonic_ms(), self.clock.wall().unix_ms())
     }
 
-    /// Compares this node's clock with the clocks of its peers. If most peers disagree with it, the clock issues no
-    /// stamps (stamps-below-durable-bound). The only node of a cluster has no peer, and accepts its clock as it is
+    /// Compares this node's clock with the clocks of its peers. If most peers disagree, this node issues no stamps
+    /// (stamps-below-durable-bound). In a single-node cluster, the node has no peer and accepts its clock unchecked
     /// (`clocks-need-a-witness`).
     fn check_clock(&self) {
         if self.sources.is_empty() && self.siblings.is_empty() {
@@ -477,7 +483,8 @@ impl Inner {
     }
 }
 
-/// Starts pulling from another datacenter. The local mirrors of its volumes are complete through `data`.
+/// Starts pulling from another datacenter. The local mirrors of that datacenter's volumes are complete up to the
+/// timestamp `data`.
 fn start_source(
     inner: &Arc<Inner>,
     tasks: &mut JoinSet<()>,
@@ -499,7 +506,8 @@ fn start_source(
     Ok(())
 }
 
-/// Compares this node's clock with those of its peers, and logs when it starts and stops refusing stamps.
+/// Compares this node's clock with those of its peers, and logs a message when the node starts or stops refusing to
+/// issue stamps.
 async fn check_clock_periodically(inner: Arc<Inner>) {
     let mut refused = false;
     loop {
@@ -532,7 +540,7 @@ async fn report_periodically(inner: Arc<Inner>) {
     }
 }
 
-/// Notifies waiting peers as soon as a committed length or the registry changes.
+/// Notifies waiting peers as soon as the volume registry or the committed length of a volume changes.
 async fn follow_own_volumes(inner: Arc<Inner>) {
     let mut volumes = inner.volumes.changed();
     let mut registry = inner.control.registry_changed();

@@ -13,7 +13,7 @@ pub enum ReplicationError {
     NoOtherDatacenter,
     #[error("there is no node {name:?} here; the nodes are {nodes}")]
     NoSuchNode { name: String, nodes: String },
-    #[error("node {name} is running, or was a moment ago; stop it first")]
+    #[error("node {name} is running, or was running a moment ago; stop it first")]
     NodeRuns { name: String },
     #[error("{name:?} can't be the name of a node: {reason}")]
     BadNode { name: String, reason: String },
@@ -43,11 +43,12 @@ pub enum ReplicationError {
     Clock(#[from] meridian_replicator::ClockError),
     #[error("{text:?} is not a valid page token; use the one from the previous page")]
     BadToken { text: String },
-    #[error("{text:?} is not a point to wait for ({reason}); write `now`, or the x-meridian-token of a response")]
+    #[error("{text:?} is not a point to wait for ({reason}); specify `now` or the x-meridian-token of a response")]
     BadUntil { text: String, reason: String },
 }
 
-/// The reason of a failed call including its causes: "tcp connect error" alone is not helpful.
+/// Describes why a call failed. The text includes the underlying causes, because "tcp connect error" alone is not
+/// helpful.
 pub(crate) fn reason_of(status: &tonic::Status) -> String {
     let mut text = status.message().trim_end_matches('.').to_owned();
     let mut cause = std::error::Error::source(status);

@@ -1,5 +1,5 @@
-//! Implements `replication explain`, which shows which version of one key each datacenter has, where its bytes are, and
-//! which version wins.
+//! Implements `replication explain`. For one key, the command shows the version that each datacenter has, where the
+//! bytes of that version are, and which version wins.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -38,7 +38,7 @@ pub struct VersionAt {
     pub size: Option<u64>,
     pub etag: Option<String>,
     pub chunks: u32,
-    /// Chunks whose bytes are durable in this datacenter; the others are read from another datacenter.
+    /// The number of chunks whose bytes are durable in `datacenter`. The other chunks are read from another datacenter.
     pub chunks_here: u32,
     /// Whether this is the version that every datacenter will show.
     pub wins: bool,
@@ -85,7 +85,8 @@ impl Replication {
     /// Queries every member for its version of a key.
     ///
     /// # Errors
-    /// `NoSuchBucket` if this datacenter does not have the bucket. An unreachable member is listed in the result.
+    /// `NoSuchBucket` if this datacenter does not have the bucket. An unreachable member causes no error: the result
+    /// marks it as `unreachable`.
     pub async fn explain(&self, bucket: &BucketName, key: &ObjectKey) -> Result<Explanation, ReplicationError> {
         let inner = &self.inner;
         let what = "read the catalog";
@@ -186,7 +187,7 @@ fn verdict(versions: &[VersionAt]) -> String {
         }
         (Some(winner), silent, _) => {
             format!(
-                "of those that responded, the version written in {} wins; {silent} did not respond",
+                "among the datacenters that responded, the version written in {} wins; {silent} did not respond",
                 origin_of(winner)
             )
         }

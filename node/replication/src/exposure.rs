@@ -13,8 +13,8 @@ use meridian_replicator::{Exposed, HeldCopies, HoldingReport, RebuildReport, Seq
 use meridian_types::{DatacenterId, PartitionId};
 use meridian_wire::replication::{DatacenterBytes, PartitionSequence, RebuildStatus, SourceStatus, StatusReply};
 
-/// The entries and bytes of `source` that `destination` is missing, computed from their reports. Used when the
-/// destination is unreachable.
+/// Counts the entries and bytes of `source` that `destination` is missing. The counts are computed from the reports of
+/// the two datacenters. Used when the destination is unreachable.
 pub(crate) fn backlog_of(destination: &StatusReply, source: &StatusReply, to: DatacenterId) -> (u64, u64) {
     let known = destination.sources.iter().find(|known| known.source == source.datacenter).cloned().unwrap_or_default();
     let entries = source.heads.iter().map(|head| {
@@ -26,20 +26,21 @@ pub(crate) fn backlog_of(destination: &StatusReply, source: &StatusReply, to: Da
     (entries.fold(0, u64::saturating_add), bytes)
 }
 
-/// Computes what would be lost with the datacenter `id`. `own` is its report, and `others` are the reports of the other
-/// members.
+/// Computes what would be lost if the datacenter `id` were destroyed. `own` is the report of that datacenter, and
+/// `others` are the reports of the other members.
 pub(crate) fn exposed(id: DatacenterId, own: &StatusReply, others: &BTreeMap<DatacenterId, &StatusReply>) -> Exposed {
     let reports: BTreeMap<DatacenterId, HoldingReport> =
         others.iter().map(|(other, reply)| (*other, holding(reply))).collect();
     meridian_replicator::exposed(id, &holding(own), &reports.iter().map(|(other, report)| (*other, report)).collect())
 }
 
-/// Extracts from a datacenter's report what it stores: its own data, and its copies of other datacenters' data.
+/// Extracts from a report what the reporting datacenter stores: its own data, and its copies of other datacenters'
+/// data.
 fn holding(reply: &StatusReply) -> HoldingReport {
     let bytes = |to: &DatacenterBytes| Some((id_of(to.datacenter)?, to.bytes));
     let mirrored_to: BTreeMap<DatacenterId, u64> = reply.mirrored_to.iter().filter_map(bytes).collect();
-    // An older release does not report the total size of its volumes. The largest amount that another datacenter has to
-    // mirror is a lower bound for that total, so it is used instead.
+    // An older release does not report the total size of its volumes. In that case, use the largest number of bytes
+    // that any other datacenter has to mirror. This number is a lower bound for the total.
     let volume_bytes = reply.volume_bytes.max(mirrored_to.values().copied().max().unwrap_or(0));
     let copies = |source: &SourceStatus| {
         let (applied, durable) = (sequences(&source.applied), sequences(&source.durable));
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_rebuilt_datacenter_misses_is_at_risk_elsewhere() {
+    fn data_not_yet_returned_to_a_rebuilt_datacenter_is_at_risk() {
         let (b, mut lost) = (destination([10, 20], 700), StatusReply { datacenter: 1, ..StatusReply::default() });
         let at_risk = |lost: &StatusReply| {
             let exposed = exposed(dc(2), &b, &[(dc(1), lost)].into());

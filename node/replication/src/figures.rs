@@ -18,22 +18,22 @@ pub struct Figures {
     /// When the figures were read.
     pub at: Timestamp,
     pub links: Vec<LinkFigures>,
-    /// The estimated size of this datacenter's own log, kept for others.
+    /// The estimated size of this datacenter's own log, which is kept for the other datacenters.
     pub log_bytes: u64,
     /// The number of recorded conflicts: writes that lost against a concurrent write.
     pub conflicts: u64,
-    /// The number of overwritten or deleted versions and parts that wait for reclaim. The next two fields give their
-    /// bytes, and the number reclaimed since the node started.
+    /// The number of overwritten or deleted versions and parts that wait for reclaim. `reclaim_bytes` is their total
+    /// size. `reclaimed` counts the versions and parts that were reclaimed since the node started.
     pub reclaim_rows: u64,
     pub reclaim_bytes: u64,
     pub reclaimed: u64,
-    /// Bytes of failed writes and expired blobs that were deleted since the start.
+    /// Bytes of failed writes and expired blobs that were deleted since the node started.
     pub unused_bytes: u64,
-    /// Reads that were proxied to other nodes or datacenters, since the start.
+    /// Reads that were proxied to other nodes or datacenters since the node started.
     pub proxied_ok: u64,
     pub proxied_failed: u64,
-    /// The numbers of writes since the start that a loss budget delayed, that it refused, and that were acknowledged
-    /// although they exceeded it.
+    /// Three counts since the node started: writes that a loss budget delayed, writes that a loss budget refused, and
+    /// writes that were acknowledged although the budget was exceeded.
     pub budget_writes: [u64; 3],
 }
 
@@ -41,9 +41,9 @@ pub struct Figures {
 #[derive(Debug, Clone)]
 pub struct LinkFigures {
     pub source: String,
-    /// The source responds, and no stream from it is held.
+    /// The source responds, and none of its streams has stopped at an entry that can't be applied.
     pub is_up: bool,
-    /// Watermarks as last committed; zero before the first.
+    /// The last committed watermarks, W_meta and W_data. Both are zero until the first commit.
     pub meta: Timestamp,
     pub data: Timestamp,
     pub pending_entries: u64,

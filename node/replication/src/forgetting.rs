@@ -1,13 +1,14 @@
-//! Forgets a datacenter. First the surviving datacenters agree on which of its data still exists in at least one of
-//! them. The writes whose bytes are lost are listed, and their keys fall back to complete versions. After that, nothing
-//! waits for the datacenter any more.
+//! Forgets a lost datacenter. The other datacenters are called survivors. First they agree on which data of the lost
+//! datacenter still exists in at least one survivor. Next, the writes whose bytes are lost are listed. Each affected
+//! key is reverted to its newest complete version; this is called a fall-back. After that, nothing waits for the lost
+//! datacenter any more.
 //!
 //! Each step is a separate request, so that the operator's command can show progress, and can save the list of lost
-//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The state is in the
-//! catalog: *lost* from the first step on, *forgotten* after the last.
+//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The catalog stores the
+//! state of the datacenter: *lost* from the first step on, and *forgotten* after the last step.
 //!
-//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`); the lost datacenter still
-//! counts in the stable times, and so keeps them from advancing, until every survivor has applied all fall-backs
+//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`). Until every survivor has
+//! applied all fall-backs, the stable times still include the lost datacenter and therefore do not advance
 //! (`forgotten-leaves-last`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,10 +38,12 @@ use crate::service::await_watermark;
 const REMAINS_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the search for lost writes waits until the writes of the other survivors have arrived here.
 const OTHERS_MAX: Duration = Duration::from_secs(30);
-/// How long a request waits until the others have applied the local logs, and the pause between two checks.
+/// How long a request waits for the other survivors to apply the log entries that this datacenter has. `HEADS_PAUSE` is
+/// the pause between two checks.
 const HEADS_MAX: Duration = Duration::from_secs(5);
 const HEADS_PAUSE: Duration = Duration::from_millis(200);
-/// The number of versions read in one step. A page ends after `PAGE_TIME`, or when it has `WRITES_IN_PAGE` lost writes.
+/// The search for lost writes reads this many versions at a time. A page ends after `PAGE_TIME`, or when it has
+/// `WRITES_IN_PAGE` lost writes.
 const ROWS_IN_STEP: usize = 10_000;
 const PAGE_TIME: Duration = Duration::from_secs(3);
 const WRITES_IN_PAGE: usize = 1000;
@@ -85,17 +88,18 @@ pub struct DepartureProgress {
     /// The survivors have every write that the datacenter acknowledged up to this time, in milliseconds since the Unix
     /// epoch. Some later writes may be lost without a trace.
     pub known_until_ms: u64,
-    /// Log entries that the datacenter had reported and that no survivor has. There may have been more.
+    /// The number of log entries that the lost datacenter had reported, but that no survivor received. It may have
+    /// written more entries after its last report.
     pub unknown_writes: u64,
     /// Bytes of the lost datacenter's volumes that survive on a single disk only.
     #[serde(default)]
     pub bytes_on_one_disk: u64,
-    /// Buckets whose home is this datacenter. They accept no writes until they get another home.
+    /// Buckets whose home is the datacenter `name`. They accept no writes until they get another home.
     #[serde(default)]
     pub homes: Vec<String>,
 }
 
-/// A write of which no survivor has all bytes. It is one line in the list that `meridian dc forget` produces.
+/// A lost write: no survivor has all of its bytes. It is one line in the list that `meridian dc forget` produces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostWriteListing {
     pub bucket: String,
@@ -104,10 +108,11 @@ pub struct LostWriteListing {
     pub version: String,
     pub size: u64,
     pub etag: String,
-    /// The datacenter that accepted it, and when, in milliseconds since the Unix epoch.
+    /// The datacenter that accepted the write. `written_ms` is the time of the write, in milliseconds since the Unix
+    /// epoch.
     pub written_in: String,
     pub written_ms: u64,
-    /// What clients find in its place: an older version, or nothing.
+    /// What clients find in place of the lost write: an older version, or nothing.
     pub now: Option<OlderVersion>,
 }
 
@@ -157,8 +162,8 @@ impl Place {
 }
 
 impl Inner {
-    /// The data that this datacenter has from another one. Fails while the length of a mirror is not known: a mirror
-    /// that seems to be empty would make intact objects count as lost.
+    /// Reports which data of `datacenter` is stored in the local datacenter. Fails while the length of a mirror is not
+    /// known. If such a mirror were reported as empty, intact objects would count as lost.
     pub(crate) async fn remains(&self, datacenter: DatacenterId) -> Result<Remains, String> {
         let cursors = self.meta.partitions().map(|partition| async move {
             let view = self.meta.read(partition).await.map_err(|error| error.to_string())?;
@@ -171,8 +176,8 @@ impl Inner {
             let nodes = former.get(&volume).into_iter().flatten().copied().chain([node]);
             let length = self.longest_mirror(volume, nodes).map_err(|node| {
                 format!(
-                    "node {node} has not reported volume {volume} yet, of which it has a copy; start it, or remove \
-                     it if it is lost"
+                    "node {node} has a copy of volume {volume}, but has not reported it yet; start the node, or \
+                     remove the node if it is lost"
                 )
             })?;
             mirrors.insert(volume, length);
@@ -186,7 +191,7 @@ impl Inner {
     }
 
     /// Queries each survivor for the data that it has from `datacenter`. The survivors are all datacenters except
-    /// `datacenter` and those that are lost. Also returns, for each survivor without a report, the reason.
+    /// `datacenter` and those that are lost. If a survivor delivers no report, the returned map contains the reason.
     pub(crate) async fn survivors_of(&self, datacenter: DatacenterId) -> (Survivors, BTreeMap<DatacenterId, String>) {
         let others = self
             .sources
@@ -211,7 +216,8 @@ impl Inner {
 }
 
 impl Inner {
-    /// Whether a datacenter is lost or forgotten, and this datacenter has all of its log entries that any survivor has.
+    /// Whether the local copy of the log of `datacenter` is final. The copy is final if `datacenter` is forgotten, or
+    /// if it is lost and all survivors have the same entries of its log.
     pub(crate) async fn has_final_log(&self, datacenter: DatacenterId) -> bool {
         match self.state_of(datacenter) {
             DatacenterState::Forgotten => true,
@@ -253,11 +259,11 @@ impl Replication {
     }
 
     /// Declares a datacenter lost. From now on the others accept nothing from it, and refuse its requests. A datacenter
-    /// in the state `leaving` may still respond. A datacenter in any other state must be unreachable from every member,
-    /// and each member has to confirm that. A dry run only returns what would be lost.
+    /// in the state `leaving` can be declared lost even if it still responds. A datacenter in any other state must be
+    /// unreachable from every member, and each member has to confirm that. A dry run only returns what would be lost.
     ///
     /// # Errors
-    /// `NoSuchDatacenter`; `BadDatacenter` if the request names this datacenter, or a datacenter that may still be
+    /// `NoSuchDatacenter`; `BadDatacenter` if the request names the local datacenter, or a datacenter that may still be
     /// running.
     pub async fn give_up_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
         let name = request.name.as_str();
@@ -268,8 +274,8 @@ impl Replication {
         if request.dry_run || !row.state.is_accepted() {
             return self.departure(name).await;
         }
-        // Check that the datacenter is really lost. `dc remove` skips this check: its datacenter is `leaving`, and its
-        // `also_lost` is empty.
+        // Check that the datacenter is really lost. A request from `dc remove` skips this check: the datacenter is then
+        // `leaving`, and `also_lost` is empty.
         if row.state != DatacenterState::Leaving || !request.also_lost.is_empty() {
             let also_lost = self.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
             if let Some(reason) = self.inner.reason_to_keep((name, row.id), &also_lost).await {
@@ -336,8 +342,8 @@ impl Replication {
         }
     }
 
-    /// Lists the writes of which no survivor has all bytes, one page at a time. A dry run uses the lengths that the
-    /// survivors' mirrors have now.
+    /// Lists the lost writes, one page at a time. A write is lost if no survivor has all of its bytes. A dry run uses
+    /// the lengths that the survivors' mirrors have now.
     ///
     /// # Errors
     /// `BadDatacenter` if the survivors do not agree yet, or if a survivor does not respond during a dry run.
@@ -354,8 +360,8 @@ impl Replication {
         Ok(LostWritePage { writes, next })
     }
 
-    /// Reverts each key with a lost write to its newest complete version, a page at a time. Call it after the list from
-    /// `lost_writes` has been saved.
+    /// For each lost write, reverts the key to its newest complete version. Processes one page per call. Call this
+    /// after the list from `lost_writes` has been saved.
     ///
     /// # Errors
     /// The errors of `lost_writes`. Also fails if a partition did not commit a fall-back; repeat the request in that
@@ -375,9 +381,9 @@ impl Replication {
         Ok(FallBackPage { replaced, next })
     }
 
-    /// Replaces one lost version. Returns false if the key has changed since it was read. The bucket may be frozen, if
-    /// the lost datacenter was about to delete it or to move its home. Such a freeze is lifted in the background, and
-    /// this function waits for that.
+    /// Replaces one lost version. Returns false if the key has changed since it was read. If the lost datacenter was
+    /// about to delete the bucket or to move the bucket's home, the bucket may still be frozen. Such a freeze is lifted
+    /// in the background, and this function waits for that.
     async fn replace(&self, partition: PartitionId, lost: LostVersion) -> Result<bool, ReplicationError> {
         let until = Instant::now() + FROZEN_MAX;
         let failed =
@@ -397,7 +403,8 @@ impl Replication {
         }
     }
 
-    /// Forgets a lost datacenter, if every survivor has applied its surviving log entries and all fall-backs.
+    /// Forgets a lost datacenter. Every survivor must first have applied all fall-backs, and all entries that remain of
+    /// the lost datacenter's log.
     ///
     /// # Errors
     /// `BadDatacenter` if the datacenter is not lost. Also fails if the catalog does not commit the change.
@@ -426,8 +433,8 @@ impl Replication {
         Ok(DepartureProgress { state: DatacenterState::Forgotten.name().to_owned(), ..progress })
     }
 
-    /// Completes the unfinished renames of a lost datacenter. This must happen before it is forgotten, because the
-    /// survivors then take over the deletion of its bytes (`one-owner-after-a-move`).
+    /// Completes the unfinished renames of a lost datacenter. This must happen before the datacenter is forgotten. Once
+    /// it is forgotten, the survivors take over the deletion of its bytes (`one-owner-after-a-move`).
     async fn complete_renames_of(&self, name: &str, lost: DatacenterId) -> Result<(), ReplicationError> {
         self.inner.complete_renames_of(lost).await.map_err(|reason| ReplicationError::BadDatacenter {
             name: name.to_owned(),
@@ -436,8 +443,9 @@ impl Replication {
         })
     }
 
-    /// Lists the survivors that are missing log entries which this datacenter has, such as fall-backs. The logs of all
-    /// survivors are checked, because an interrupted command may have written fall-backs in another datacenter.
+    /// Lists the survivors that are behind the local datacenter in applying log entries, such as fall-backs. This check
+    /// covers the log of every survivor, because an interrupted command may have written fall-backs in another
+    /// datacenter.
     async fn behind_logs(&self, lost: DatacenterId) -> Result<Vec<String>, ReplicationError> {
         let own = self.inner.own();
         let others = self.inner.sources.all().into_iter().map(|source| source.id());
@@ -539,8 +547,8 @@ impl Replication {
         Ok((found, None))
     }
 
-    /// Waits until this datacenter has received every write that the other survivors have accepted so far, because a
-    /// key may fall back to one of these writes.
+    /// Waits until all writes that the other survivors have accepted so far have arrived here. The wait is needed
+    /// because a key may fall back to one of these writes.
     async fn await_others(&self, lost: &str, datacenter: DatacenterId) -> Result<(), ReplicationError> {
         let (inner, until) = (&self.inner, Instant::now() + OTHERS_MAX);
         let others = inner.sources.all().into_iter();
@@ -574,8 +582,8 @@ impl Replication {
         self.inner.departures.lengths(datacenter).ok_or_else(|| Self::conflict(name, progress.waits_for.join("; ")))
     }
 
-    /// The longest mirror of each volume of a datacenter, as of now. Used for dry runs, where the volumes may still
-    /// grow.
+    /// For each volume of a datacenter, the current length of its longest mirror. Used for dry runs, where the volumes
+    /// may still grow.
     async fn lengths_now(
         &self,
         name: &str,
@@ -619,7 +627,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_round_trip_and_other_texts_are_refused() {
+    fn page_tokens_round_trip_and_invalid_tokens_are_refused() {
         for place in [
             Place { partition: PartitionId(3), row: Some(vec![111, 0, 255]) },
             Place { partition: PartitionId(0), row: None },
@@ -632,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_survivors_survive_the_wire() {
+    fn survivor_reports_round_trip_through_the_wire_format() {
         let origin = DatacenterId::new(1).unwrap();
         let position =
             LogPosition { origin, incarnation: Incarnation(2), sequence: Sequence(7), hash: EntryHash([3; 16]) };

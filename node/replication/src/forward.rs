@@ -1,11 +1,11 @@
 //! Forwards S3 requests that another datacenter has to serve, over the bulk port's mutual TLS. There are three cases. A
 //! multipart upload stays in the datacenter where it began (upload-has-one-datacenter). Writes go to a bucket's home
-//! (home-takes-all-writes). A read that must see a session's earlier writes is forwarded if they have not arrived here.
-//! It goes to a datacenter that has them (session-waits-for-token).
+//! (home-takes-all-writes). A read may have to see the earlier writes of a session. If those writes have not arrived
+//! here, the read goes to a datacenter that has them (session-waits-for-token).
 //!
 //! The request is sent unchanged, including signature and `Host`, to `/v1/s3/…`. The client's address and TLS version
-//! are in headers that only this port trusts. The datacenter that serves the request makes all decisions itself, and
-//! never forwards it again.
+//! are in headers that only the bulk port trusts. The datacenter that serves the request makes all decisions itself,
+//! and never forwards it again.
 //!
 //! Invariants: At most `FORWARDS_MAX` requests are in flight to one datacenter. The next node is tried only if no byte
 //! of the request has been sent. A transfer has no overall deadline, and fails only if it stalls. A response that does
@@ -34,14 +34,14 @@ use tokio::time::{Instant, Sleep};
 use crate::driver::Replication;
 use crate::sources::Link;
 
-/// The maximum number of concurrent requests that this node forwards to one datacenter. It allows for many clients with
-/// slow uploads.
+/// The maximum number of concurrent requests that this node forwards to one datacenter. The limit is high enough for
+/// many clients with slow uploads.
 const FORWARDS_MAX: usize = 1024;
 /// The longest time without progress on the request, or on the response's body.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How long the response may take to begin once the whole request was sent, not counting the time that the serving
-/// datacenter may wait for replication (`session_wait`, `remote_ack_wait`). `WORK_WAIT` applies to requests that copy
-/// or assemble bytes, and `RESPONSE_WAIT` to all others.
+/// How long the response may take to begin after the whole request was sent. The serving datacenter may also wait for
+/// replication, so `session_wait` and `remote_ack_wait` are added to this limit. `WORK_WAIT` applies to requests that
+/// copy or assemble bytes, and `RESPONSE_WAIT` to all others.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 const WORK_WAIT: Duration = Duration::from_secs(600);
 /// The header that names the source of a copy.
@@ -105,7 +105,7 @@ impl Replication {
         };
         let failed = |reason: String| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
         let Some(slot) = self.inner.forwards.slot(to) else {
-            return Err(failed(format!("{FORWARDS_MAX} requests are under way there already")));
+            return Err(failed(format!("{FORWARDS_MAX} forwarded requests are already in flight")));
         };
         let limits = &self.inner.config.limits;
         let waits = limits.session_wait + limits.remote_ack_wait;
@@ -214,7 +214,7 @@ pub fn unwrapped(uri: &Uri, headers: &mut HeaderMap) -> Result<(Uri, ForwardedCl
 /// Tracks the progress of a request.
 struct Progress {
     state: Mutex<(Instant, bool)>,
-    /// How long its response may take to begin.
+    /// How long the response may take to begin.
     response_wait: Duration,
 }
 
@@ -268,7 +268,8 @@ impl Body for Watched {
     }
 }
 
-/// Wraps a response body so that it fails when it stalls, and holds the slot of its request until the body is dropped.
+/// Wraps a response body so that a stalled transfer fails. The wrapper holds the slot of the request until the body is
+/// dropped.
 pub(crate) fn patient<B>(body: B, slot: OwnedSemaphorePermit) -> ForwardBody
 where
     B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
@@ -374,7 +375,7 @@ mod tests {
             tokio::select! { response = responded(never, &progress) => response, () = moving => unreachable!() };
         assert!(stuck.unwrap_err().contains("no byte of the request"));
         assert_eq!(began.elapsed(), 99 * Duration::from_secs(29) + Duration::from_secs(29) + STALL_MAX);
-        // Once the request is complete, the other side may work on it.
+        // Once the whole request is sent, the longer limit `WORK_WAIT` applies.
         let (began, progress) = (Instant::now(), Progress::new(WORK_WAIT, false));
         progress.moved(true);
         let late = responded(std::future::pending::<hyper::Result<Response<()>>>(), &progress).await;
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_clients_do_not_interrupt_their_response() {
+    async fn a_slow_reader_does_not_trigger_the_stall_timeout() {
         let forwards = Forwards::default();
         let slow = futures::stream::unfold(0, |number| async move {
             tokio::time::sleep(STALL_MAX - Duration::from_secs(1)).await;

@@ -1,11 +1,11 @@
 //! Copies the state of partitions from other datacenters. A datacenter that is new or has lost its disks copies all
-//! partitions. A single partition is copied when another datacenter has already removed log entries that this partition
-//! has not applied yet (absence-is-merged).
+//! partitions. A single partition is copied when it still needs log entries that another datacenter has already removed
+//! (absence-is-merged).
 //!
-//! The leader of each partition runs its copy: `replicator::PartitionCopy` decides, and this module performs the I/O.
-//! The progress is committed with the rows, so that another leader or a restarted node continues it. The catalog's rows
-//! are copied first, because requests need its users and buckets. But the catalog is marked complete last, so that its
-//! state stands for the whole datacenter.
+//! Each partition is copied by its leader. `replicator::PartitionCopy` makes the decisions, and this module performs
+//! the I/O. The progress is committed with the rows, so that another leader or a restarted node can continue the copy.
+//! The catalog's rows are copied first, because requests need its users and buckets. But the catalog is marked complete
+//! last, so that a complete catalog means that the whole datacenter is complete.
 //!
 //! Invariants: at most `COPIES_MAX` partitions are copied at once, and each has one part in flight; every call has a
 //! deadline; nothing here decides when a cursor moves.
@@ -53,8 +53,8 @@ const PART_SIZE_MIN: usize = 64 << 10;
 const PART_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX;
 /// Deadline of a call that reads a part.
 const PART_DEADLINE: Duration = Duration::from_secs(30);
-/// Deadline of `count_as_empty`, which makes another datacenter (a member) assume that this datacenter has no data. The
-/// deadline includes the time that the member needs to inform all of its nodes.
+/// Deadline of the call `count_as_empty`. After this call, the called datacenter assumes that the calling datacenter
+/// has no data. The deadline includes the time that the called datacenter needs to inform all of its nodes.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How far a datacenter has copied the state of the others. Field names are part of the API.
@@ -117,11 +117,11 @@ fn reason_from_wire(reason: u32) -> Option<CopyReason> {
 /// The state that all partition copies on this node share. None of this state is durable.
 #[derive(Default)]
 pub(crate) struct CopyState {
-    /// Partitions whose cursor is older than the start of a member's log, each with that member.
+    /// The partitions that need log entries that a member has already removed. The value is that member.
     outdated: Mutex<BTreeMap<PartitionId, DatacenterId>>,
     wake: Notify,
-    /// The start time of a copy, and the members that have confirmed during that copy that they assume this datacenter
-    /// has no data.
+    /// The start time of a copy, and the members that have confirmed a `count_as_empty` call during that copy. These
+    /// members assume that this datacenter has no data.
     counted: Mutex<(Timestamp, BTreeSet<DatacenterId>)>,
     /// What the copy of a partition waits for.
     problems: Mutex<BTreeMap<PartitionId, String>>,
@@ -137,7 +137,7 @@ impl Inner {
         self.copies.wake.notify_one();
     }
 
-    /// Whether a partition is still receiving copied rows, and must not pull logs until it has them all.
+    /// Whether a partition is still receiving copied rows. The partition must not pull logs until it has all rows.
     pub fn delays_logs(&self, partition: PartitionId) -> bool {
         self.copy_row(partition).is_some_and(|copy| copy.delays_logs())
     }
@@ -148,8 +148,8 @@ impl Inner {
         queries::copy_row(&view).ok()?
     }
 
-    /// Updates whether the datacenter is complete. The catalog represents the datacenter, because every node has it and
-    /// it completes last.
+    /// Updates whether the datacenter is complete. The state of the catalog determines this, because every node has the
+    /// catalog, and the catalog is marked complete last.
     pub fn look_at_completeness(&self) {
         let is_incomplete = self.copy_row(PartitionId::CATALOG).is_some_and(|copy| copy.is_incomplete());
         if self.copies.is_incomplete.swap(is_incomplete, Ordering::Relaxed) != is_incomplete {
@@ -167,11 +167,11 @@ impl Inner {
         // Use the wall clock instead of a stamp. A datacenter must not issue stamps before it has recovered its own
         // log.
         let began = self.clock.wall();
-        // The catalog represents the datacenter, so it is marked first.
+        // Start the copy of the catalog first, because its state shows whether the whole datacenter is complete.
         let catalog = self.meta.start_copy(PartitionId::CATALOG, reason, began, false).await.map_err(failed)?;
         self.look_at_completeness();
-        // If an earlier start was interrupted, the other partitions use the reason and the start time that the catalog
-        // has stored.
+        // An earlier call may have been interrupted after it started the copy of the catalog. So the other partitions
+        // use the reason and the start time that are stored in the catalog.
         let (reason, began) = (catalog.reason, catalog.began);
         let partitions = self.meta.partitions().filter(|partition| !partition.is_catalog());
         let started = partitions.map(|partition| self.meta.start_copy(partition, reason, began, false));
@@ -196,7 +196,8 @@ impl Inner {
         let rows: Vec<(PartitionId, CopyRow)> =
             partitions.filter_map(|partition| Some((partition, self.copy_row(partition)?))).collect();
         let running = rows.iter().map(|(_, row)| row).filter(|row| row.phase != CopyPhase::Done);
-        // Always consider the catalog, because every node has it and it stays incomplete until the whole copy ends.
+        // Always consider the catalog, because every node has the catalog, and the catalog stays incomplete until the
+        // whole copy ends.
         let catalog = self.copy_row(PartitionId::CATALOG).filter(CopyRow::is_incomplete);
         let first = running.chain(&catalog).min_by_key(|row| (row.reason, row.began))?;
         let (reason, began) = (first.reason, first.began);
@@ -217,8 +218,8 @@ impl Inner {
         Some(status)
     }
 
-    /// The other members, with the best source first. `preferred` comes first, then the members that respond, by
-    /// round-trip time. Datacenters that were given up are not members.
+    /// The other members, with the best source first. `preferred` comes first, followed by the responding members in
+    /// order of round-trip time. Datacenters that were given up are not members.
     fn copy_sources(&self, preferred: Option<DatacenterId>) -> Vec<DatacenterId> {
         let mut sources = self.sources.all();
         sources.retain(|source| !self.is_given_up(source.id()));
@@ -230,7 +231,7 @@ impl Inner {
     }
 }
 
-/// Adds the copy progress that another node of this datacenter reports to `ours`.
+/// Adds `theirs` to `ours`. `theirs` is the copy progress reported by another node of this datacenter.
 pub(crate) fn add_copy_status(ours: &mut Option<CopyStatus>, theirs: Option<CopyStatus>) {
     let Some(theirs) = theirs else { return };
     let Some(ours) = ours else {
@@ -270,8 +271,8 @@ impl Replication {
         !self.inner.is_incomplete()
     }
 
-    /// Returns the datacenter that serves this datacenter's clients during a full copy. Returns `None` until the users
-    /// and buckets have been copied, and after the copy is complete.
+    /// Returns another datacenter that serves the local clients during a full copy. Returns `None` if the users and
+    /// buckets have not been copied yet, or if the full copy is complete.
     pub fn stand_in(&self) -> Option<DatacenterId> {
         let inner = &self.inner;
         if !inner.is_incomplete() || inner.copy_row(PartitionId::CATALOG)?.phase == CopyPhase::Rows {
@@ -371,11 +372,12 @@ fn stage_of(row: &CopyRow) -> CopyStage {
     }
 }
 
-/// The entries of this datacenter's own log that a member has kept, and that follow the last local entry.
+/// The result of asking a member for its copy of this datacenter's own log. Only the entries after the last local entry
+/// are requested.
 enum Kept {
     Nothing,
     Entries(Batch),
-    /// The member has later entries, but not the ones that follow directly.
+    /// The member has newer entries, but it has already removed the entries that directly follow the last local entry.
     Trimmed,
 }
 
@@ -547,9 +549,9 @@ impl Copying {
         }
     }
 
-    /// Whether all partitions except the catalog are complete, including those without a replica on this node. If it
-    /// finds a partition whose copy has not started, it starts that copy. Such a partition exists if `start_copy` was
-    /// interrupted or is still running.
+    /// Whether all partitions except the catalog are complete, including those without a replica on this node. This
+    /// function also starts the copy of a partition if that copy has not started yet. This can happen if `start_copy`
+    /// was interrupted or is still running.
     async fn are_others_done(&self) -> Result<bool, String> {
         for partition in self.inner.meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = self.inner.meta.read(partition).await.map_err(|error| error.to_string())?;
@@ -566,8 +568,8 @@ impl Copying {
         Ok(true)
     }
 
-    /// Recovers the end of this datacenter's own log from a member. This member may have received more of that log than
-    /// the member from which the rows were copied.
+    /// Recovers the end of this datacenter's own log from a member. The rows may have been copied from a different
+    /// member, which had received less of that log.
     async fn take_back(&self, member: DatacenterId) -> Result<CopyEvent, String> {
         let source = self.source(member)?;
         loop {
@@ -596,7 +598,7 @@ impl Copying {
         Ok(CopyEvent::Committed { stage: stage_of(&row) })
     }
 
-    /// Pulls from a member the entries after the end of this datacenter's own log.
+    /// Asks a member for the entries of this datacenter's own log that follow `head`, the last local entry.
     async fn pull_own(&self, source: &Source, head: &LogHead) -> Result<Kept, String> {
         let cursor = PartitionCursor {
             partition: u32::from(self.partition.0),
@@ -667,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn the_partitions_of_all_nodes_add_up_to_an_estimate() {
+    fn remaining_time_is_estimated_from_the_progress_of_all_nodes() {
         let mut sum = None;
         add_copy_status(&mut sum, None);
         add_copy_status(&mut sum, Some(status(1, 8, "")));
@@ -680,7 +682,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_cross_the_wire() {
+    fn copy_reasons_round_trip_through_the_wire_format() {
         for reason in [CopyReason::Joining, CopyReason::DisksLost, CopyReason::AwayTooLong] {
             assert_eq!(reason_from_wire(reason_to_wire(reason)), Some(reason));
         }

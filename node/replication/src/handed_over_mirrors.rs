@@ -2,7 +2,7 @@
 //!
 //! A node that takes over a mirror normally fetches it from the datacenter that wrote the volume. If that datacenter is
 //! lost, the node that held the mirror before (the former holder) may be the only one with all of the mirror's bytes.
-//! They are then copied from that node.
+//! The bytes are then copied from the former holder.
 //!
 //! Invariants: until the copy is complete, the former holder's file is kept and counts as this datacenter's mirror
 //! (`old-mirror-counts`); at most one mirror is copied to a node at a time.
@@ -21,14 +21,14 @@ use crate::siblings::{NodeVolume, Sibling};
 
 /// How often this node looks for mirrors to complete.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// Deadline of one range.
+/// The deadline for fetching one range of bytes.
 const RANGE_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A mirror's file on a node that held it before.
+/// A former holder of a mirror, and its file of that mirror.
 type FormerFile = (Arc<Sibling>, NodeVolume);
 
 impl Inner {
-    /// Nodes that held a mirror before it moved, and keep its file until the new holder has all of it.
+    /// The former holders of each mirror that has moved. They keep their files until the new holder has all bytes.
     pub(crate) fn former_holders(&self) -> BTreeMap<VolumeId, Vec<NodeId>> {
         let mut holders: BTreeMap<VolumeId, Vec<NodeId>> = BTreeMap::new();
         for file in self.control.replaced_files().iter().filter(|file| !file.dropped) {
@@ -44,9 +44,9 @@ impl Inner {
         nodes.map(|node| length(node).ok_or(node)).try_fold(0, |longest, length| Ok(length?.max(longest)))
     }
 
-    /// The mirrors of lost and forgotten datacenters that this node has taken over but not completed yet. Each is
-    /// returned with the longest file that a former holder has. A mirror is omitted until all its former holders have
-    /// reported, because any of them may have the longest file.
+    /// The incomplete mirrors that this node has taken over. Only volumes of lost and forgotten datacenters are
+    /// included. Each mirror is returned with the longest file that a former holder has. A mirror is omitted until all
+    /// its former holders have reported, because any of them may have the longest file.
     fn handed_over(&self) -> Vec<(VolumeId, Option<FormerFile>)> {
         let own = self.config.local.node;
         let is_mine = |volume: &VolumeId| {

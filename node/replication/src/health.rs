@@ -92,8 +92,9 @@ pub(crate) fn verdict(local_name: &str, links: &[LinkStatus]) -> (Health, String
     }
 }
 
-/// The part of the headline that reports missing nodes. Each item holds a datacenter's name, its live nodes and its
-/// registered nodes. A missing node does not change the verdict, because any effect on replication shows up as lag.
+/// The part of the headline that reports missing nodes. Each item holds a datacenter's name, the number of live nodes
+/// and the number of registered nodes. A missing node does not change the verdict, because any effect on replication
+/// shows up as lag.
 pub(crate) fn silent_nodes<'a>(datacenters: impl Iterator<Item = (&'a str, u32, u32)>) -> String {
     let short = datacenters.filter(|(_, live, registered)| live < registered);
     short.map(|(name, live, registered)| format!("; {live} of {registered} nodes of {name} are alive")).collect()

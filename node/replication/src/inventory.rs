@@ -1,7 +1,8 @@
-//! The operator's view of a datacenter: its nodes, and every copy of its volumes wherever it is.
+//! The operator's view of a datacenter: its nodes, and all copies of its volumes, including the copies in other
+//! datacenters.
 //!
-//! Invariants: a copy's length is reported by its own node, and is absent if that node is unreachable; a copy that the
-//! replica code requires is listed even if its node is gone.
+//! Invariants: the length of a copy is reported by the node that stores the copy. The length is absent if that node is
+//! unreachable. A copy that the replica code requires is listed even if its node is gone.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +25,11 @@ pub struct VolumeListing {
     pub state: String,
     pub epoch: u32,
     /// The length of the primary's file, and the committed length of the volume. Both are `None` until the primary has
-    /// reported, except that the committed length of a sealed volume is always known.
+    /// reported its length. For a sealed volume, however, the committed length is always known.
     pub length: Option<u64>,
     pub committed: Option<u64>,
-    /// The time to live of its blobs, and when the last of them expires; None if they do not expire.
+    /// The time to live of the volume's blobs, and the time at which the last blob expires. Both are `None` if the
+    /// blobs do not expire.
     #[serde(default)]
     pub ttl_ms: Option<u64>,
     #[serde(default)]
@@ -44,10 +46,10 @@ pub struct CopyListing {
     /// `primary`, `secondary` or `mirror`.
     pub role: String,
     pub length: Option<u64>,
-    /// The bytes of live objects in the copy, and what its file occupies on the disk.
+    /// The bytes of live objects in the copy, and the disk space that the copy's file occupies.
     pub live_bytes: Option<u64>,
     pub occupied_bytes: Option<u64>,
-    /// Whether gossip considers its node alive; None when its datacenter is unreachable.
+    /// Whether gossip considers the copy's node alive. `None` if the copy is in an unreachable datacenter.
     pub live: Option<bool>,
 }
 
@@ -71,11 +73,12 @@ pub struct NodeListing {
     #[serde(default)]
     pub bytes: u64,
     /// The number of this datacenter's volumes that have a replica on the node. `primaries` counts the volumes of which
-    /// the node is the primary. `mirrors` counts its mirrors of other datacenters' volumes.
+    /// the node is the primary. `mirrors` counts the mirrors that the node stores for other datacenters.
     pub replicas: u64,
     pub primaries: u64,
     pub mirrors: u64,
-    /// Partitions of which the node is the leader, including the catalog, as far as the queried node knows.
+    /// The number of partitions that the node leads, including the catalog. The count is based on the leaders that the
+    /// queried node knows.
     pub leads: u64,
 }
 
@@ -136,7 +139,7 @@ impl Replication {
         nodes
     }
 
-    /// Stops assigning new volumes to a node, or resumes it.
+    /// Stops or resumes the assignment of new volumes to a node.
     ///
     /// # Errors
     /// `NoSuchNode`, or the reason why the control group did not commit the change.
@@ -224,7 +227,7 @@ impl Replication {
 }
 
 impl Inner {
-    /// The length of a node's file of a volume, if the node has reported it.
+    /// The length of the volume's file on `node`, if that node has reported the length.
     pub(crate) fn length_at(&self, node: NodeId, volume: VolumeId) -> Option<u64> {
         if node == self.config.local.node {
             return self.volumes.state(volume).map(|state| state.committed);
@@ -232,7 +235,7 @@ impl Inner {
         self.siblings.get(node)?.volume(volume).map(|state| state.committed)
     }
 
-    /// Returns the live bytes in a node's file of a volume, and the disk space that the file occupies.
+    /// Returns the live bytes in the volume's file on `node`, and the disk space that the file occupies.
     fn space_at(&self, node: NodeId, volume: VolumeId) -> Option<(u64, u64)> {
         if node == self.config.local.node {
             return self.volumes.space(volume).map(|space| (space.live_bytes, space.occupied_bytes));
@@ -248,7 +251,7 @@ impl Inner {
         self.siblings.get(node).is_some_and(|sibling| sibling.is_known() && sibling.volume(volume).is_none())
     }
 
-    /// Code, generation and epoch of a node's file of a volume, in their wire form.
+    /// The replica code, generation and epoch of the volume's file on `node`, in their wire form.
     pub(crate) fn header_at(&self, node: NodeId, volume: VolumeId) -> Option<(String, u32, u32)> {
         if node == self.config.local.node {
             let header = self.volumes.state(volume)?.header;
@@ -273,8 +276,9 @@ impl Inner {
         let is_requested = |id: VolumeId| id.datacenter() == owner && (volume == 0 || id.get() == volume);
         let former = self.former_holders();
         let mirrors = given.into_iter().filter(|(volume, _)| is_requested(*volume)).map(|(volume, holder)| {
-            // While a mirror moves, several nodes have a file of it, and the longest file is listed. If one of these
-            // nodes has not reported yet, that node is listed instead, with `live: false`.
+            // While a mirror moves, several nodes have a file of the mirror. The reply names the node with the longest
+            // file. But if one of these nodes has not reported its files yet, the reply names that node instead, with
+            // `live: false`.
             let files_on: Vec<NodeId> = former.get(&volume).into_iter().flatten().copied().chain([holder]).collect();
             let known = self.longest_mirror(volume, files_on.iter().copied());
             let longest = files_on.iter().copied().max_by_key(|node| self.length_at(*node, volume)).unwrap_or(holder);

@@ -1,13 +1,13 @@
 //! A leaving datacenter accepts no more writes, and is removed when all of its data is stored elsewhere.
 //!
 //! Two kinds of data have to move. First, other datacenters mirror the leaving datacenter's own volumes, even those
-//! whose replica code requires no remote copy. Second, the mirrors that it holds for other datacenters are moved
-//! elsewhere (`Control::renew_mirror_sets`). The others then forget it with the same procedure as for a lost datacenter
-//! (`forgetting`). That procedure finds no lost writes.
+//! whose replica code requires no remote copy. Second, the mirrors that the leaving datacenter holds are moved
+//! elsewhere (`Control::renew_mirror_sets`). The other datacenters then forget the leaving datacenter with the same
+//! procedure as for a lost datacenter (`forgetting`). In this case, the procedure finds no lost writes.
 //!
-//! Invariants: every figure comes from the report of the datacenter that stores the bytes (status-from-destination);
-//! the data counts as stored elsewhere only after every node of the leaving datacenter refuses new writes and has
-//! finished the writes that it had accepted.
+//! Invariants: every count of writes or bytes comes from the report of the datacenter that stores the bytes
+//! (status-from-destination); the data counts as stored elsewhere only after every node of the leaving datacenter
+//! refuses new writes and has finished the writes that it had accepted.
 
 use futures::future::join_all;
 use meridian_index::DatacenterState;
@@ -26,12 +26,12 @@ use crate::human_format::short_bytes;
 pub struct LeavingDatacenter {
     pub name: String,
     pub state: String,
-    /// Its writes, and their bytes, that no other datacenter has yet.
+    /// The number of writes that no other datacenter has yet. `bytes_left` counts the bytes that are not copied yet.
     pub writes_left: u64,
     pub bytes_left: u64,
     /// Bytes that it still mirrors for others.
     pub mirrored_bytes: u64,
-    /// What it waits for, as text; empty when everything is stored elsewhere.
+    /// What the removal waits for, as text; empty when everything is stored elsewhere.
     pub waits_for: Vec<String>,
 }
 
@@ -108,7 +108,7 @@ impl Replication {
         if let [first, others @ ..] = &self.homes_in(id).await?[..] {
             let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
             waits_for.push(format!(
-                "{name} is the home of bucket {first}{more}; give it another one: meridian bucket set {first} --home …"
+                "{name} is the home of bucket {first}{more}; choose another home: meridian bucket set {first} --home …"
             ));
         }
         let state = self.inner.state_of(id).name().to_owned();
@@ -132,7 +132,7 @@ impl Inner {
         let finishes = |node: &str| format!("{node} is finishing the writes that it has accepted");
         if leaving == self.own() {
             // Checking this node is enough here. The last steps of the removal always run in another datacenter, which
-            // queries all nodes of the leaving one.
+            // queries all nodes of the leaving datacenter.
             let is_done = self.departures.takes_no_writes();
             return if is_done { Vec::new() } else { vec![finishes(self.config.datacenter_name.as_str())] };
         }

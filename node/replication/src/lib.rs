@@ -1,5 +1,5 @@
 //! The replication driver of a node. It pulls the logs and volumes of the other datacenters, serves this datacenter's
-//! logs and volumes to them, and reports how far each datacenter is behind.
+//! logs and volumes to the other datacenters, and reports how far each datacenter is behind.
 //!
 //! Data travels on two channels, called lanes: metadata by gRPC (`metadata_lane`), and the bytes of volumes by HTTP/1.1
 //! (`blob_lane`). On both lanes, the destination pulls. Crates without I/O, such as `meridian-replicator`, decide what

@@ -2,8 +2,8 @@
 //! both lanes, and the frequency of retries.
 //!
 //! The blob lane carries the bytes of volumes, and the metadata lane carries the logs. Both lanes pull, so the limits
-//! apply to what this node requests. The metadata lane limits its own bytes in flight (`metadata_lane`), so that a full
-//! blob lane never delays metadata.
+//! apply to what this node requests. The metadata lane has a separate limit on its bytes in flight (`metadata_lane`),
+//! so that a full blob lane never delays metadata.
 //!
 //! Invariants: a reservation larger than the whole budget is granted once the whole budget is free; nothing here blocks
 //! a thread.

@@ -1,11 +1,12 @@
 //! Truncates ("cuts") the replication logs once they exceed `log.retain_bytes`, even though an unreachable datacenter
 //! still needs them.
 //!
-//! When that datacenter returns, it makes a full copy of the partitions (`full_copy`). The tombstones that it is
-//! missing are kept until it has them (trim-the-released). A cut never removes entries that a responding member
-//! (another datacenter) still needs, even if that member is slow. The member would have to make a full copy, which
-//! would leave it even further behind. Also, a member that is copying a partition needs the log entries that follow the
-//! copied rows. Without them, it would have to repeat the copy again and again.
+//! When that datacenter returns, it makes a full copy of the partitions (`full_copy`). Tombstones are kept until that
+//! datacenter has received them (trim-the-released). The other datacenters of the cluster are called members here. A
+//! cut never removes entries that a responding member still needs, even if that member is slow. Otherwise the member
+//! would have to make a full copy, which would leave it even further behind. Also, a member that is copying a partition
+//! needs the log entries that follow the copied rows. Without these entries, the member would have to repeat the copy
+//! again and again.
 //!
 //! Invariant: a log is cut only while a member does not respond, and only up to what all responding members have
 //! applied; each partition may keep an equal share of `log.retain_bytes`.
@@ -25,7 +26,8 @@ use crate::report::kept_log;
 const CUT_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A member that has not responded for this long counts as *away*.
 const AWAY_MS_MIN: u64 = 30_000;
-/// The percentage of a partition's share that remains after a cut, so that the log is not cut again at once.
+/// A cut shrinks a log to this percentage of the partition's share of `log.retain_bytes`. The margin prevents another
+/// cut immediately afterwards.
 const LEFT_PERCENT: u64 = 85;
 /// The maximum number of cut commands for one log in one round.
 const CUTS_IN_ROUND_MAX: usize = 16;
@@ -50,7 +52,8 @@ impl LogCuts {
     }
 }
 
-/// The last entry to cut from a log that has `count` entries and a size of `bytes`; `None` if it is within its share.
+/// The last entry to cut from a log that has `count` entries and a size of `bytes`; `None` if the log is no larger than
+/// `share`.
 fn cut_through(head: &LogPosition, count: u64, bytes: u64, share: u64) -> Option<OriginCursor> {
     if bytes <= share || count < 2 {
         return None;
@@ -60,7 +63,7 @@ fn cut_through(head: &LogPosition, count: u64, bytes: u64, share: u64) -> Option
     Some(OriginCursor { incarnation: head.incarnation, sequence: Sequence(head.sequence.0.saturating_sub(left)) })
 }
 
-/// Cuts the logs of a partition that this node leads, if they are too large and a member is away.
+/// Cuts the logs of a partition that this node leads, if the logs are too large and a member is away.
 pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), String> {
     let members = inner.sources.ids();
     let present = inner.log_cuts.present(&members, inner.monotonic_ms());
@@ -79,7 +82,7 @@ pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), Str
             let count = (head.sequence.0 + 1).saturating_sub(oldest.0);
             let Some(through) = cut_through(&head, count, bytes, share) else { continue };
             // The entry at `through` is not found if it belongs to an earlier incarnation. In that case, use the stamp
-            // of the log's last entry, which is an upper bound.
+            // of the log's last entry. That stamp is an upper bound for the missing stamp.
             let stamp_at = |at| queries::entry_stamp_at(&view, head.origin, at).map_err(in_words);
             let stamp = match stamp_at(through)? {
                 None => stamp_at(OriginCursor::from(head))?,
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_keeps_its_share_and_at_least_one_entry() {
+    fn a_cut_shrinks_a_log_below_its_share_but_keeps_at_least_one_entry() {
         let head = LogPosition {
             origin: dc(1),
             incarnation: Incarnation(2),
@@ -135,6 +138,6 @@ mod tests {
         cuts.responded(dc(2), AWAY_MS_MIN);
         assert_eq!(cuts.present(&members, 1_000 + AWAY_MS_MIN), members);
         assert_eq!(cuts.present(&members, 1_001 + AWAY_MS_MIN), [dc(2)]);
-        assert_eq!(cuts.present(&members[..1], 1_001 + AWAY_MS_MIN), [dc(2)], "the other one has left the cluster");
+        assert_eq!(cuts.present(&members[..1], 1_001 + AWAY_MS_MIN), [dc(2)], "datacenter 3 has left the cluster");
     }
 }

@@ -1,9 +1,9 @@
 //! Checks whether a datacenter may be declared lost. This is allowed only if it is unreachable from every node of the
 //! other members.
 //!
-//! Declaring a datacenter lost is final, and from one side a broken link looks the same as a lost datacenter. So every
-//! other member must confirm the loss. A member is exempt only if the same request names it as lost too, or if it was
-//! declared lost earlier.
+//! Declaring a datacenter lost is final, and a single member can't distinguish a broken link from a lost datacenter. So
+//! every other member must confirm the loss. A member does not have to confirm if the same request names that member as
+//! lost too, or if that member was declared lost earlier. There are no other exceptions.
 
 use std::collections::BTreeSet;
 
@@ -20,8 +20,8 @@ use crate::error::reason_of;
 use crate::sources::Source;
 
 impl Inner {
-    /// Returns the reason why the datacenter `name` may not be declared lost, or `None` if it may. The datacenters in
-    /// `also_lost` are not queried.
+    /// Returns the reason why the datacenter `name` must not be declared lost, or `None` if there is no such reason.
+    /// The datacenters in `also_lost` are not queried.
     pub(crate) async fn reason_to_keep(
         &self,
         (name, lost): (&str, DatacenterId),
@@ -40,9 +40,10 @@ impl Inner {
             );
         }
         let siblings = self.siblings.iter().map(|sibling| async move {
-            // A sibling that does not respond is assumed not to reach the datacenter either.
+            // Siblings are the other nodes of the local datacenter. If a sibling does not respond, assume that it can't
+            // reach `lost`.
             let reaches = self.may_reach(sibling.client(), lost).await.unwrap_or(false);
-            reaches.then(|| format!("it responds to node {}: its link to this node is down", sibling.name))
+            reaches.then(|| format!("it responds to node {}, but not to this node", sibling.name))
         });
         if let Some(reason) = join_all(siblings).await.into_iter().flatten().next() {
             return Some(reason);
@@ -55,8 +56,8 @@ impl Inner {
         join_all(requests).await.into_iter().flatten().next()
     }
 
-    /// Returns a reason to keep the datacenter if `member` reaches it, or if `member` does not respond. Every node of
-    /// `member` is queried, because a single node may still have a working link.
+    /// Returns a reason against declaring `name` lost if `member` can reach `name`, or if `member` does not respond.
+    /// Every node of `member` is queried, because a single node may still have a working link.
     async fn reason_of_member(&self, (name, lost): (&str, DatacenterId), member: &Source) -> Option<String> {
         let other = &member.peer.name;
         let nodes = member.links_in_turn().into_iter();
@@ -69,13 +70,13 @@ impl Inner {
             let reason = replies.into_iter().find_map(Result::err).unwrap_or_default();
             format!(
                 "{other} has to confirm that it can't reach {name}, but does not respond: {reason}. Repeat the \
-                 command when {other} is back. If it is lost, too, name both: meridian dc forget {name} {other} --lost"
+                 command when {other} is back. If both are lost, run: meridian dc forget {name} {other} --lost"
             )
         })
     }
 
-    /// Checks whether another node may still reach `datacenter`. Returns false only if that node lists the datacenter
-    /// as silent.
+    /// Checks whether another node may still reach `datacenter`. Returns false only if that node reports the datacenter
+    /// as silent, which means that its calls to all nodes of the datacenter have failed.
     async fn may_reach(
         &self,
         mut client: ReplicationClient<Channel>,

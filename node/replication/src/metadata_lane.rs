@@ -4,7 +4,7 @@
 //! One `replicator::Stream` per partition decides what to do and when; this module performs its effects and feeds the
 //! completions back. It stores nothing: after a restart each stream starts at its committed cursor.
 //!
-//! Pulls are pipelined: a stream requests the next entries before the received ones are committed
+//! Pulls are pipelined: a stream requests the next entries before the received entries are committed
 //! (`replicator::Stream`).
 //!
 //! While the source does not respond, its log is pulled from another member (`relay`), and the source is probed with a
@@ -12,8 +12,8 @@
 //!
 //! Invariants: a stream is in at most one pull, and its batches are proposed in the order in which they arrived. Each
 //! call has a deadline. New calls start only while fewer than `PULLS_MAX` are in flight. Several calls may then start
-//! together, at most one for each node of the source. Nothing is pulled from a source before it has responded to a
-//! hello (rollback-detected).
+//! together, at most one for each node of the source. Nothing is pulled from a source before the source has responded
+//! to a hello (rollback-detected).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,19 +43,20 @@ use crate::sources::{ClockOffset, LaneState, Source};
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The pause before the next hello. `HELLO_PAUSE` applies if the source did not respond. `HELLO_PAUSE_REFUSED` applies
-/// if its response showed that it can't be used.
+/// if the source responded but can't be used.
 const HELLO_PAUSE: Duration = Duration::from_millis(500);
 const HELLO_PAUSE_REFUSED: Duration = Duration::from_secs(5);
 
-/// The lower limit of the requested response size, which shrinks on a slow link.
+/// On a slow link, the lane requests smaller responses. This is the smallest size that it requests.
 const BATCH_BYTES_MIN: usize = 16 << 10;
 
 /// No new pull starts while this many are in flight to one source. Partitions that become ready in the meantime share
 /// the next pull.
 const PULLS_MAX: usize = 4;
 
-/// Nothing more is pulled while this many bytes of entries wait for their commit here, over all partitions. Together
-/// with the responses of `PULLS_MAX` calls, this is the metadata lane's byte budget of the link.
+/// No new pull starts while this many bytes of received entries are waiting to be committed, summed over all
+/// partitions. So the lane buffers at most this many bytes for one source, plus the responses of the calls in flight
+/// (see `PULLS_MAX`).
 const PROPOSED_BYTES_MAX: usize = 16 << 20;
 
 /// The result of a task.
@@ -115,9 +116,10 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
 struct MetadataLane {
     inner: Arc<Inner>,
     source: Arc<Source>,
-    /// The source has responded to a hello since the start.
+    /// The source has responded to a hello since this lane started.
     is_introduced: bool,
-    /// The earliest time for the next hello, which is sent only if one is needed. `None` while a hello is in flight.
+    /// The earliest time for the next hello. A hello is sent only if `needs_greeting` is true. `None` while a hello is
+    /// in flight.
     greet_at: Option<Instant>,
     streams: BTreeMap<PartitionId, Stream>,
     /// The streams that wait for their next pull to start, with their cursors.
@@ -175,8 +177,8 @@ impl MetadataLane {
         }
     }
 
-    /// Returns the datacenter to pull from: the source itself, or its relay. Returns `None` if there is no relay, and
-    /// the source is forgotten or has not responded to a hello yet.
+    /// Returns the datacenter to pull from: the source itself, or its relay. If there is no relay, returns `None` for a
+    /// source that is forgotten or has not responded to a hello yet.
     fn via(&self) -> Option<Arc<Source>> {
         match self.inner.way_to(&self.source) {
             Way::Relay(relay) => Some(relay),
@@ -214,8 +216,8 @@ impl MetadataLane {
 
     fn follow_leadership(&mut self) {
         for partition in self.inner.meta.partitions() {
-            // A partition does not pull while a full copy is filling it. It needs only the log entries that follow the
-            // copied rows.
+            // Do not pull the log of a partition while a full copy is filling the partition. The partition needs only
+            // the log entries that follow the copied rows.
             let is_filled = self.inner.is_incomplete() && self.inner.delays_logs(partition);
             let leads = self.inner.meta.serving(partition) && !is_filled;
             let known = self.streams.get(&partition).is_some_and(|stream| *stream.state() != StreamState::Stopped);
@@ -331,7 +333,7 @@ impl MetadataLane {
                 requested.retain(|partition| self.calls.get(partition) == Some(&call));
                 match reply {
                     Ok(_) if !self.is_relay(&via) && via.choice.lock().is_forgotten() => {
-                        let status = tonic::Status::unavailable("it was given up while it responded");
+                        let status = tonic::Status::unavailable("it was forgotten during the call");
                         self.take_failure(&via, node, requested, &status);
                     }
                     Ok(reply) => {
@@ -387,7 +389,8 @@ impl MetadataLane {
             }
             for (partition, batch) in batches.iter().filter(|(_, batch)| batch.refusal == Refusal::None as i32) {
                 let head = facts.heads.entry(PartitionId(*partition as u16)).or_default();
-                // A relay may have fewer entries than the source had reported, so its response never lowers the head.
+                // A relay may have fewer entries than the source had reported, so a relay's response never lowers the
+                // known head of the log.
                 *head = if through.is_some() { batch.head_sequence.max(*head) } else { batch.head_sequence };
             }
         });
@@ -501,16 +504,16 @@ async fn check_hello(inner: &Inner, source: &Source, reply: &HelloReply) -> Resu
         return Err(format!("it has {} partitions, this datacenter has {ours}", reply.partitions));
     }
     if reply.went_back {
-        // This node's disk was restored from an older copy. The boot did not detect that, because the source was
-        // unreachable then. From now on, stamp no log entry and no needle, until a restart has renewed the log and the
-        // volumes.
+        // This node's disk was restored from an older copy. The node did not detect the restore when it started,
+        // because the source was unreachable then. From now on, stamp no log entry and no needle, until a restart has
+        // renewed the log and the volumes.
         inner.clock.forbid();
         let (boot_counter, incarnation) = (reply.remembered_boot_counter, reply.remembered_incarnation);
         let incarnation = meridian_types::Incarnation(incarnation);
         inner.went_back.send_replace(Some(RememberedBoot { boot_counter, incarnation }));
         return Err(format!(
-            "it remembers boot {} of this node, which is at {}: our disk went back in time; writes are refused, \
-             restart this node",
+            "it has recorded boot counter {} for this node, and this node's counter is {}: this node's disk went back \
+             in time; writes are refused, restart this node",
             reply.remembered_boot_counter, inner.config.boot_counter
         ));
     }

@@ -6,9 +6,10 @@
 //!
 //! Invariants: Each volume has at most one request in flight. The requests of a link stay within its byte budget
 //! (`LinkBudget`). At most `mirror_waits_max` requests per source wait for bytes that are not written yet. A range that
-//! repeatedly fails its checks is *parked*: it is listed and retried slowly, and the data watermark (W_data) does not
-//! advance (ask-replicas-before-parking, closed-before-watermark). A restart forgets which ranges are parked, but skips
-//! none: a mirror is written in order, so the fetch resumes at the same range and soon parks it again.
+//! repeatedly fails its checks is *parked*: it is reported and retried slowly, and the data watermark (W_data) does not
+//! advance (ask-replicas-before-parking, closed-before-watermark). After a restart, the node no longer knows which
+//! ranges were parked, but no range is skipped. A mirror is written in order, so the fetch resumes at the failing range
+//! and soon parks it again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ const WAIT_BYTES: usize = 256 << 10;
 /// new bytes.
 const EMPTY_RESPONSES_MAX: u32 = 3;
 
-/// The target length of each mirror of a source; a running fetch sees it grow.
+/// The target length of each mirror of a source. A target can grow while its fetch is running.
 #[derive(Clone, Default)]
 pub(crate) struct Targets(Arc<Mutex<BTreeMap<VolumeId, Target>>>);
 
@@ -126,10 +127,10 @@ pub(crate) struct MirrorFetch {
     pub targets: Targets,
     pub volume: VolumeId,
     pub generation: FileGeneration,
-    /// The source's node that is tried first: it is the volume's primary and so has all appends.
+    /// The volume's primary node at the source. It is tried first, because it has all appends.
     pub primary: NodeId,
-    /// The number of attempts that failed, or that found committed bytes missing. Each such attempt moves the fetch on
-    /// to another node, which may have a replica (ask-replicas-before-parking).
+    /// The number of attempts that failed, or in which the node did not have the committed bytes. After each such
+    /// attempt, the fetch tries another node, which may have a replica (ask-replicas-before-parking).
     pub failed_attempts: AtomicUsize,
 }
 
@@ -214,7 +215,7 @@ impl MirrorFetch {
         }
     }
 
-    /// Fetches the deletes of the volume from the node whose bytes are fetched next.
+    /// Fetches the deletes of the volume. Uses the same node that will serve the next bytes.
     async fn take_deletes(&self) -> Result<(), FetchFailure> {
         let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
         let link = self.link(failed_attempts);
@@ -231,19 +232,20 @@ impl MirrorFetch {
         loop {
             let known = usize::try_from(target - have).unwrap_or(usize::MAX).min(length);
             // Request more than is known to exist: bytes appended since then need no further round trip. A relay is a
-            // datacenter that serves the source's bytes from its own mirror. It may still be receiving them, so allow
-            // it to wait for them before it responds.
+            // datacenter that serves the source's bytes from its own mirror. The relay may not have these bytes yet, so
+            // the request allows it to wait for them.
             let wait = if self.source.mirror_relay().is_some() { WAIT } else { Duration::ZERO };
             let (received, reached) = self.take(have, known.max(WAIT_BYTES.min(length)), wait).await?;
             if reached > have {
                 return Ok(reached);
             }
-            // The response held no whole needle. If it had its full length, the needle may be larger than the range, so
-            // retry once with the largest range. A short response indicates a slow link, not corruption.
+            // The response held no whole needle. If the response had the expected length, the needle may be larger than
+            // the requested range, so retry once with the maximum range size. A short response indicates a slow link,
+            // not corruption.
             let corrupt = received >= known;
             if received == 0 {
-                // The node does not know yet that the bytes are committed. It is a secondary, used because the primary
-                // did not respond.
+                // The request went to a secondary, because the primary did not respond. The secondary does not know yet
+                // that the bytes are committed.
                 self.failed_attempts.fetch_add(1, Ordering::Relaxed);
             }
             if !corrupt || length >= RANGE_BYTES_MAX {
@@ -282,7 +284,7 @@ impl MirrorFetch {
         let reached = append.await.map_err(|error| {
             let corrupt = matches!(error, VolumeError::CorruptNeedle { .. });
             if corrupt {
-                // Another replica may have it intact.
+                // Another replica may have an intact copy of the needle.
                 self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
             }
             FetchFailure { reason: error.to_string(), corrupt }
@@ -291,7 +293,7 @@ impl MirrorFetch {
     }
 }
 
-/// A guard that marks the fetch as ended when it is dropped. Another fetch of the volume can then start, even if this
+/// Dropping this guard marks the fetch as ended. Another fetch of the volume can then start, even if this
 /// one was cancelled or panicked.
 struct Running {
     targets: Targets,

@@ -28,7 +28,7 @@ pub(crate) async fn repair_mirror(inner: &Inner, volume: VolumeId) {
         let is_in_part = |range: &&DamagedRange| part.contains(&range.offset);
         let ranges: Vec<&DamagedRange> = status.damaged.iter().filter(is_in_part).collect();
         if !repair_part(inner, (volume, generation), part.clone()).await && ranges.len() > 1 {
-            // Try each range by itself, because different copies may have different needles intact.
+            // Try each range by itself, because one copy may have the first range intact and another copy the second.
             for range in ranges {
                 repair_part(inner, (volume, generation), range.offset..range.offset + range.length).await;
             }
@@ -51,7 +51,7 @@ async fn repair_part(inner: &Inner, (volume, generation): (VolumeId, FileGenerat
             Ok(()) => return true,
             Err(reason) => {
                 tracing::debug!(%volume, offset = part.start, from = %source.peer.name, reason,
-                    "a mirror is not repaired");
+                    "could not repair a mirror from this copy");
             }
         }
     }
@@ -89,7 +89,7 @@ async fn fetch(
         let piece = link.mirrors.get(&path, wanted, DEADLINE).await.map_err(|error| error.to_string())?;
         source.rate.spend(piece.len());
         if piece.is_empty() {
-            return Err(format!("it has no more than {offset} bytes"));
+            return Err(format!("the copy has no more than {offset} bytes"));
         }
         bytes.extend_from_slice(&piece);
         if part.start + bytes.len() as u64 >= part.end {

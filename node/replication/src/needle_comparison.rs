@@ -3,10 +3,12 @@
 //! The two sides may have committed different lengths of the volume. The comparison covers only the needles that lie
 //! completely within the shorter length. Each side computes a count and a checksum of these needles. A part of the
 //! volume that differs is subdivided until each part has few enough needles to list. Then the deletes of the source are
-//! fetched again. If needles are still missing from the mirror, its index is rebuilt from its data.
+//! fetched again. If needles are still missing from the mirror, the mirror's index is rebuilt from the mirror's data
+//! file.
 //!
-//! Invariants: only the volume's own datacenter decides what is deleted, so a remaining difference is only reported,
-//! and no data is changed because of it; the bytes themselves are verified by `verify_worker`.
+//! Invariants: only the datacenter that owns the volume decides what is deleted. So a difference that remains after
+//! these repairs is reported, but causes no change of data. The bytes of the needles are not compared here;
+//! `verify_worker` verifies them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -34,10 +36,10 @@ pub(crate) const NEEDLES_LISTED_MAX: usize = 4096;
 const DEADLINE: Duration = Duration::from_secs(60);
 /// How long to wait for deletes that are still in transit, before a difference is examined.
 const DELETES_WAIT: Duration = Duration::from_secs(3);
-/// The maximum number of needles of one mirror that are listed as differences.
+/// The maximum number of differing needles that are reported for one mirror.
 const DIFFERENCES_MAX: usize = 100;
 
-/// A mirror on this node, and the link to the source's node that it is compared with.
+/// A mirror on this node, and the link to the node that holds the source volume.
 struct Mirror<'m> {
     inner: &'m Inner,
     source: Arc<Source>,
@@ -53,15 +55,15 @@ struct Mirror<'m> {
 type Needles = BTreeSet<(NeedleKey, u64)>;
 
 impl Replication {
-    /// Compares a mirror on this node with its source. To limit the load, it sleeps after each local read for `rest`
-    /// times as long as the read took.
+    /// Compares a mirror on this node with its source. To limit the load, this function sleeps after each local read.
+    /// The sleep lasts `rest` times as long as the read.
     pub(crate) async fn compare_mirror(&self, volume: VolumeId, rest: u32) -> Result<(), String> {
         let inner = &*self.inner;
         let status = inner.volumes.state(volume).filter(|status| status.mirror && !status.filling);
         let Some(status) = status.filter(|status| status.committed > VOLUME_HEADER_SIZE) else {
             return Ok(()); // the mirror was dropped or moved, is still being filled, or is empty
         };
-        let source = inner.sources.get(volume.datacenter()).ok_or("its datacenter is not a member")?;
+        let source = inner.sources.get(volume.datacenter()).ok_or("the volume's owner is not a member")?;
         let primary = source.facts.lock().primaries.get(&volume).copied();
         let link = primary.map_or_else(|| source.link(), |node| source.link_of(node));
         let (generation, through) = (status.header.generation, status.committed);
@@ -86,18 +88,18 @@ impl Replication {
         }
         let (only_there, only_here) = left;
         mirror.list(&only_there, false, "the source has a needle that the mirror has deleted or lost").await;
-        mirror.list(&only_here, false, "the mirror has a needle that the source has lost: verify its volumes").await;
+        mirror.list(&only_here, false, "the mirror has a needle that the source has lost: verify the source").await;
         Ok(())
     }
 }
 
-/// Whether a listed difference is a needle of this volume.
+/// Whether a reported difference concerns a needle of this volume.
 fn is_in(known: &DifferenceListing, volume: VolumeId) -> bool {
     let prefix = format!("{volume},");
     known.needle.as_ref().is_some_and(|needle| needle.starts_with(&prefix))
 }
 
-/// Divides a part of a volume. The bounds are ascending, and there is at least one part.
+/// Divides a part of a volume into one or more smaller parts. Returns their bounds in ascending order.
 fn bounds_in(part: &Range<u64>) -> Vec<u64> {
     let step = (part.end - part.start).div_ceil(PARTS).max(1);
     let mut bounds: Vec<u64> = (0..PARTS).map(|at| part.start + at * step).filter(|at| *at < part.end).collect();
@@ -174,7 +176,7 @@ impl Mirror<'_> {
         Ok((only_there, only_here))
     }
 
-    /// Lists needles that differ, with the objects that they belong to.
+    /// Reports needles that differ, with the objects that they belong to.
     async fn list(&self, needles: &Needles, repaired: bool, reason: &str) {
         let listed = || needles.iter().take(DIFFERENCES_MAX).map(|(key, _)| (self.volume, *key));
         self.inner.find_objects(listed().collect()).await;
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn differences_belong_to_their_volume() {
+    fn a_difference_matches_only_the_volume_of_its_needle() {
         let needle = |text: &str| DifferenceListing { needle: Some(text.to_owned()), ..DifferenceListing::default() };
         let volume = VolumeId::from_raw(769).unwrap();
         assert!(is_in(&needle("769,01a3"), volume));

@@ -1,5 +1,5 @@
-//! Deletes a needle in the datacenter that owns its volume, on behalf of a client of this datacenter. The mirrors of
-//! the volume in other datacenters fetch the delete later (`delete_sets`).
+//! Forwards a local client's request to delete a needle. The request goes to the datacenter that owns the needle's
+//! volume. The mirrors of the volume in other datacenters fetch the delete later (`delete_sets`).
 //!
 //! Invariant: a delete succeeds only if every node of the owning datacenter has responded, because any of them may hold
 //! a replica.

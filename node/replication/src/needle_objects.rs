@@ -21,7 +21,7 @@ impl Inner {
         row.map_or_else(|| format!("{bucket:?}"), |row| row.name.to_string())
     }
 
-    /// Looks for the objects of needles in the partitions on this node.
+    /// Searches the partitions on this node for the objects that `needles` belong to.
     pub(crate) async fn find_objects(&self, mut needles: BTreeSet<(VolumeId, NeedleKey)>) {
         needles.retain(|needle| !self.verification.shared.lock().objects.contains_key(needle));
         if needles.is_empty() {

@@ -1,8 +1,9 @@
 //! Lets an operator add a node, remove it, or declare it lost, and reports how much data has to move as a result.
 //!
-//! The control group commits each change, and repair carries it out.
+//! The control group commits each change. The repair process then moves the data.
 //!
-//! Invariants: a node leaves only if all replica codes can be met without it; a running node is never declared lost.
+//! Invariants: a node leaves only if the remaining nodes can satisfy all replica codes; a running node is never
+//! declared lost.
 
 use std::collections::BTreeMap;
 
@@ -68,8 +69,8 @@ pub struct AddedNode {
 pub struct RemovedNode {
     pub name: String,
     pub datacenter: String,
-    /// The number and size of the node's replicas of this datacenter's volumes. `mirrors` and `mirror_bytes` are the
-    /// same figures for its mirrors of other datacenters' volumes.
+    /// `replicas` and `bytes` are the number and total size of the volume replicas on the node. `mirrors` and
+    /// `mirror_bytes` are the same figures for the mirrors on the node.
     pub replicas: u64,
     pub bytes: u64,
     #[serde(default)]
@@ -96,10 +97,10 @@ impl Replication {
         Ok(AddedNode { id: id.0, datacenter: self.inner.config.datacenter_name.to_string(), nodes })
     }
 
-    /// Lets a node leave: its data moves to others, and then it is removed. With `is_trial` nothing changes.
+    /// Lets a node leave: its data moves to other nodes, and then the node is removed. With `is_trial` nothing changes.
     ///
     /// # Errors
-    /// `NoSuchNode`; `Nodes` when a replica code can't be met without it.
+    /// `NoSuchNode`; `Nodes` when a replica code can't be met without the node.
     pub async fn leave_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
         let control = &self.inner.control;
         if let Some(node) = self.joining(name) {
@@ -117,7 +118,7 @@ impl Replication {
         Ok(content)
     }
 
-    /// Cancels the departure of a node. Data that has moved returns when the nodes are rebalanced.
+    /// Cancels the departure of a node. Data that has already left the node moves back when the nodes are rebalanced.
     ///
     /// # Errors
     /// `NoSuchNode`; `Nodes`.

@@ -1,7 +1,7 @@
-//! Queries the data that other datacenters have from this one. That data consists of this datacenter's logs, which
-//! every member keeps as received, and the mirrors of its volumes. A datacenter that has permanently lost its raft
-//! majority can be restarted from its last remaining node. That node uses these queries to recover the data that it is
-//! missing (`explicit-restart`).
+//! Queries other datacenters for the data that they have received from this datacenter: its logs, and the mirrors of
+//! its volumes. Every datacenter keeps the log entries as it received them. A datacenter that has permanently lost its
+//! raft majority can be restarted from its last remaining node. That node uses these queries to recover the data that
+//! it is missing (`explicit-restart`).
 //!
 //! This module works without a running node. Invariant: every call has a deadline, and each node of a datacenter is
 //! queried once.
@@ -33,23 +33,23 @@ pub struct OwnLogs {
     datacenters: BTreeMap<DatacenterId, (DatacenterName, Vec<ReplicationClient<Channel>>)>,
 }
 
-/// The entries of a log that another datacenter has beyond the end of the local copy.
+/// Log entries that another datacenter has and that are missing at the end of the local copy of the log.
 #[derive(Debug)]
 pub struct KeptLog {
     pub partition: PartitionId,
-    /// How many entries it has that are missing here.
+    /// The number of entries that the other datacenter has and that are missing here.
     pub missing: u64,
-    /// The datacenter no longer has the next entries.
+    /// Whether the other datacenter has already trimmed the next entries from its log.
     pub is_trimmed: bool,
     /// The next entries, or why the datacenter returns none.
     pub batch: Result<Batch, String>,
 }
 
-/// What a datacenter has of the volumes of this one.
+/// The mirrors that another datacenter keeps of this datacenter's volumes.
 #[derive(Debug)]
 pub struct KeptVolumes {
     pub mirrors: Vec<KeptVolume>,
-    /// The datacenter has all bytes that were written up to this time.
+    /// The other datacenter has all bytes that were written up to this time.
     pub complete_until: Timestamp,
 }
 
@@ -73,12 +73,12 @@ impl OwnLogs {
     }
 
     /// Fetches from `datacenter` the log entries that follow `heads`. If there are many, only the first ones are
-    /// returned. A log is omitted from the result if the datacenter has no further entries of it. `heads` holds the
-    /// local end of one log per partition. All these logs must have been written by the same datacenter: either this
-    /// one or the queried one.
+    /// returned. A log is omitted from the result if the datacenter has no further entries of it. For each partition,
+    /// `heads` gives the position at which the local copy of a log ends. All these logs must have the same origin:
+    /// either the local datacenter or `datacenter`.
     ///
     /// # Errors
-    /// The reason why at least one log could not be queried at any node of the datacenter.
+    /// The reason for the failure, if there is a log that no node of `datacenter` served.
     pub async fn behind(
         &self,
         datacenter: DatacenterId,
@@ -123,7 +123,7 @@ impl OwnLogs {
         reply.map_err(|status| reason_of(&status))
     }
 
-    /// What a datacenter has of the volumes of this one.
+    /// Queries `datacenter` for its mirrors of this datacenter's volumes.
     ///
     /// # Errors
     /// The reason why none of its nodes returned the list.
@@ -168,7 +168,7 @@ impl OwnLogs {
 /// that were not created yet, and those whose header is unknown because their node is down.
 ///
 /// # Errors
-/// A running node there has not yet reported the headers of its mirrors.
+/// A running node of `datacenter` has not yet reported the headers of its mirrors.
 pub(crate) fn kept_volumes(datacenter: DatacenterId, mirrors: &[MirrorCopy]) -> Result<Vec<KeptVolume>, String> {
     let mut kept = Vec::new();
     for copy in mirrors.iter().filter(|copy| !copy.absent && (copy.live || !copy.code.is_empty())) {

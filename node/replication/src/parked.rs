@@ -1,8 +1,9 @@
 //! Lists *parked* mirrors, and lets an operator retry them at once. A mirror is parked when a range of it keeps failing
 //! its checks (ask-replicas-before-parking).
 //!
-//! Nothing is ever abandoned here: a parked range holds the data watermark (W_data) back until its bytes are durable
-//! (closed-before-watermark). Invariant: a retry only ends the pause before the next fetch, and changes no other state.
+//! A parked range is never skipped. The data watermark (W_data) does not advance past the range until the bytes of the
+//! range are durable (closed-before-watermark). Invariant: a retry only ends the pause before the next fetch, and
+//! changes no other state.
 
 use serde::{Deserialize, Serialize};
 

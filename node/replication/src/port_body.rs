@@ -1,5 +1,5 @@
-//! The body of a response at the bulk port: either bytes in memory, or the streamed response of this node's S3 gateway
-//! to a forwarded request.
+//! The body of a response at the bulk port: either bytes in memory, or a stream. The stream is used when this node's S3
+//! gateway responds to a forwarded request.
 //!
 //! An enum avoids boxing each body. This matters because the responses to replica appends are on the path of every
 //! write.

@@ -1,17 +1,21 @@
 //! Computes rates from recent readings of growing totals, and counts the events of the last minute.
 //!
-//! It reads no clock; the monotonic time is passed in. Invariants: memory is bounded by `READINGS_MAX` and `SLOTS`; a
-//! total that decreased (the lane has restarted) starts a new window instead of showing a negative rate. Idle periods,
-//! in which nothing was pending, are excluded: a rate that included them would make the time to catch up look longer
-//! than it is.
+//! This module reads no clock; the monotonic time is passed in.
+//!
+//! Invariants:
+//! - Memory is bounded by `READINGS_MAX` and `SLOTS`.
+//! - A rate is never negative. A total can decrease when a replication lane restarts. A new window of readings then
+//!   begins.
+//! - Idle periods, in which nothing was pending, are excluded. They would lower the rate, and the estimated time to
+//!   catch up would be too long.
 
 use std::collections::VecDeque;
 
 /// The period over which a rate is measured.
 const WINDOW_MS: u64 = 10_000;
-/// The most readings kept; each report adds one.
+/// The maximum number of readings that are kept. Each report adds one reading.
 const READINGS_MAX: usize = 64;
-/// A reading that follows the last one by less than this is skipped.
+/// The minimum time between two readings. A reading that comes sooner is skipped.
 const READING_INTERVAL_MS: u64 = 250;
 /// `MinuteCount` has one slot for each second of a minute.
 const SLOTS: usize = 60;

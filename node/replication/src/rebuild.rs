@@ -1,14 +1,14 @@
-//! Rebuilds a datacenter that has lost all of its disks and was started again with empty ones ("founded again"). The
+//! Rebuilds a datacenter that has lost all of its disks and was started again with empty disks ("founded again"). The
 //! data comes from the other datacenters.
 //!
 //! `full_copy` restores the metadata: the rows and the last entries of the log. This module registers the datacenter's
-//! volumes again. It finds them by listing the mirrors that all other datacenters hold. It also reports what is missing
-//! until everything is restored. The nodes then fetch the bytes of their volumes from the mirrors, as for any replica
-//! that is missing (`control`).
+//! volumes again. To find the volumes, it asks every other datacenter for a list of its mirrors. The module also
+//! reports what is missing until everything is restored. The nodes then fetch the bytes of their volumes from the
+//! mirrors, as for any replica that is missing (`control`).
 //!
-//! Invariants: no volume is created or listed before every member has listed its mirrors (ids-issued-once,
-//! `one-adopter`); the rebuild ends only when this datacenter has recovered all of its rows and bytes that any other
-//! datacenter has.
+//! Invariants: until every other datacenter has reported its mirrors, this datacenter creates no volume and refuses
+//! requests for its volume list (ids-issued-once, `one-adopter`). The rebuild ends only when every lost row and byte
+//! that still exists in another datacenter has been recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,9 +42,9 @@ pub struct RebuildProgress {
     pub volumes_known: bool,
     /// All metadata is back.
     pub metadata_complete: bool,
-    /// Bytes of its own volumes that only other datacenters have.
+    /// The number of bytes of the datacenter's own volumes that exist only in other datacenters.
     pub missing_bytes: u64,
-    /// What it waits for, such as a datacenter that can't be reached; empty while it makes progress.
+    /// What the rebuild waits for, such as an unreachable datacenter. Empty while the rebuild makes progress.
     pub waits_for: String,
 }
 
@@ -106,8 +106,8 @@ impl Inner {
         self.control.rebuild().filter(|record| record.stage != RebuildStage::Complete)
     }
 
-    /// The reason to refuse a request for the volume list; `None` if the list is complete. Other datacenters would
-    /// treat every volume that is missing from the list as deleted.
+    /// The reason to refuse a request for the volume list; `None` if the list is complete. An incomplete list must not
+    /// be sent, because other datacenters would treat the missing volumes as deleted.
     pub fn unknown_volumes(&self) -> Option<String> {
         let record = self.rebuild().filter(|record| record.stage == RebuildStage::Volumes)?;
         let since = record.began;
@@ -115,8 +115,8 @@ impl Inner {
     }
 
     /// Called when a known node of another datacenter boots with an empty disk. The last report of that datacenter is
-    /// then outdated, because the data on that node no longer exists. The report is discarded. Until the datacenter
-    /// reports again, it counts as having no data, not even its own writes.
+    /// then outdated, because the data on that node no longer exists. The report is discarded. If the datacenter does
+    /// not respond, then until its next report it counts as having no data, not even its own writes.
     pub fn disk_lost(&self, peer: Peer) {
         let Some(source) = self.sources.get(peer.datacenter) else { return };
         let is_silent = !source.responds();
@@ -131,7 +131,8 @@ impl Inner {
         }
     }
 
-    /// What this node knows of the rebuild. A volume counts as missing until the file of its primary is whole.
+    /// What this node knows of the rebuild. A volume counts as missing until the volume's file is complete on the
+    /// primary.
     pub fn rebuild_status(&self) -> Option<RebuildMessage> {
         let record = self.rebuild()?;
         let mut missing: BTreeMap<BTreeSet<DatacenterId>, u64> = BTreeMap::new();
@@ -153,7 +154,7 @@ impl Inner {
         })
     }
 
-    /// Whether a sealed volume, such as one that the rebuild has registered again, is still incomplete on its primary.
+    /// Whether a sealed volume is still incomplete on its primary. The rebuild registers recovered volumes as sealed.
     fn is_missing(&self, volume: &VolumeRecord) -> bool {
         let Some(length) = volume.sealed_length.filter(|_| volume.state == VolumeState::Sealed) else { return false };
         !self.is_whole_at(volume.primary, volume, length)
@@ -197,7 +198,7 @@ impl Inner {
         }
     }
 
-    /// What a member has of this datacenter's volumes.
+    /// Asks `source` which mirrors of this datacenter's volumes it stores.
     async fn mirrors_at(&self, source: &Source) -> Result<Vec<KeptVolume>, String> {
         let (mut client, caller) = (source.client(), self.config.local.caller());
         let request = MirrorsRequest { caller, volume: 0 };
@@ -209,7 +210,7 @@ impl Inner {
         })?;
         if let Some(silent) = reply.mirrors.iter().find(|copy| !copy.live && !copy.absent) {
             return Err(format!(
-                "node {} of {name}, which has volumes of this datacenter, is silent; start it",
+                "node {} of {name} has volumes of this datacenter but is silent; start the node",
                 silent.node
             ));
         }
@@ -244,7 +245,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Combines the reports of two nodes of a datacenter. Data that either node is missing counts as missing.
+/// Combines the reports of two nodes of a datacenter. Data counts as missing if either node reports it as missing.
 pub(crate) fn add_rebuild_status(report: &mut StatusReply, theirs: Option<RebuildMessage>) {
     let Some(theirs) = theirs else { return };
     let Some(ours) = &mut report.rebuild else {
@@ -270,11 +271,11 @@ impl Replication {
         self.inner.rebuild_status().as_ref().map(RebuildProgress::of)
     }
 
-    /// All datacenters that are being rebuilt, by their last reports.
+    /// All datacenters that are being rebuilt, according to their last reports.
     pub fn rebuilds(&self) -> Vec<RebuildListing> {
         let inner = &self.inner;
         let reports = inner.observed.cached.lock().clone();
-        // Skip the datacenters that were given up.
+        // Skip the datacenters that were declared lost or forgotten.
         let others = reports.into_iter().filter(|(id, _)| inner.sources.contains(*id));
         let others = others.filter_map(|(id, reply)| Some((id, reply.rebuild?)));
         let all = inner.rebuild_status().map(|status| (inner.own(), status)).into_iter().chain(others);
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sentence_says_what_happened_and_what_to_do() {
+    fn the_progress_text_says_what_happened_and_what_to_do() {
         let now_ms = 1_800_000_060_000;
         let text = |status: &RebuildMessage| RebuildProgress::of(status).text("dc-a", now_ms);
         let first = text(&status(false, false, &[]));
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_any_node_misses_counts() {
+    fn data_counts_as_missing_if_any_node_reports_it_missing() {
         let mut report = StatusReply::default();
         add_rebuild_status(&mut report, None);
         assert_eq!(report.rebuild, None);

@@ -1,8 +1,8 @@
-//! Caches a value that is expensive to compute, for readers that accept a slightly old one.
+//! Caches a value that is expensive to compute, for readers that accept a slightly old value.
 //!
-//! It reads no clock; the monotonic time is passed in. Invariant: the returned value is never older than the maximum
-//! age that the reader passes. Concurrent readers that find no usable value each compute their own, because waiting for
-//! another reader would block the thread's other tasks.
+//! The cache reads no clock; the monotonic time is passed in. Invariant: the returned value is never older than the
+//! maximum age that the reader passes. If several concurrent readers find no usable value, each reader computes the
+//! value itself. Waiting for another reader would block the thread's other tasks.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! Reclaims the bytes of overwritten and deleted objects, and the log entries that every member has applied.
 //!
 //! Each partition queues its superseded rows. The partition's leader processes a row when it is *due*: the write that
-//! replaced it has reached every datacenter (stable-data), and no running read can still need it. The leader deletes
-//! those of the row's needles that are in this datacenter's volumes, on all replicas, and then drops the rows in one
-//! committed command. Every datacenter does so with its own queue; mirrors get the deletes from the owner
-//! (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk space.
+//! replaced the row has reached every datacenter (stable-data), and no running read can still need the row. The leader
+//! deletes the row's needles on all replicas, but only in volumes that this datacenter owns. Then it drops the
+//! processed rows in one committed command. Every datacenter does so with its own queue; a mirror gets the deletes from
+//! the datacenter that owns the volume (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk space.
 //!
 //! Invariants: A row is dropped only when its needles are deleted durably on every replica. The queue is the only
 //! durable state, so a new leader continues from it. An unreachable volume delays only the rows that have needles in
@@ -41,21 +41,21 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time before a row is retried after a delete in one of its volumes has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the losers of conflicts are checked again. A loser is kept so that it can be restored, but its key may
-/// have been deleted since.
+/// How often the losers of conflicts are checked again. A loser is kept so that it can be restored. If its key has been
+/// deleted since the last check, the loser can be reclaimed.
 const LOSERS_INTERVAL: Duration = Duration::from_secs(60);
-/// The queue is read from its start at least this often. This is needed because a write that arrives late and loses a
-/// conflict is inserted at a position that the current pass has already left behind.
+/// The queue is read from its start at least this often. A write may arrive late and lose a conflict. Its row is then
+/// queued at a position that the current pass has already read, so only a new pass finds the row.
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(600);
 /// The maximum number of queued rows that one round counts for the status report.
 const ROWS_COUNTED_MAX: usize = 20_000;
-/// The number of entries that each log keeps although every member has applied them. A datacenter whose disk was
-/// restored from a recent copy continues from them.
+/// The number of entries that each log keeps although every member has applied them. If a datacenter's disk is restored
+/// from a recent copy, that datacenter uses these entries to catch up.
 const LOG_ENTRIES_KEPT: u64 = 1024;
 /// The maximum number of trim commands for one log in one round.
 const TRIMS_IN_ROUND_MAX: usize = 16;
-/// The maximum number of `count_usage` commands for one partition in one round. Each command counts some of the rows
-/// that an earlier release has written, and adds them to the usage of their buckets.
+/// The maximum number of `count_usage` commands for one partition in one round. Each command adds some rows to the
+/// usage figures of their buckets. This is needed only for rows that an earlier release wrote.
 const COUNTS_IN_ROUND_MAX: usize = 64;
 /// A partition is compacted, to free the space of removed rows, when this many log entries were trimmed. If fewer were
 /// trimmed, it is compacted after `COMPACT_INTERVAL`.
@@ -87,11 +87,11 @@ impl ReclaimListing {
 #[derive(Default)]
 pub(crate) struct ReclaimState {
     waiting: Mutex<BTreeMap<PartitionId, Backlog>>,
-    /// Rows dropped since the start.
+    /// The number of rows that were dropped since the node started.
     done: Mutex<u64>,
-    /// Bytes of failed writes and expired blobs that were deleted since the start.
+    /// Bytes of failed writes and expired blobs that were deleted since the node started.
     unused_bytes: AtomicU64,
-    /// The last failure, until a whole pass succeeds.
+    /// The last failure. It is cleared when a whole pass succeeds.
     problem: Mutex<Option<String>>,
 }
 
@@ -125,8 +125,8 @@ impl ReclaimState {
 struct Queue {
     /// The last row that was looked at.
     after: Option<ReclaimName>,
-    /// The earliest time for the next pass, which reads the queue from its start. The current pass must also have no
-    /// due rows left.
+    /// The earliest time for the next pass, which reads the queue from its start. The next pass does not begin while
+    /// the current pass has due rows left.
     restart_at: Instant,
     /// When the queue last had no due rows after `after`.
     caught_up_at: Instant,
@@ -150,8 +150,8 @@ impl Queue {
 /// Rows of a queue that are due.
 struct Batch {
     rows: Vec<Reclaimable>,
-    /// The needles to delete, by volume. Only volumes of this datacenter or of a forgotten one are included. Needles
-    /// that a live row still uses are left out.
+    /// The needles to delete, by volume. Only volumes of this datacenter or of a forgotten datacenter are included.
+    /// Needles that a live row still uses are left out.
     needles: BTreeMap<VolumeId, Needles>,
     /// Rows that were left out, because they lost a conflict and can still be restored.
     losers: usize,
@@ -212,7 +212,7 @@ impl Batch {
 #[derive(Default)]
 struct Needles {
     keys: Vec<NeedleKey>,
-    /// Needles of a volume whose datacenter was forgotten. Each survivor deletes them in its own mirror.
+    /// Needles of a volume whose datacenter was forgotten. Each remaining datacenter deletes them in its own mirror.
     of_mirror: Vec<Fid>,
     end_offset: u64,
 }
@@ -220,10 +220,10 @@ struct Needles {
 struct Worker {
     inner: Arc<Inner>,
     replicas: Replicas,
-    /// Locked while a batch waits for its turn and is read.
+    /// `next_batch` holds this lock while it waits for the rate limit and while it reads the batch.
     pace: tokio::sync::Mutex<ReclaimPace>,
-    /// A timestamp for each partition that this node leads. Rows that were superseded at or before it are no longer
-    /// needed by any read.
+    /// A timestamp for each partition that this node leads. Rows that were superseded at or before this timestamp are
+    /// no longer needed by any read.
     unread: Mutex<BTreeMap<PartitionId, Timestamp>>,
     /// The renames of earlier incarnations of this datacenter are complete.
     has_completed_renames: AtomicBool,
@@ -266,7 +266,7 @@ impl Inner {
             return format!("{name} is {} behind", short_duration(behind_ms));
         }
         let problem = self.reclaim.problem.lock().clone();
-        problem.unwrap_or_else(|| "downloads that began before may still run".to_owned())
+        problem.unwrap_or_else(|| "running downloads may still need these bytes".to_owned())
     }
 }
 
@@ -283,9 +283,9 @@ impl Worker {
             let (led, stable_data) = (self.led(), self.inner.stable.lock().times().data);
             reads.retain(|partition, _| led.contains(partition));
             let unread = led.into_iter().filter_map(|partition| {
-                // Use the smaller of stable-data and the partition's closed timestamp. Every future entry has a greater
-                // stamp than that, so it cannot supersede a row at or before that time. In a cluster of one datacenter,
-                // stable-data alone does not guarantee that.
+                // Use the smaller of stable-data and the partition's closed timestamp. Every future entry has a stamp
+                // above this minimum, so no further row can be superseded at or before the minimum. In a cluster of one
+                // datacenter, stable-data alone does not give this guarantee.
                 let closed = queries::state(&self.inner.meta.local_view(partition).ok()?).ok()?.closed;
                 let reads = reads.entry(partition).or_default();
                 Some((partition, reads.advance(self.inner.monotonic_ms(), stable_data.min(closed))))
@@ -340,7 +340,8 @@ impl Worker {
         self.inner.meta.separate_tombstones(partition).await.map_err(in_words)
     }
 
-    /// Adds the rows that an earlier release has written to the usage of their buckets, a limited number at a time.
+    /// Updates the usage figures of buckets to include rows from an earlier release. Each call counts a limited number
+    /// of rows.
     async fn count_usage(&self, partition: PartitionId) -> Result<(), String> {
         let view = self.inner.meta.local_view(partition).map_err(in_words)?;
         if partition.is_catalog() || queries::is_usage_counted(&view).map_err(in_words)? {
@@ -355,16 +356,16 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether the renames of this datacenter's earlier incarnations are all complete. These are the renames that it
-    /// made before it lost log entries. While such a rename is incomplete, two object keys may share the same bytes, so
-    /// no bytes may be deleted (`one-owner-after-a-move`).
+    /// Whether the renames of this datacenter's earlier incarnations are all complete. The datacenter made these
+    /// renames before it lost log entries. While such a rename is incomplete, two object keys may share the same bytes,
+    /// so no bytes may be deleted (`one-owner-after-a-move`).
     async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
         let state = queries::state(&self.inner.meta.local_view(partition).map_err(in_words)?).map_err(in_words)?;
         if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {
             return Ok(true);
         }
-        // Check the renames only once rows can be due. Before that, a partition may not have begun to copy the rows
-        // that it has lost, and the check would miss its renames.
+        // Check the renames only once rows can be due. Before that, a partition may not have begun to copy its lost
+        // rows back, so the check would miss the renames in those rows.
         if self.unread(partition) == Timestamp::ZERO {
             return Ok(false);
         }
@@ -495,7 +496,7 @@ impl Worker {
         let mut waiting = self.inner.reclaim.waiting.lock();
         let backlog = waiting.entry(partition).or_default();
         backlog.counted = last;
-        // Rows that were dropped before they were counted make the count inexact until the queue is empty.
+        // A row may be dropped before it is counted. The count is then inexact until the queue is empty.
         (backlog.rows, backlog.bytes) = if is_empty { (0, 0) } else { (backlog.rows + rows, backlog.bytes + bytes) };
         Ok(())
     }

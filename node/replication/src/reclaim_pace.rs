@@ -14,8 +14,9 @@ use tokio::time::Instant;
 const ROWS_PER_SECOND_MAX: u64 = 50_000;
 /// While clients send requests, this many rows per second are processed, plus one row for each request.
 const ROWS_PER_SECOND_BUSY: u64 = 5_000;
-/// A queue that has had due rows for this long is processed at full speed. The reduced speed can be too low, because it
-/// depends only on this node's requests, while other nodes and datacenters add rows too.
+/// A row is due when it is ready to be reclaimed. If a queue has continuously contained due rows for this long, it is
+/// processed at full speed. The reduced speed can be too low, because it depends only on this node's requests, while
+/// other nodes and datacenters add rows too.
 const BEHIND_MAX: Duration = Duration::from_secs(300);
 /// A node with fewer requests per second is idle. The limit is above zero because the node's own workers send requests
 /// too.
@@ -37,7 +38,7 @@ impl ReclaimPace {
         Self { free_at: now, measured: (now, requests), requests_per_second: 0 }
     }
 
-    /// Whether the node is idle. `requests` is its count of requests since its start.
+    /// Whether the node is idle. `requests` is the total number of requests since the node started.
     pub(crate) fn is_idle(&mut self, now: Instant, requests: u64) -> bool {
         let (since, before) = self.measured;
         if now - since >= MEASURED_FOR {
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_and_a_growing_queue_come_before_clients() {
+    fn reclaim_runs_at_full_speed_if_the_disk_is_full_or_the_queue_is_behind() {
         assert_eq!(Speed::of(false, true, BEHIND_MAX), Speed::Reduced);
         assert_eq!(Speed::of(false, false, Duration::ZERO), Speed::Full);
         assert_eq!(Speed::of(false, true, 2 * BEHIND_MAX), Speed::Full);

@@ -1,12 +1,13 @@
 //! Relays: while a datacenter can't be reached, its log and the bytes of its volumes come from another member that has
 //! them (`any-member-relays`).
 //!
-//! `replicator::RelayChoice` selects the relay, and both replication lanes (for the log and for the bytes of volumes)
-//! use that relay. This module covers both ends of a relayed link. On the relay, it lists another datacenter's volumes.
-//! On the destination, it records which of the relay's nodes has each mirror.
+//! `replicator::RelayChoice` selects the relay, and both replication lanes use that relay. One lane carries the log,
+//! and the other carries the bytes of volumes. This module covers both ends of a relayed link. On the relay, it lists
+//! another datacenter's volumes. On the destination, it records which of the relay's nodes has each mirror.
 //!
-//! Invariants: a relay passes on only what the origin (the datacenter that owns the volumes) has reported, so that the
-//! data watermark (W_data) at the destination is correct; a relay sends only bytes that its own mirror has verified.
+//! Invariants: a relay passes on only what the origin has reported, so that the data watermark (W_data) at the
+//! destination is correct. The origin is the datacenter that owns the volumes. A relay sends only bytes that its own
+//! mirror has verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use tokio::time::Instant;
 use crate::driver::Inner;
 use crate::sources::{Link, Source};
 
-/// How long a call to a relay waits for news. It is short so that the lanes return to the origin soon after it responds
-/// again.
+/// How long a call to a relay waits for new data. The wait is short, so that the lanes quickly return to the origin
+/// when the origin responds again.
 pub(crate) const RELAY_WAIT: Duration = Duration::from_secs(1);
 /// How long a long poll waits for further changes before it sends the volume list.
 const LIST_LINGER: Duration = Duration::from_millis(20);
@@ -71,7 +72,7 @@ impl MirrorRelay {
     }
 }
 
-/// The volumes of a source as it last listed them.
+/// The last known list of the volumes of a source.
 #[derive(Default)]
 pub(crate) struct KnownVolumes {
     registry_closed: u64,
@@ -79,11 +80,13 @@ pub(crate) struct KnownVolumes {
 }
 
 impl KnownVolumes {
-    /// Stores a list from the source itself or from a relay. Lists from older releases do not say where a volume is to
-    /// be stored, and can't be relayed. `registry_closed` is the timestamp up to which the stored list is complete. It
-    /// does not advance if the new list contains a volume of unknown state, because such a volume is not stored. If it
-    /// did advance, this node would relay a list that claims to be complete but omits that volume, and the data
-    /// watermark at the destinations would be too high (closed-before-watermark).
+    /// Records a volume list that came from the source itself or from a relay. Lists from older releases do not name
+    /// the datacenters that must store a volume, and can't be relayed.
+    ///
+    /// `registry_closed` is the timestamp up to which the recorded list is complete. A volume of unknown state is not
+    /// recorded. So `registry_closed` does not advance if the reply contains a new volume of unknown state. Otherwise
+    /// this node would relay an incomplete list as complete, and the data watermark at the destinations would be too
+    /// high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
         let (repeatable, other): (Vec<_>, Vec<_>) =
             reply.volumes.iter().filter(|info| !info.unreported).partition(|info| !info.stored_in.is_empty());
@@ -122,7 +125,8 @@ impl Inner {
         }
     }
 
-    /// Whether this datacenter and its relay use each other as the relay for a source. Then neither reaches the source.
+    /// Whether this datacenter and another datacenter have chosen each other as the relay for `source`. In that case
+    /// neither datacenter can reach the source.
     pub(crate) fn relays_nothing(&self, source: &Source) -> bool {
         let Some(relay) = source.facts.lock().through else { return false };
         let (from, own) = (u32::from(source.id().get()), u32::from(self.own().get()));
@@ -140,8 +144,8 @@ impl Inner {
         Timestamp::from_raw(known.unwrap_or(0))
     }
 
-    /// Lists the volumes of `origin` as this datacenter knows them, for a `caller` that can't reach `origin`. Like the
-    /// listing of this datacenter's own volumes, it is a long poll that waits for a change.
+    /// Returns the known volumes of `origin` to a `caller` that can't reach `origin`. Like the listing of this
+    /// datacenter's own volumes, this call is a long poll that waits for a change.
     pub(crate) async fn relayed_volumes(
         &self,
         origin: &Source,
@@ -164,13 +168,14 @@ impl Inner {
         // Read the version before the volumes, so that no change is missed.
         let version = *moved.borrow_and_update() + 1;
         let (registry_closed, mut volumes) = match self.departures.adopted.contains(origin.id()) {
-            true => (0, BTreeMap::new()), // a forgotten datacenter has only its mirrors left
+            true => (0, BTreeMap::new()), // only mirrors remain of a forgotten datacenter
             false => {
                 let known = origin.known_volumes.lock();
                 (known.registry_closed, known.volumes.clone())
             }
         };
-        // Also list the local mirrors that the origin has not listed since this node started. A lost origin never will.
+        // Also list the local mirrors that the origin has not listed since this node started. If the origin is lost, it
+        // will never list them.
         for (volume, node) in self.mirrors_held(origin.id()) {
             let unreported = || {
                 let (code, generation, epoch) = self.header_at(node, volume).unwrap_or_default();
@@ -204,7 +209,7 @@ impl Inner {
         }
     }
 
-    /// The mirrors of a datacenter's volumes here, with the nodes that have them.
+    /// The volumes of `owner` that have a mirror in this datacenter, each with the node that stores the mirror.
     pub(crate) fn mirrors_held(&self, owner: DatacenterId) -> Vec<(VolumeId, NodeId)> {
         // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
         let held: Vec<(VolumeId, NodeId)> = if self.siblings.is_empty() {
@@ -217,7 +222,7 @@ impl Inner {
         held.into_iter().filter(|(volume, _)| volume.datacenter() == owner).collect()
     }
 
-    /// The node here with the mirror of a volume, and the mirror's verified length.
+    /// Returns the node of this datacenter that stores the mirror of a volume, and the mirror's verified length.
     pub(crate) fn mirror_here(&self, volume: VolumeId) -> Option<(NodeId, u64)> {
         let node = match self.siblings.is_empty() {
             true => self.volumes.state(volume).filter(|state| state.mirror).map(|_| self.config.local.node)?,
@@ -236,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn only_lists_that_say_where_volumes_are_stored_are_repeated() {
+    fn only_lists_that_say_where_volumes_are_stored_are_relayed() {
         let mut known = KnownVolumes::default();
         let reply = |registry_closed, volumes| VolumesReply { registry_closed, volumes, ..VolumesReply::default() };
         known.take(&reply(5, vec![info(0x101, 10, &[1, 2]), info(0x201, 20, &[1])]));

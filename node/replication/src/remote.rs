@@ -1,8 +1,8 @@
-//! Services that object operations need from other datacenters: bytes that are not here, and write freezes for a
-//! bucket's deletion.
+//! Calls to other datacenters on behalf of object operations. These calls fetch bytes that are not stored here, and
+//! freeze writes to a bucket that is being deleted.
 //!
-//! Invariants: a fetch reads only bytes stored on the called node (it is never proxied again); a write freeze succeeds
-//! only if every other member confirms it, and otherwise the error names the unreachable member.
+//! Invariants: the node that receives a fetch returns only bytes that it stores itself, and never forwards the request.
+//! A write freeze succeeds only if every other member confirms it. Otherwise the error names the unreachable member.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -37,12 +37,12 @@ use crate::{causal_token, full_copy, write_freezes};
 
 /// Deadline of one proxied read at one datacenter; a chunk is at most 4 MiB.
 const FETCH_DEADLINE: Duration = Duration::from_secs(20);
-/// How long to wait for one holder before the next one is queried as well.
+/// How long to wait for a node that may hold the bytes, before the next node is queried as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
-/// How long a read waits for missing bytes to arrive in the local mirror before it requests them itself. They arrive on
-/// the blob lane, the replication channel for volume bytes. The wait is usually enough, because the source datacenter
-/// sends the bytes before the row that refers to them.
+/// How long a read waits for missing bytes to arrive in the local mirror. After this time, the read requests the bytes
+/// from other nodes. The mirror receives its bytes on the blob lane, the replication channel for volume bytes. The wait
+/// is usually enough, because the source datacenter sends the bytes before the row that refers to them.
 const MIRROR_HEAD_START: Duration = Duration::from_millis(10);
 
 #[async_trait]
@@ -124,7 +124,7 @@ impl RemoteBytes for Replication {
     }
 }
 
-/// A chunk that waits to be appended; it leaves the queue if its client disconnects.
+/// A chunk that waits in the queue for appends. If the client disconnects, the chunk is removed from the queue.
 struct Waiting<'a> {
     pressure: &'a Mutex<WritePressure>,
     turn: Option<Turn>,
@@ -229,7 +229,8 @@ impl RemoteBuckets for Replication {
         attempt: WriteFreezeAttempt,
         step: WriteFreezeStep,
     ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
-        // Wait for all calls: an unreachable member must not prevent the others' write freezes from being lifted.
+        // Wait for all calls, even if one fails. When a write freeze is lifted, an unreachable member must not keep the
+        // other members frozen.
         let sources = self.inner.sources.all();
         let requests = sources.iter().map(|source| self.write_freeze_at(source, bucket, attempt, step));
         futures::future::join_all(requests).await.into_iter().collect()
@@ -242,13 +243,14 @@ impl RemoteBuckets for Replication {
     ) -> Result<WriteFreezeOutcome, RemoteError> {
         let unreachable = |datacenter: String, reason| RemoteError::Unreachable { datacenter, reason };
         if self.inner.has_final_log(attempt.datacenter).await {
-            // The datacenter that made the attempt is gone, so decide locally. Everything that its catalog had
-            // committed is here. An attempt that did not commit there will never commit.
+            // The datacenter that made the attempt is gone, so decide locally. This datacenter has everything that the
+            // departed datacenter had committed to its catalog. An attempt that is not committed by now will never
+            // commit.
             let outcome = meridian_object::write_freeze_outcome(&self.inner.meta, bucket, attempt).await;
             return outcome.map_err(|error| unreachable(format!("{}", attempt.datacenter), error.to_string()));
         }
         let Some(source) = self.inner.sources.get(attempt.datacenter) else {
-            return Err(unreachable(format!("{}", attempt.datacenter), "it is not a peer of this one".to_owned()));
+            return Err(unreachable(format!("{}", attempt.datacenter), "it is not a known peer".to_owned()));
         };
         let request = WriteFreezeOutcomeRequest {
             caller: self.inner.config.local.caller(),

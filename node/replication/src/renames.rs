@@ -1,7 +1,7 @@
-//! Completes half-replicated renames, where this datacenter has the new name but not the removal of the old one. The
-//! two changes are in the logs of different partitions, so this happens when the renaming datacenter has lost the end
-//! of one log (see `old_names` in `meridian_index`). Also undoes a forgotten datacenter's rename if only the removal of
-//! the old name has arrived.
+//! Completes half-replicated renames. A rename adds the new name and removes the old name, and these two changes are in
+//! the logs of different partitions. If the renaming datacenter loses the end of one log, only one change may arrive
+//! here (see `old_names` in `meridian_index`). If only the new name has arrived, this module removes the old name. If
+//! only the removal has arrived, this module restores the old name when the renaming datacenter is forgotten.
 //!
 //! Every datacenter checks every rename. The check runs on the leader of the partition that has the new name. Usually
 //! the old name is removed already, and only the row that records the rename is dropped.
@@ -71,17 +71,18 @@ impl Inner {
         Ok(())
     }
 
-    /// Ensures that each object that a lost datacenter has renamed has exactly one name. Call it after this datacenter
-    /// has fetched all remaining log entries of the lost datacenter from the survivors, and before the lost datacenter
-    /// is forgotten.
+    /// Leaves exactly one name for each object that a lost datacenter has renamed. Call it after this datacenter has
+    /// fetched all remaining log entries of the lost datacenter from the survivors, and before the lost datacenter is
+    /// forgotten.
     pub(crate) async fn complete_renames_of(&self, lost: DatacenterId) -> Result<(), String> {
         let partitions = || self.meta.partitions().filter(|partition| !partition.is_catalog());
         let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
         for partition in partitions() {
             let view = self.meta.read(partition).await.map_err(in_words)?;
             known_through = known_through.min(queries::cursor(&view, lost).map_err(in_words)?.applied_through);
-            // Process the renames of all datacenters. If the bytes of a key's newest version were lost, the key later
-            // falls back to an older version. That must not be a version that another lost datacenter has renamed.
+            // Process the renames of all datacenters, because other datacenters may be lost too. If the bytes of a
+            // key's newest version were lost, the key later falls back to an older version. The key must not fall back
+            // to a version that has been renamed.
             for origin in self.origins(&view)? {
                 let mut after = Timestamp::ZERO;
                 loop {
@@ -100,8 +101,8 @@ impl Inner {
         }
         // Restore each old name whose new name never arrived. Every partition has the lost datacenter's log up to
         // `known_through`, so only later removals can be affected. These removals are newer than the settled time, so
-        // the rows of their renames have not been dropped yet. The loop above has therefore added an old name to
-        // `renamed` if its new name has arrived.
+        // the rows of their renames have not been dropped yet. The loop above has therefore seen every such rename
+        // whose new name has arrived, and has added the old names to `renamed`.
         for partition in partitions() {
             let mut after = known_through;
             loop {
@@ -116,7 +117,7 @@ impl Inner {
         Ok(())
     }
 
-    /// The datacenters whose logs a partition has.
+    /// The datacenters that have a log in this partition, including this datacenter.
     fn origins(&self, view: &dyn KvRead) -> Result<Vec<DatacenterId>, String> {
         let cursors = queries::state(view).map_err(in_words)?.cursors;
         Ok(cursors.iter().map(|(origin, _)| origin).chain([self.own()]).collect())
@@ -130,7 +131,7 @@ impl Inner {
         let (key, request) = (name.key.clone(), meridian_env::entropy::request_id());
         let restored = self.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
         match restored.map_err(in_words)? {
-            Outcome::Stored { .. } => tracing::info!(%key, "an object has its old name again: its new one was lost"),
+            Outcome::Stored { .. } => tracing::info!(%key, "restored an old name, because the rename was lost"),
             // The name is already restored, or was written again since.
             Outcome::NoSuchVersion | Outcome::BucketGone => {}
             other => return Err(format!("the old name {key} can't be restored now: {other:?}")),
@@ -180,8 +181,8 @@ impl Inner {
         Ok(complete)
     }
 
-    /// Whether a rename that this datacenter made before `incarnation` may still have its old name. Also true while a
-    /// partition is incomplete, because its renames are then unknown.
+    /// Whether an old name may remain from a rename that this datacenter made before `incarnation`. Also true while a
+    /// partition is incomplete, because the renames in that partition are then unknown.
     pub(crate) async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
         for partition in self.meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = self.meta.read(partition).await.map_err(in_words)?;

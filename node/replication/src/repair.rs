@@ -19,17 +19,17 @@ use crate::{ReclaimListing, ReplicationError, VerificationListing};
 pub struct RepairListing {
     pub datacenter: String,
     pub paused: bool,
-    /// Volumes with a replica on a node that is silent or lost.
+    /// Volumes with a replica on a node that is lost or missing from gossip.
     pub short_volumes: u64,
     /// Bytes of these replicas.
     pub missing_bytes: u64,
     pub copies: Vec<CopyProgress>,
-    /// Nodes that leave, and what is still on them.
+    /// The nodes that are leaving, and the data that they still store.
     #[serde(default)]
     pub leaving: Vec<RemovedNode>,
-    /// The number of complete mirrors in this datacenter. Only mirrors of sealed volumes are counted. `mirrors_fetched`
-    /// counts those that are incomplete and are being fetched again.
+    /// The number of complete mirrors of sealed volumes in this datacenter.
     pub mirrors_whole: u64,
+    /// The number of mirrors of sealed volumes that are incomplete and are being fetched again.
     pub mirrors_fetched: u64,
     /// Deleted data that still occupies the disks of this datacenter, mirrors included.
     #[serde(default)]
@@ -43,7 +43,7 @@ pub struct RepairListing {
     /// Overwritten and deleted data that waits for reclaim.
     #[serde(default)]
     pub reclaim: ReclaimListing,
-    /// The progress of the nodes' volume verification, and the damage found.
+    /// How far the nodes have verified their volumes, and the damage that they have found.
     #[serde(default)]
     pub verification: VerificationListing,
 }
@@ -124,7 +124,8 @@ impl Replication {
     }
 }
 
-/// The size of a sealed volume, in bytes. An open volume counts as 0, because it is sealed before it is copied.
+/// The size of a sealed volume, in bytes. Returns 0 for an open volume, because repair copies a volume only after
+/// sealing it.
 fn size(volume: &VolumeRecord) -> u64 {
     volume.sealed_length.unwrap_or(0)
 }

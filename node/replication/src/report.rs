@@ -1,10 +1,10 @@
-//! The report that a datacenter makes about itself. The status screen uses it for that datacenter's row and its
-//! incoming links.
+//! The report that a datacenter makes about itself. The status screen uses the report for that datacenter's row, and
+//! for the links into that datacenter.
 //!
-//! Invariants: the watermarks of metadata (W_meta) and of data (W_data) are the last committed ones
-//! (status-from-destination), and only data that they cover counts as complete; the reported log heads and volume sizes
-//! include every write that this datacenter has acknowledged. A report waits at most `SIBLING_DEADLINE` (700 ms) for
-//! the other nodes of the datacenter.
+//! Invariants: The report contains the last committed watermarks of metadata (W_meta) and of data (W_data). Only what
+//! these watermarks cover counts as complete (status-from-destination). The reported log heads and volume sizes include
+//! every write that this datacenter has acknowledged. A report waits at most `SIBLING_DEADLINE` (700 ms) for the other
+//! nodes of the datacenter.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -34,11 +34,11 @@ use crate::rebuild::add_rebuild_status;
 use crate::recent::Recent;
 use crate::sources::{LaneState, Source, SourceFacts};
 
-/// The report counts the conflicts of the last day: those whose losing write is at most this old.
+/// The report counts the conflicts of the last day. A conflict is counted if its losing write is at most this old.
 const CONFLICTS_AGE_MS: u64 = 24 * 60 * 60 * 1000;
 /// The maximum number of the last day's conflicts that are counted in one partition.
 const CONFLICTS_COUNTED_MAX: usize = 10_000;
-/// The size of a log is estimated from this many entries at its start, and as many at its end.
+/// The size of a log is estimated from this many entries at its start, and the same number at its end.
 const LOG_SAMPLE_ENTRIES: usize = 16;
 
 /// How long a datacenter's report waits for its other nodes.
@@ -66,7 +66,7 @@ impl Observed {
         if served { ok } else { failed }.add(now_ms);
     }
 
-    /// The numbers of successful and failed proxied reads since the start.
+    /// The numbers of successful and failed proxied reads since the node started.
     pub fn proxied_totals(&self) -> (u64, u64) {
         let (ok, failed) = &*self.proxied.lock();
         (ok.total(), failed.total())
@@ -88,7 +88,7 @@ impl Inner {
     }
 }
 
-/// Reads the totals of every link, for its rates; called with each watermark report.
+/// Records the totals of every link, from which the link's rates are computed. Called with each watermark report.
 pub(crate) fn read_rates(inner: &Inner) {
     let now_ms = inner.monotonic_ms();
     for source in inner.sources.all() {
@@ -108,7 +108,7 @@ pub(crate) fn read_rates(inner: &Inner) {
     }
 }
 
-/// This datacenter's own report: what this node knows, combined with the reports of its siblings.
+/// This datacenter's own report: what this node knows, combined with the reports of the other nodes (its siblings).
 pub(crate) async fn own_report(inner: &Inner) -> StatusReply {
     let requests = inner.siblings.iter().map(|sibling| async move {
         let mut client = sibling.client();
@@ -120,8 +120,8 @@ pub(crate) async fn own_report(inner: &Inner) -> StatusReply {
     for (node, reply) in join_all(requests).await {
         match reply {
             Ok(other) => add_report(&mut report, other),
-            // Count the volumes of a node that does not respond, because other datacenters may still be missing their
-            // bytes.
+            // The node does not respond. Count its volumes anyway, because other datacenters may still be missing bytes
+            // of these volumes.
             Err(_) => {
                 add_bytes(&mut report, volumes_of(inner, node));
             }
@@ -303,7 +303,7 @@ fn own_log(inner: &Inner) -> OwnLog {
     own
 }
 
-/// The size of a log, estimated from some of its entries, and the stamp of its oldest one.
+/// Returns the size of a log and the stamp of its oldest entry. The size is estimated from a sample of the entries.
 pub(crate) fn kept_log(view: &GroupView, head: &LogPosition) -> Result<(u64, Option<Timestamp>), IndexError> {
     let oldest = queries::oldest_kept(view, head.origin)?;
     let count = (head.sequence.0 + 1).saturating_sub(oldest.0);
@@ -321,7 +321,7 @@ pub(crate) fn kept_log(view: &GroupView, head: &LogPosition) -> Result<(u64, Opt
     Ok((sampled * count / of_sample, stamp))
 }
 
-/// The number of entries of all origins that the catalog has applied.
+/// The number of log entries that the catalog has applied, summed over all origins.
 fn catalog_position(inner: &Inner) -> u64 {
     let Ok(view) = inner.meta.local_view(PartitionId::CATALOG) else { return 0 };
     let own = queries::log_head(&view, inner.own()).map_or(0, |head| head.position.sequence.0);
@@ -339,7 +339,7 @@ struct OwnBytes {
     unmirrored: u64,
 }
 
-/// The bytes of the volumes of which a node is the primary, as far as is known here.
+/// The bytes of the volumes whose primary is `node`, as far as this node knows.
 fn volumes_of(inner: &Inner, node: NodeId) -> OwnBytes {
     let mut mirrored_to: BTreeMap<u32, u64> =
         inner.sources.ids().into_iter().map(|datacenter| (u32::from(datacenter.get()), 0)).collect();
@@ -511,7 +511,8 @@ fn word(state: LinkState) -> &'static str {
     }
 }
 
-/// The name of the node in this datacenter whose mirrors of a source are furthest behind. `None` if that is this node.
+/// Finds the node in this datacenter whose mirrors of `source` are furthest behind, and returns its name. Returns
+/// `None` if the local node is the slowest.
 fn slowest_sibling(inner: &Inner, source: &Source) -> Option<String> {
     let slowest = inner.control.slowest_mirror_node(source.id())?;
     inner.siblings.get(slowest).map(|sibling| sibling.name.to_string())

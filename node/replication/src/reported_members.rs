@@ -1,11 +1,12 @@
-//! The cluster membership as other datacenters report it, while this datacenter has no catalog that records it.
+//! The members of the cluster, as reported by other datacenters. This list is used until this datacenter has a catalog
+//! that records the members.
 //!
-//! A datacenter that is new or has lost its disks begins with the datacenters that `node.toml` names. Since that file
-//! was written, some may have been forgotten and others added. The catalogs of the other datacenters record this, so
-//! they are read before any partition is copied.
+//! A datacenter that is new or has lost its disks initially knows only the members that `node.toml` names. That file
+//! may be outdated: members may have been forgotten or added after it was written. The catalogs of the other
+//! datacenters record such changes, so these catalogs are read before any partition is copied.
 //!
-//! Invariants: a datacenter that any member has declared lost or forgotten is neither copied from nor waited for; no
-//! copy begins until this node is connected to every member that another datacenter has named
+//! Invariants: if any member has declared a datacenter lost or forgotten, this node does not copy from that datacenter
+//! and does not wait for it. No copy begins until this node is connected to every reported member
 //! (silent-member-counts-zero).
 
 use std::collections::BTreeMap;
@@ -18,7 +19,7 @@ use parking_lot::Mutex;
 use crate::driver::{Inner, Replication};
 use crate::sources::Source;
 
-/// The rows of all catalogs that were read, merged.
+/// The merged datacenter rows from all catalogs that this node has read.
 #[derive(Default)]
 pub(crate) struct ReportedMembers(Mutex<BTreeMap<DatacenterId, DatacenterRow>>);
 
@@ -59,7 +60,7 @@ impl Inner {
         self.reported_members.take(&rows);
         let is_connected = |id| id == self.own() || self.sources.contains(id);
         match self.reported_members.unconnected(is_connected) {
-            Some(name) => Err(format!("{name} was added after this node, and is not connected yet")),
+            Some(name) => Err(format!("{name} joined the cluster later, and this node is not connected to it yet")),
             None => Ok(()),
         }
     }
@@ -72,7 +73,7 @@ impl Inner {
 }
 
 impl Replication {
-    /// The members that other datacenters reported while this one copied its catalog.
+    /// The members that other datacenters reported while this datacenter was copying the catalog.
     pub fn reported_members(&self) -> Vec<DatacenterRow> {
         self.inner.reported_members.0.lock().values().cloned().collect()
     }
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn one_member_is_enough_to_know_that_another_was_given_up_or_added() {
+    fn one_report_suffices_to_learn_that_a_datacenter_was_forgotten_or_added() {
         let members = ReportedMembers::default();
         members.take(&[row(3, DatacenterState::Forgotten, 5)]);
         members.take(&[row(3, DatacenterState::Member, 9), row(4, DatacenterState::Member, 9)]);

@@ -1,11 +1,11 @@
-//! Tracks the sealed volumes of a source datacenter. The source lists them only when they have changed, because there
-//! may be very many, and the long poll for the source's volumes returns several times a second. Each reply contains a
-//! *token*, a hash of the source's sealed volumes. This node sends the token back in its next request. If the token is
-//! still current, the source omits the sealed volumes from its reply.
+//! Tracks the sealed volumes of a source datacenter. There may be very many sealed volumes, and the long poll for the
+//! source's volumes returns several times a second. So the source lists the sealed volumes only when they have changed.
+//! Each reply contains a *token*, a hash of the source's sealed volumes. This node sends the token back in its next
+//! request. If the token is still current, the source omits the sealed volumes from its reply.
 //!
-//! This module also tracks which of this node's mirrors of these volumes are still incomplete. When a mirror becomes
-//! complete, that fact is committed in the control group. A complete mirror is not moved to another node when this node
-//! stops responding.
+//! This node stores mirrors of some sealed volumes. This module also tracks which of these mirrors are still
+//! incomplete. When a mirror becomes complete, that fact is committed in the control group. A complete mirror is not
+//! moved to another node when this node stops responding.
 //!
 //! Invariant: the source omits a volume from its list only after this node has processed that volume; every
 //! `LIST_INTERVAL` all volumes are listed, even if the token is unchanged.
@@ -43,8 +43,8 @@ impl SealedVolumes {
         if is_as_before && at.elapsed() < LIST_INTERVAL { token } else { 0 }
     }
 
-    /// Processes the volumes of a reply. `listed` is the reply's token if the reply included the sealed volumes and all
-    /// of them were processed.
+    /// Processes the volumes of a reply. If the reply included the sealed volumes and all of them were processed,
+    /// `listed` is the reply's token. Otherwise it is `None`.
     pub(crate) async fn take(
         &mut self,
         inner: &Inner,

@@ -35,12 +35,12 @@ use tonic::{Request, Response, Status};
 use crate::driver::{Inner, Replication};
 use crate::{ConflictQuery, ReplicationError, copy_source, drill, explain, forgetting, report, write_freezes};
 
-/// The longest time that a pull or a list is held open.
+/// The longest time that a request for log entries (a pull) or for a volume list waits for changes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The longest wait for a watermark.
 const AWAIT_MAX: Duration = Duration::from_secs(100);
-/// The minimum time between two responses to a waiting datacenter. It batches commits that follow each other quickly,
-/// so that they do not cost one exchange each. On a link with a longer round trip this never delays anything.
+/// The minimum time between two responses to a waiting datacenter. Commits that follow each other quickly then share
+/// one response. If the round trip of a link is longer than this interval, the interval adds no delay.
 const PULL_INTERVAL_MIN: Duration = Duration::from_millis(4);
 /// How long a volume list waits for further changes before it is sent. This does not delay the bytes of the volumes,
 /// because mirrors fetch them with separate long polls.
@@ -63,7 +63,8 @@ pub struct ReplicationService {
 pub struct BootKnowledge {
     /// The last boot of that node.
     pub remembered: Option<RememberedBoot>,
-    /// If the booting node is in another datacenter: the last incarnation that any node there has reported.
+    /// If the booting node is in another datacenter: the last incarnation that any node of that datacenter has
+    /// reported.
     pub incarnation: Incarnation,
     /// Whether this node's disk is unused. An unused disk remembers no boots.
     pub disk: DiskState,
@@ -71,7 +72,8 @@ pub struct BootKnowledge {
     pub map: Option<DatacenterMap>,
     /// Whether `map` is this datacenter's own map, as committed by the control group.
     pub is_map_committed: bool,
-    /// The incarnation under which this datacenter was founded again after all of its disks were lost.
+    /// Set if this datacenter lost all of its disks and was founded again (bootstrapped anew). The value is the new
+    /// incarnation of its logs.
     pub founded_again: Option<Incarnation>,
 }
 
@@ -84,10 +86,11 @@ impl ReplicationService {
         Self { local, members, clock, memory, driver: Arc::default() }
     }
 
-    /// Makes `replication` serve all calls; before this, callers get an error and retry.
+    /// Sets the driver, which then serves the calls. Until then, every call except `boot` fails, and the caller
+    /// retries.
     ///
     /// # Panics
-    /// When it has been set before.
+    /// If the driver is already set.
     pub fn set(&self, replication: Replication) {
         assert!(self.driver.set(replication).is_ok(), "a node has one replication driver");
     }
@@ -134,9 +137,9 @@ fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option
     }
     let Some(sibling) = inner.siblings.get(record.primary) else { return (None, true) };
     let state = sibling.volume(record.id).filter(|state| !state.mirror);
-    // `unsettled` means that more bytes may be committed than are reported. The caller then skips its check for bytes
-    // that the source has lost. It runs that check only when the primary itself responds, so the flag can always be
-    // false for another node's volume.
+    // The calling datacenter uses the reported length to check whether this datacenter has lost bytes. `unsettled`
+    // disables that check, because it means that the reported length may be too low. The check also requires that the
+    // response comes from the primary of the volume. This node is not the primary, so `unsettled` can be false.
     let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
     (report, !sibling.is_known())
 }
@@ -160,11 +163,11 @@ pub(crate) fn token<const N: usize>(entries: impl Iterator<Item = [u64; N]>) -> 
     entries.flatten().fold(0, mix) | 1
 }
 
-/// Returns this node's volumes and the current token of the sealed ones. If `sealed_known` equals that token, the
-/// sealed volumes are omitted.
+/// Returns this node's volumes, and a hash (token) of the sealed volumes among them. If `sealed_known` equals that
+/// token, the sealed volumes are omitted.
 fn node_volumes(volumes: &VolumeSet, sealed_known: u64) -> (Vec<VolumeStatus>, u64) {
-    // Read the unsealed volumes before computing the token. A volume that is sealed meanwhile is then in the list or
-    // changes the token.
+    // Read the unsealed volumes before computing the token. If a volume is sealed between these two steps, it is
+    // not missed: it appears in the list, or it changes the token.
     let growing = volumes.growing_lengths();
     let sealed_token = token(volumes.sealed_lengths().into_iter().map(|(volume, generation, length)| {
         let space = volumes.space(volume).unwrap_or_default();
@@ -284,13 +287,14 @@ impl ReplicationRpc for ReplicationService {
                 () = inner.stopping() => return Err(stopping()),
             };
             match woken {
-                // Wait a little, so that frequent group commits do not cost one list each.
+                // Wait a little, so that one response covers several group commits.
                 Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
                 Ok(Err(_)) => return Err(stopping()),
                 Err(_) => break,
             }
         }
-        // Read the version first: a change between these lines is reported again, never missed.
+        // Read the version before the volumes. A change between the two reads may be reported twice, but is never
+        // missed.
         let version = *moved.borrow_and_update();
         let registry = inner.control.registry();
         let (records, registry_closed) = (registry.volumes(), registry.closed());
@@ -570,7 +574,8 @@ fn stopping() -> Status {
     Status::unavailable("this node is stopping")
 }
 
-/// Waits until both watermarks of `source` have reached `wanted`, or reports what delays them.
+/// Waits until the metadata and data watermarks of `source` have reached `wanted`. After a timeout, the reply says what
+/// delays them.
 pub(crate) async fn await_watermark(
     inner: &Inner,
     source: DatacenterId,
@@ -583,8 +588,8 @@ pub(crate) async fn await_watermark(
         .get(source)
         .ok_or_else(|| Status::invalid_argument(format!("datacenter {source} is not a peer of this one")))?;
     let until = Instant::now() + timeout;
-    // With several nodes the watermarks come from the reports that the control group commits, so watch the control
-    // group too.
+    // In a datacenter with several nodes, the watermarks come from reports that the control group commits. So watch the
+    // control group too.
     let (mut moved, mut committed) = (source.moved(), inner.control.changed());
     loop {
         moved.borrow_and_update();
@@ -608,9 +613,9 @@ pub(crate) async fn await_watermark(
     }
 }
 
-/// Whether any of the requested partitions has entries that the caller is missing. `seen` holds the applied index at
-/// which each partition last had no news. A partition is checked again only when its index has changed, so that commits
-/// in one partition don't cause a check of all.
+/// Whether any of the requested partitions has entries that the caller is missing. For each partition, `seen` holds the
+/// applied index at the last check that found no such entries. A partition is checked again only when its index has
+/// changed, so that commits in one partition don't cause a check of all partitions.
 fn has_news(inner: &Inner, request: &PullLogsRequest, seen: &mut BTreeMap<u32, u64>) -> Result<bool, Status> {
     for cursor in &request.cursors {
         let partition = fields::partition("partition", cursor.partition)?;
@@ -670,9 +675,10 @@ struct News {
     from: Option<meridian_types::Sequence>,
 }
 
-/// Checks what follows a cursor. The cursor usually points into this datacenter's log, but it may point into the local
-/// copy of another datacenter's log. In that case, either the caller can't reach that datacenter (`any-member-relays`),
-/// or the log is the caller's own and the caller may have lost its last entries (`explicit-restart`).
+/// Checks whether a log has new entries after the caller's cursor. The cursor usually points into this datacenter's
+/// log, but it may point into the local copy of another datacenter's log. This happens in two cases. The caller may be
+/// unable to reach the datacenter that wrote the log (`any-member-relays`). Or the caller wrote the log itself, and may
+/// have lost the last entries (`explicit-restart`).
 fn look(inner: &Inner, cursor: &PartitionCursor) -> Result<Look, Status> {
     let partition = fields::partition("partition", cursor.partition)?;
     let position = fields::position("position", cursor.position.as_ref())?;
@@ -748,8 +754,8 @@ impl News {
     }
 }
 
-/// Whether this node has a replica of the partition that knows its leader. A replica without a leader may be
-/// disconnected, so it does not serve pulls.
+/// Whether this node has a replica of the partition and knows the leader of the partition. A replica without a leader
+/// may be disconnected, so it does not serve pulls.
 fn is_served(inner: &Inner, partition: PartitionId) -> bool {
     inner.meta.is_here(partition) && inner.meta.leader(partition).is_some()
 }

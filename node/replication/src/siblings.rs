@@ -1,5 +1,5 @@
-//! The other nodes of this datacenter, called *siblings*. This node requests bytes and the state of their volumes from
-//! them.
+//! The other nodes of this datacenter, called *siblings*. This node requests object bytes and volume states from its
+//! siblings.
 //!
 //! Each node receives reports on the volumes of all its siblings by long polling. So any node can report every volume
 //! of this datacenter to another datacenter. If a sibling stops responding, its last report is kept, because a report
@@ -102,7 +102,7 @@ impl Sibling {
         self.volumes.lock().iter().flat_map(BTreeMap::values).copied().collect()
     }
 
-    /// The state of its file of a volume; None before its first report, or without such a file.
+    /// The state of the sibling's file for `volume`. `None` if the sibling has not reported yet, or has no such file.
     pub fn volume(&self, volume: VolumeId) -> Option<NodeVolume> {
         self.volumes.lock().as_ref()?.get(&volume).copied()
     }
@@ -128,7 +128,7 @@ impl Sibling {
         change
     }
 
-    /// Its wall clock minus ours, in milliseconds; None without a fresh reading.
+    /// The sibling's wall clock minus this node's wall clock, in milliseconds. `None` without a fresh reading.
     pub fn clock_offset_ms(&self, now_ms: u64, wall_unix_ms: u64) -> Option<i64> {
         self.clock.lock().offset_ms(now_ms, wall_unix_ms)
     }
@@ -147,7 +147,7 @@ impl Sibling {
         self.failing.load(Ordering::Relaxed)
     }
 
-    /// Whether it has responded since this node started.
+    /// Whether the sibling has responded since this node started.
     pub fn is_known(&self) -> bool {
         self.volumes.lock().is_some()
     }
@@ -209,12 +209,12 @@ impl Siblings {
         self.0.read().get(&node).cloned()
     }
 
-    /// Whether it is still a node of this datacenter.
+    /// Whether `sibling` is still a node of this datacenter.
     fn includes(&self, sibling: &Arc<Sibling>) -> bool {
         self.get(sibling.node).is_some_and(|known| Arc::ptr_eq(&known, sibling))
     }
 
-    /// The siblings that have a replica of one of this datacenter's volumes. The primary comes first.
+    /// The siblings that have a replica of `volume`, which must belong to this datacenter. The primary comes first.
     pub fn holders(&self, volume: &VolumeRecord) -> Vec<Arc<Sibling>> {
         let replicas = [volume.primary].into_iter().chain(volume.secondaries.iter().copied());
         replicas.filter_map(|node| self.get(node)).collect()
@@ -228,7 +228,8 @@ pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
     let (mut known_version, mut pause) = (0, limits.backoff_min);
     while inner.siblings.includes(&sibling) {
         let wait_ms = limits.long_poll.as_millis() as u32;
-        // The request leaves `durable_through` at zero, because only another datacenter has a lag to report.
+        // The request leaves `durable_through` at zero. That field reports replication lag, and is used only in
+        // requests between datacenters.
         let caller = inner.config.local.caller();
         let request = VolumesRequest { caller, known_version, wait_ms, sealed_known, ..VolumesRequest::default() };
         let mut client = sibling.client();
@@ -249,7 +250,8 @@ pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
                     }
                     if change.has_grown {
                         // Advance this node's closed timestamps soon. Other datacenters count the new bytes as
-                        // replicated only after every node here has closed its volumes and partitions.
+                        // replicated only after every node here has advanced the closed timestamps of its volumes and
+                        // partitions.
                         inner.siblings_moved.store(true, Ordering::Relaxed);
                         inner.meta.close_soon();
                     }
@@ -271,8 +273,8 @@ fn committed(volumes: &Volumes) -> u64 {
     volumes.values().map(|volume| volume.committed).sum()
 }
 
-/// Applies the lags that a sibling passes on. Other datacenters report their lag only to the node that they pull from,
-/// but writers must be slowed on every node.
+/// Applies the replication lags that a sibling forwards. Another datacenter reports its lag only to the node that it
+/// pulls from. That node forwards the lag, because every node must slow its writers when the lag is large.
 fn take_lags(inner: &Inner, reply: &NodeVolumesReply) {
     for lag in &reply.lags {
         if let Ok(destination) = fields::datacenter("datacenter", lag.datacenter) {

@@ -56,7 +56,7 @@ impl SourceMap {
         }
     }
 
-    /// Ends the tasks of a source and removes it. Returns whether there was one.
+    /// Ends the tasks of a source and removes it. Returns whether the source existed.
     pub fn remove(&self, datacenter: DatacenterId) -> bool {
         let removed = self.0.write().remove(&datacenter);
         removed.iter().flat_map(|entry| &entry.tasks).for_each(AbortHandle::abort);

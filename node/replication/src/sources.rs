@@ -1,8 +1,9 @@
 //! The other datacenters as this node sees them. Each is a source, from which this node pulls logs and volumes. This
 //! module keeps the links to the nodes of each source, and the state of the replication from that source.
 //!
-//! Every call updates the state of its link, so a peer that has recovered is no longer shown as offline. Nothing here
-//! is durable: cursors are stored in the partitions, mirrors in the volumes, and reports in the control group.
+//! Every call to a peer updates the state of the link to that peer. So a peer that has recovered is no longer shown as
+//! offline. Nothing here is durable: cursors are stored in the partitions, mirrors in the volumes, and reports in the
+//! control group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -34,7 +35,7 @@ pub struct Link {
     channel: Channel,
     /// For reads on behalf of waiting clients.
     pub bulk: Arc<BulkClient>,
-    /// Separate connections for mirror fetches. These may wait at the remote node, and must not delay client reads.
+    /// Separate connections for mirror fetches. A fetch may wait at the remote node, and must not delay client reads.
     pub mirrors: Arc<BulkClient>,
     /// Set if the last call got no response. Nodes without this flag are tried first.
     failing: AtomicBool,
@@ -60,13 +61,13 @@ impl Link {
 
 /// Another datacenter: the links to it, and its state.
 pub struct Source {
-    /// The datacenter as it was configured at the start. Its nodes may have changed since.
+    /// The datacenter as it was configured when this `Source` was created. Its nodes may have changed since.
     pub peer: PeerDatacenter,
     nodes: RwLock<Arc<SourceNodes>>,
     dialing: Dialing,
     preferred: AtomicUsize,
-    /// For each partition, the number of pulls that were refused because its replicas have moved. It selects the next
-    /// node to try.
+    /// For each partition, the number of pulls that were refused because the partition's replicas have moved. This
+    /// number selects the next node to try.
     refusals: Mutex<BTreeMap<PartitionId, usize>>,
     pub facts: Mutex<SourceFacts>,
     pub budget: LinkBudget,
@@ -77,27 +78,27 @@ pub struct Source {
     pub waits: Semaphore,
     /// Incremented when a change of `facts` may have moved a watermark.
     moved: watch::Sender<u64>,
-    /// Ends the pauses of mirrors in back-off.
+    /// Wakes the mirror fetches that are in back-off.
     retry: Notify,
     /// The duration of the last successful status request to the source; `u32::MAX` before the first one.
     pub round_trip_ms: AtomicU32,
-    /// Decides whether the source's log and volumes are pulled directly, or through a relay because the source does not
-    /// respond.
+    /// Decides whether the source's log and volumes are pulled directly or through a relay. A relay is used when the
+    /// source does not respond.
     pub choice: Mutex<RelayChoice>,
     /// The relay from which mirrors are fetched while the source does not respond.
     mirror_relay: RwLock<Option<Arc<MirrorRelay>>>,
-    /// The source's volumes as it last listed them. This node relays the list to members that can't reach the source.
+    /// The last list of volumes that the source sent. This node relays the list to members that can't reach the source.
     pub known_volumes: Mutex<KnownVolumes>,
 }
 
 /// The nodes of a source, at least one.
 struct SourceNodes {
     links: Vec<Arc<Link>>,
-    /// The replicas of each partition there.
+    /// The replicas of each partition in the source datacenter.
     groups: Vec<Group>,
 }
 
-/// What is needed to connect to another node there.
+/// The settings that are needed to connect to a node of the source.
 struct Dialing {
     identity: Identity,
     dialer: Dialer,
@@ -126,22 +127,22 @@ impl Dialing {
 pub struct SourceFacts {
     pub watermark: DataWatermark,
     pub streams: BTreeMap<PartitionId, StreamState>,
-    /// The source's last sequence of each partition, as it reported it.
+    /// For each partition, the sequence number of the last log entry, as reported by the source.
     pub heads: BTreeMap<PartitionId, u64>,
     /// For each lane, whether its last call got a response.
     pub metadata_lane: LaneState,
     pub blob_lane: LaneState,
     pub clock: ClockOffset,
-    /// Volumes whose next range could not be fetched, with the reason; listed and retried
-    /// (ask-replicas-before-parking).
+    /// Volumes whose next range could not be fetched, with the reason. Such a range is parked: it is shown to
+    /// operators, and its fetch is retried (ask-replicas-before-parking).
     pub parked: BTreeMap<VolumeId, String>,
     /// For each mirror, the start of the range that was parked because its fetch failed. The offset is kept here
     /// because the next fetch may run in another task.
     pub parked_from: BTreeMap<VolumeId, u64>,
-    /// The damaged ranges of mirrors here, which are parked.
+    /// The damaged ranges of the mirrors on this node. These ranges are parked.
     pub damaged: BTreeMap<VolumeId, Vec<Range<u64>>>,
-    /// How many times mirrors of the source had been moved to this node (`Control::mirror_moves`) when `watermark` last
-    /// processed a complete list of the source's volumes.
+    /// How many times mirrors of the source have been moved to this node (`Control::mirror_moves`). The count is
+    /// updated only when `watermark` processes a complete list of the source's volumes.
     pub mirror_moves: u64,
     /// The primary of each volume at the source.
     pub primaries: BTreeMap<VolumeId, NodeId>,
@@ -153,14 +154,14 @@ pub struct SourceFacts {
 
 impl SourceFacts {
     /// Records that a mirror is durable up to the offset `have`, and unparks the range that was parked because its
-    /// fetch failed. A range stays parked if it is damaged and lies before `have`, or if the source has lost bytes that
-    /// it had committed (closed-before-watermark).
+    /// fetch failed. A damaged range before `have` stays parked. A range also stays parked if the source has lost
+    /// committed bytes (closed-before-watermark).
     pub fn fetched(&mut self, volume: VolumeId, generation: FileGeneration, have: u64) {
         self.watermark.have(volume, generation, have);
         self.nothing_fails(volume, generation);
     }
 
-    /// Clears the failures of a mirror's fetch, because the range that failed is here or no longer needed.
+    /// Clears the fetch errors of a mirror. Called when the failed range has arrived or is no longer needed.
     pub fn nothing_fails(&mut self, volume: VolumeId, generation: FileGeneration) {
         self.retrying.remove(&volume);
         if let Some(from) = self.parked_from.remove(&volume) {
@@ -196,8 +197,8 @@ impl SourceFacts {
     }
 }
 
-/// The source's wall clock, measured against this node's monotonic clock. A jump of this node's wall clock therefore
-/// changes the offset at once, and earlier readings do not hide it.
+/// The source's wall clock, measured against this node's monotonic clock. The readings do not depend on this node's
+/// wall clock. So if this node's wall clock jumps, the computed offset shows the jump at once.
 ///
 /// The transit time of a response makes the source's clock appear to be behind, never ahead. So the greatest reading of
 /// the last minute is the most accurate. With a smaller reading from a slow link, the replication lag would appear
@@ -314,13 +315,15 @@ impl Source {
         self.nodes().links.iter().find(|link| link.node == node).map(|link| link.peer.name.to_string())
     }
 
-    /// Why a call to one of its nodes failed. Replaces `this node` in the remote node's message with that node's name.
+    /// Why a call to `node` of the source failed. If the remote message contains the words `this node`, they are
+    /// replaced with the name of `node`.
     pub fn reason_of(&self, node: NodeId, status: &tonic::Status) -> String {
         let reason = crate::error::reason_of(status);
         self.node_name(node).map_or_else(|| reason.clone(), |name| reason.replace("this node", &name))
     }
 
-    /// The preferred node, or another one while that one is failing; `prefer_another` changes the preference.
+    /// The link to the preferred node. If that link is failing, returns a link that is not failing, if there is one.
+    /// `prefer_another` changes the preferred node.
     pub fn link(&self) -> Arc<Link> {
         let mut links = self.links_in_turn().into_iter();
         let first = links.next().expect("a datacenter has a node");
@@ -338,7 +341,7 @@ impl Source {
         links
     }
 
-    /// The link to `node`; the preferred one when there is no such node.
+    /// The link to `node`, or the preferred link if the source has no such node.
     pub fn link_of(&self, node: NodeId) -> Arc<Link> {
         let found = self.nodes().links.iter().find(|link| link.node == node).cloned();
         found.unwrap_or_else(|| self.link())
@@ -391,8 +394,8 @@ impl Source {
         self.preferred.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Records that a call to `node` got no response. When no node responds, another member relays
-    /// (any-member-relays).
+    /// Records that a call to `node` got no response. When no node of the source responds, another datacenter relays
+    /// the source's data (any-member-relays).
     pub fn failed(&self, node: NodeId) {
         let nodes = self.nodes();
         if let Some(link) = nodes.links.iter().find(|link| link.node == node) {
@@ -410,12 +413,13 @@ impl Source {
         self.choice.lock().origin_responded();
     }
 
-    /// Whether the datacenter itself responds to the blob lane's long poll, which every node always has in flight.
+    /// Whether the source responds directly, without a relay. This is known from the long poll of the blob lane,
+    /// because every node always has such a poll in flight.
     pub fn responds(&self) -> bool {
         !self.choice.lock().is_silent() && self.facts.lock().blob_lane == LaneState::Responding
     }
 
-    /// Whether calls to all of its nodes have failed, and none has succeeded since.
+    /// Whether calls to all nodes of the source have failed, and no call has succeeded since.
     pub fn is_silent(&self) -> bool {
         self.choice.lock().is_silent()
     }
@@ -486,7 +490,7 @@ mod tests {
         report(&mut facts, 2000, 20);
         facts.fetched(volume, generation, 2000);
         assert_eq!((facts.watermark.value(), facts.parked.len()), (at(10), 1));
-        // A range that the fetch itself had parked is complete once it has arrived; the damage remains.
+        // A range that was parked after a failed fetch is unparked when it arrives. The damaged range stays parked.
         facts.watermark.park(volume, generation, 2000..3000);
         facts.parked_from.insert(volume, 2000);
         report(&mut facts, 3000, 30);
@@ -497,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn fetch_errors_are_cleared_by_progress_and_when_the_mirror_ends() {
+    fn fetch_errors_are_cleared_by_a_successful_fetch_a_seal_or_a_move_of_the_mirror() {
         let volume = VolumeId::from_raw(0x101).unwrap();
         let generation = FileGeneration(0);
         let failing = || {
@@ -529,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_the_own_clock_is_visible_immediately_and_readings_expire() {
+    fn a_jump_of_the_local_clock_is_visible_immediately_and_readings_expire() {
         let mut clock = ClockOffset::default();
         clock.read(1_000, 501_000);
         assert_eq!(clock.offset_ms(2_000, 502_000 + 57_000), Some(-57_000));

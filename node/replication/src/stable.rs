@@ -1,11 +1,12 @@
-//! Computes the stable times, up to which every datacenter has every write. The node requests each other member's
-//! committed report, combines the reports (`StableView`), and commits the result in the partitions that it leads. After
-//! this commit, a partition can remove its old tombstones. It can also remove the data that its rows keep for the
+//! Computes the stable times, up to which every datacenter has every write. The node requests the committed report of
+//! every other member, combines the reports (`StableView`), and commits the result in the partitions that it leads.
+//! After this commit, a partition can remove its old tombstones. It can also remove the data that its rows keep for the
 //! detection of concurrent writes (reclaim-after-all-members, concurrency-without-clocks).
 //!
-//! The result is durable only in the partitions; the reports are requested again after a start. Invariants: an
-//! unreachable member counts with its last report, which is a lower bound; one that never reported counts as zero
-//! (silent-member-counts-zero); the times are committed in a partition only if they allow it to remove something.
+//! The result is durable only in the partitions; the reports are requested again after a restart. Invariants: if a
+//! member is unreachable, its last report is used as a lower bound; a member that never reported counts as zero
+//! (silent-member-counts-zero); the times are committed in a partition only if they allow the partition to remove
+//! something.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,8 +31,8 @@ use crate::report::recent_report;
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member may take to respond; the next round requests its report again.
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
-/// The maximum age of a cached report. An older report can only understate progress, so the members that request a
-/// report within this time can share one.
+/// The maximum age of a cached report. Members that request a report within this time receive the same cached report.
+/// This is safe, because an older report can only understate progress.
 const REPORT_AGE_MS_MAX: u32 = 1000;
 /// The maximum number of commands for one partition in one round. The remaining work waits for the next round, so that
 /// writes are not delayed.
@@ -51,7 +52,7 @@ pub struct StableStatus {
     pub tombstones: u64,
 }
 
-/// A view that starts at the times that the partitions of this node have committed.
+/// Creates a view. Its initial times are the greatest stable times committed in the partitions of this node.
 pub(crate) fn view(config: &ReplicationConfig, meta: &Meta) -> StableView {
     let views = meta.partitions().filter_map(|partition| meta.local_view(partition).ok());
     let committed = views.filter_map(|view| queries::stable(&view).ok());
@@ -74,7 +75,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
 
 async fn follow_members(inner: &Inner) {
     let requests = inner.sources.all().into_iter().map(|source| async move {
-        // One node's report is enough. Watermarks are committed, so every node of a datacenter has the same ones.
+        // One node's report is enough. Watermarks are committed, so they are the same on every node of a datacenter.
         let request =
             StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: REPORT_AGE_MS_MAX };
         let mut client = source.client();
@@ -111,7 +112,7 @@ async fn follow_members(inner: &Inner) {
     let mut stable = inner.stable.lock();
     stable.round(members.iter().map(|row| row.id), reports);
     // Remove the forgotten datacenters in every round. An earlier round may have added such a datacenter to the view
-    // again while the links to it were being removed.
+    // again while the links to that datacenter were being removed.
     let others = forgotten.iter().filter(|row| row.id != inner.own());
     others.for_each(|row| stable.remove_member(row.id));
 }
@@ -160,7 +161,8 @@ fn log_feature_level(inner: &Inner) -> FeatureLevel {
 }
 
 impl Replication {
-    /// The time up to which every write is durable in every member that has to store it, as far as this node knows.
+    /// The stable-data time, as far as this node knows. Every write up to this time is durable in every member that has
+    /// to store the write.
     pub fn durable_everywhere(&self) -> Timestamp {
         self.inner.stable.lock().times().data
     }

@@ -1,12 +1,12 @@
 //! Builds the replication status, which shows the lag between each pair of datacenters. The figures come from each
 //! datacenter's own committed report, so every region shows the same status. A datacenter that does not respond in time
-//! is shown with its last report, marked stale. It is called slow if it still responds to other calls, and unreachable
-//! otherwise.
+//! is shown with its last report, marked stale. Such a datacenter is shown as slow if it still responds to other calls,
+//! and unreachable otherwise.
 //!
 //! `report` creates a datacenter's report, `exposure` computes what would be lost if a datacenter were destroyed, and
 //! `health` chooses the headline. Invariants: each cell of the lag table shows the destination's own report, and that
 //! report's age; the source never assumes more than the destination has reported (status-from-destination). Lag is
-//! measured at the time of the request against the source's clock as this node knows it.
+//! measured at the time of the request, using this node's estimate of the source's clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::reclaim::ReclaimListing;
 use crate::report::own_report;
 use crate::sources::Source;
 
-/// How long the status screen waits for a datacenter's report before it shows the last one as stale.
+/// How long the status screen waits for a datacenter's report before it shows the previous report, marked stale.
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);
-/// The deadline of the periodic background request for a report. It allows for a busy datacenter. On a broken link, the
-/// request fails sooner (`LinkTimings`).
+/// The deadline of the periodic background request for a report. The deadline is long enough for a busy datacenter. On
+/// a broken link, the request fails sooner (`LinkTimings`).
 const REPORT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The output of `meridian replication status`. Field names are part of the API (docs/reference/metrics.md).
@@ -56,7 +56,7 @@ pub struct ReplicationStatus {
     pub budgets: Vec<BudgetStatus>,
 }
 
-/// One row per datacenter, as it reports itself.
+/// The status of one datacenter, taken from its own report.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct DatacenterStatus {
     pub name: String,
@@ -65,20 +65,21 @@ pub struct DatacenterStatus {
     #[serde(default)]
     pub control_leader_name: Option<String>,
     pub control_term: u64,
-    /// Nodes that gossip considers alive, and registered nodes.
+    /// The number of nodes that gossip considers alive. `nodes_registered` is the number of registered nodes.
     pub nodes_live: u32,
     pub nodes_registered: u32,
-    /// Its clock minus that of the responding datacenter, in milliseconds.
+    /// The clock of this datacenter minus the clock of the responding datacenter, in milliseconds.
     pub clock_offset_ms: Option<i64>,
     /// `clock` if the offset exceeds the tolerated clock offset, `warn` if it exceeds half of that, and otherwise `ok`.
     /// `unknown` while the datacenter is unreachable.
     #[serde(default)]
     pub clock_state: LagState,
-    /// The size of the replication log that the datacenter keeps, estimated from a sample of its entries. The next
-    /// field is the age of the oldest entry.
+    /// The size of the replication log that the datacenter keeps, estimated from a sample of its entries.
+    /// `log_oldest_age_ms` is the age of the oldest entry.
     pub log_bytes: u64,
     pub log_oldest_age_ms: Option<u64>,
-    /// The configured size limit of the log, and the time until the log reaches it at its average rate.
+    /// The configured size limit of the log. `log_lasts_ms` is the time until the log reaches this limit, at its
+    /// average rate of growth.
     #[serde(default)]
     pub log_retain_bytes: u64,
     #[serde(default)]
@@ -86,24 +87,25 @@ pub struct DatacenterStatus {
     /// Overwritten and deleted data that waits for reclaim.
     #[serde(default)]
     pub reclaim: ReclaimListing,
-    /// The copy of other datacenters' metadata that is in progress there.
+    /// The progress of a full copy, if this datacenter is copying the metadata of other datacenters.
     #[serde(default)]
     pub copy: Option<FullCopyProgress>,
     /// The datacenter lost all of its disks, and gets its data back from the others.
     #[serde(default)]
     pub rebuild: Option<RebuildProgress>,
-    /// The last sequence in the datacenter's own log of the catalog. `catalog_position` is the number of entries that
-    /// its catalog has applied, from all datacenters.
+    /// The last sequence number in the log of this datacenter's own catalog changes. `catalog_position` is the number
+    /// of entries that the catalog has applied, from all datacenters.
     pub catalog_sequence: u64,
     pub catalog_position: u64,
     /// The newest changes that are missing from this datacenter's catalog, such as `bucket photos`. Only changes that
     /// the responding datacenter has received can be listed.
     #[serde(default)]
     pub catalog_lacks: Vec<String>,
-    /// Concurrent writes that lost there: all that are recorded, and those of the last day.
+    /// The number of writes that lost a conflict, as recorded in this datacenter. `conflicts_24h` counts only the last
+    /// day.
     pub conflicts: u64,
     pub conflicts_24h: u64,
-    /// Reads of its clients that were proxied to other nodes or datacenters in the last minute.
+    /// The number of client reads that this datacenter proxied to other nodes or datacenters in the last minute.
     pub proxied_ok_1m: u64,
     pub proxied_failed_1m: u64,
     /// When all of the datacenter's data was last compared with other datacenters, in milliseconds since the Unix
@@ -112,11 +114,11 @@ pub struct DatacenterStatus {
     pub compared_ms: Option<u64>,
     #[serde(default)]
     pub differences: u64,
-    /// The age of its report, in milliseconds; None when it never sent one to this node.
+    /// The age of the datacenter's report, in milliseconds. `None` if the datacenter never sent a report to this node.
     pub report_age_ms: Option<u64>,
-    /// It did not respond in time; this is its last report.
+    /// The datacenter did not respond in time; this is its last report.
     pub stale: bool,
-    /// It does not respond to other calls either.
+    /// The datacenter does not respond to other calls either.
     #[serde(default)]
     pub unreachable: bool,
     /// `joining`, `member` or `leaving`.
@@ -171,7 +173,7 @@ pub struct LinkStatus {
     /// The destination does not respond to other calls either.
     #[serde(default)]
     pub unreachable: bool,
-    /// The datacenter that relays, because the destination can't reach the source.
+    /// The datacenter that relays the changes while the destination can't reach the source.
     #[serde(default)]
     pub through: Option<String>,
 }
@@ -180,25 +182,26 @@ pub struct LinkStatus {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Exposure {
     pub datacenter: String,
-    /// Its acknowledged writes that no other datacenter has completely.
+    /// The number of acknowledged writes that no other datacenter has received completely.
     pub writes_without_copy: u64,
     pub missing: Vec<MissingBytes>,
     /// Bytes whose replica code requires no copy in another datacenter.
     pub unmirrored_bytes: u64,
-    /// Writes and bytes that belong to datacenters that lost their disks. This datacenter has the only copy of them
-    /// until those datacenters are rebuilt.
+    /// When another datacenter has lost its disks, this datacenter may have the only copy of some of the lost data
+    /// until the rebuild is complete. These two fields count the writes and the bytes of such data.
     #[serde(default)]
     pub returning_writes: u64,
     #[serde(default)]
     pub returning_bytes: u64,
-    /// The unreachable datacenters. The figures assume that they still have the copies that they last reported.
+    /// The unreachable datacenters. The figures assume that each of these datacenters still has the copies that it last
+    /// reported.
     #[serde(default)]
     pub assumed_copies: Vec<String>,
     /// The datacenter's report is outdated. Writes that it has acknowledged since that report are not counted.
     pub stale: bool,
 }
 
-/// Bytes of one datacenter that another has to mirror and does not have yet.
+/// The bytes that `datacenter` has to mirror from another datacenter, but has not received yet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MissingBytes {
     pub datacenter: String,
@@ -226,7 +229,7 @@ impl Reachability {
     }
 }
 
-/// Requests another datacenter's report and keeps it; false when it does not respond in time.
+/// Requests and caches another datacenter's report. Returns false if the datacenter does not respond in time.
 async fn request_report(inner: &Inner, source: &Source, deadline: Duration) -> bool {
     let mut client = source.client();
     let request = StatusRequest { caller: inner.config.local.caller(), node_only: false, age_ms_max: 0 };
@@ -240,8 +243,8 @@ async fn request_report(inner: &Inner, source: &Source, deadline: Duration) -> b
     })
 }
 
-/// Periodically requests and caches the report of another datacenter, so that its last state is known when it is slow
-/// or fails.
+/// Periodically requests and caches the report of another datacenter, so that a recent report is available when that
+/// datacenter is slow or fails.
 pub(crate) async fn follow_reports(inner: Arc<Inner>, source: Arc<Source>) {
     loop {
         request_report(&inner, &source, REPORT_DEADLINE).await;
@@ -256,7 +259,7 @@ fn lasts_ms(bytes: u64, age_ms: u64, retain_bytes: u64) -> Option<u64> {
     Some(u64::try_from(lasts).unwrap_or(u64::MAX))
 }
 
-/// A datacenter's report as this node has it.
+/// The latest report that this node has from a datacenter.
 struct Reported {
     reply: StatusReply,
     reachability: Reachability,
@@ -283,8 +286,8 @@ impl Replication {
         self.screen(&reports)
     }
 
-    /// The names of the datacenters in which no node responds to this node. It uses the known state, and sends no
-    /// request.
+    /// The names of the datacenters in which no node responds to this node. The result is based on earlier calls; no
+    /// request is sent.
     pub fn unreachable_datacenters(&self) -> Vec<String> {
         let sources = self.inner.sources.all();
         sources.iter().filter(|source| source.is_silent()).map(|source| source.peer.name.to_string()).collect()

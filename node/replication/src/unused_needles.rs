@@ -1,20 +1,21 @@
-//! Finds and deletes the needles of failed writes: bytes that are durable in volumes of this datacenter, and that no
-//! row will ever refer to, because the client or a node failed before the object was committed. Also deletes expired
-//! blobs.
+//! Finds and deletes the needles of failed writes. If the client or a node fails before an object is committed, the
+//! object's needles may already be durable in a volume of this datacenter. No row will ever refer to these needles.
+//! This module also deletes expired blobs.
 //!
 //! The leader of each partition periodically raises the partition's *horizon*, a timestamp. The partition refuses new
 //! references to needles that are stamped at or below its horizon. Each node then searches the volumes of which it is
-//! the primary. A needle that is older than the horizons of all partitions and is unreferenced will never be referenced
-//! (horizon-before-sweep). Blobs are never referenced by a row, so they must not be mistaken for failed writes. They
-//! are recognised by the header at the start of their needle.
+//! the primary. If an unreferenced needle is older than the horizons of all partitions, no row can refer to it any more
+//! (horizon-before-sweep). Blobs are also unreferenced, but they are not failed writes. The search recognises a blob by
+//! the header at the start of its needle.
 //!
-//! No index leads from a needle to its row, so a search reads the object rows of all partitions. It covers only volumes
-//! that may contain such needles (`Replicas::with_unknown_writes`): if no write fails, there is only one search after
-//! each start of the node.
+//! No index leads from a needle to its row, so a search reads the object rows of all partitions. A search covers only
+//! volumes that may contain needles of failed writes (`Replicas::with_unknown_writes`). If no write fails, there is
+//! only one search after each start of the node.
 //!
-//! Invariants: a partition's horizon is read from the same view as its references; only the datacenter that owns a
-//! volume decides, and all copies apply its deletes (`delete_sets`); a datacenter whose disks went back in time deletes
-//! nothing, because others may have rows that it has lost (rollback-detected).
+//! Invariants: the horizon and the references of a partition are read from the same view. Only the datacenter that owns
+//! a volume decides which needles are unused, and all copies of the volume apply these deletes (`delete_sets`). A
+//! datacenter whose disks were restored from an older copy deletes nothing. It may have lost rows that other
+//! datacenters still have (rollback-detected).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,11 +38,13 @@ const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3600);
 /// The lower bound of `write_max`. It is far above the offsets between clocks.
 const WRITE_MIN: Duration = Duration::from_secs(5);
-/// Needles of the volumes that are searched in one scan of all rows; each takes eight bytes of memory.
+/// One scan of all rows serves several volumes. This is the limit on the total number of needles in those volumes. Each
+/// needle takes eight bytes of memory.
 const NEEDLES_IN_PASS_MAX: u64 = 8 << 20;
-/// The search sleeps for this many times as long as each step took, because clients need the disk too.
+/// After each step, the search sleeps for the duration of the step multiplied by this factor, because clients need the
+/// disk too.
 const REST_FACTOR: u32 = 4;
-/// How long an expired blob is kept, for nodes whose clocks are behind.
+/// How long a blob is kept after it has expired. The delay allows for nodes whose clocks are behind.
 const EXPIRED_MS_MIN: u64 = 10_000;
 
 /// How far a volume was searched.
@@ -49,11 +52,11 @@ const EXPIRED_MS_MIN: u64 = 10_000;
 struct Searched {
     /// Every needle before this offset is referenced by a row, is a blob, or is deleted.
     through: u64,
-    /// When the first of these blobs expires.
+    /// The earliest expiry time of the blobs before the offset `through`.
     expires_unix_ms: u64,
 }
 
-/// The needles of some volumes that rows refer to.
+/// For each searched volume, the needles that rows refer to.
 type Used = BTreeMap<VolumeId, Vec<NeedleKey>>;
 
 struct Search {
@@ -63,8 +66,8 @@ struct Search {
     searched: BTreeMap<VolumeId, Searched>,
     /// For each volume that may have unused needles, the offset up to which it must be searched.
     unsearched: BTreeMap<VolumeId, u64>,
-    /// The volumes that, in the last round, had writes with an unknown outcome. The next round records their length in
-    /// `unsearched` again, because such a write may have appended its bytes between the two rounds.
+    /// The volumes for which the last round found writes with an unknown outcome. The next round records their length
+    /// in `unsearched` again, because such a write may have appended its bytes between the two rounds.
     noted_before: Vec<VolumeId>,
     /// When the last scan of the rows began. The next scan is delayed until the needles written before this time are
     /// below the horizon.
@@ -177,7 +180,7 @@ impl Search {
         due.map(|state| (state.header.volume, state.needles)).collect()
     }
 
-    /// The needles of these volumes that some partition refers to, and the lowest horizon.
+    /// Returns the lowest horizon of all partitions, and the referenced needles in `volumes`.
     async fn used(&self, volumes: &[VolumeId]) -> Result<(Timestamp, Used), String> {
         let meta = &self.replication.inner.meta;
         let (mut horizon, mut greatest, mut closed) = (Timestamp::MAX, Timestamp::ZERO, Timestamp::MAX);
@@ -193,12 +196,12 @@ impl Search {
             (horizon, used) = (horizon.min(of_partition), found);
         }
         // The views are taken at different times, so an object that was renamed during the scan may be missing from the
-        // view of its new partition. Its old partition keeps a `MovedRow` that lists its needles, but only until the
-        // horizon passes the rename (one-owner-after-a-move). Such a rename is later than the closed timestamp of the
-        // oldest view. If any horizon is also later than that timestamp, the scan may have missed needles that are in
-        // use, so abort.
+        // view of its new partition. The old partition keeps a `MovedRow` that lists the object's needles, but only
+        // until the horizon passes the time of the rename (one-owner-after-a-move). Such a rename is later than
+        // `closed`, the closed timestamp of the oldest view. If any horizon is also later than `closed`, the `MovedRow`
+        // may already be gone. The scan may then have missed needles that are in use, so abort.
         if greatest > closed {
-            return Err("the rows were read for longer than a write may take".to_owned());
+            return Err("the scan of the rows took longer than the time limit of a write".to_owned());
         }
         for keys in used.values_mut() {
             keys.sort_unstable();
@@ -208,8 +211,8 @@ impl Search {
 
     async fn search(&mut self, volume: VolumeId, horizon: Timestamp, known: Vec<NeedleKey>) -> Result<(), String> {
         let inner = &self.replication.inner;
-        // Do not search while the clock is untrusted. Blobs expire by it, so a wrong clock would delete blobs that must
-        // still be readable.
+        // Do not search while the clock is untrusted. The clock determines which blobs have expired, so with a wrong
+        // clock the search could delete blobs that must still be readable.
         if let Some(refusal) = inner.clock.refusal() {
             return Err(in_words(refusal));
         }
@@ -250,7 +253,7 @@ impl Search {
         }
         if count > 0 {
             inner.reclaim.deleted_unused(bytes);
-            tracing::info!(%volume, needles = count, bytes, "deleted what failed writes and expired blobs had left");
+            tracing::info!(%volume, needles = count, bytes, "deleted the needles of failed writes and expired blobs");
         }
         if self.unsearched.get(&volume).is_some_and(|end| searched.through >= *end) {
             self.unsearched.remove(&volume);

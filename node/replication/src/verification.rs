@@ -48,7 +48,7 @@ pub struct NodeVerification {
     /// Bytes that were read in the current round, and the round's total.
     pub round_bytes: u64,
     pub round_bytes_total: u64,
-    /// The time since the least recently verified data was read.
+    /// The age of the oldest verification: all data on the node was read within this time.
     pub oldest_seconds: u64,
     /// Since the node started: bytes read, and damaged ranges found and repaired.
     pub verified_bytes: u64,
@@ -86,7 +86,7 @@ pub struct DamageListing {
     /// The needle at this offset, written as its fid without the cookie, such as `769,01a3`. `None` if the needle is
     /// unknown.
     pub needle: Option<String>,
-    /// The object that it belongs to, if it was found.
+    /// The object that the needle belongs to, if that object was found.
     pub bucket: Option<String>,
     pub key: Option<String>,
 }
@@ -99,7 +99,7 @@ pub struct VerificationRun {
     pub volume: Option<u32>,
     pub bytes: u64,
     pub bytes_total: u64,
-    /// Damaged ranges and files that were found, and those that were repaired meanwhile.
+    /// How many damaged ranges and files were found, and how many were repaired during this run.
     pub damaged: u64,
     pub repaired: u64,
     pub seconds: u64,
@@ -185,7 +185,7 @@ impl Inner {
         let ranges = damaged.iter().flat_map(|status| status.damaged.iter().map(move |range| (status, range)));
         let nodes = self.control.nodes();
         let own = nodes.iter().find(|node| node.id == self.config.local.node);
-        // Some files that could not be opened may have been copied again since the start.
+        // Some files that could not be opened may have been copied again since the node started.
         let is_open = |file: &str| {
             let volume = file.split('-').next().and_then(|id| VolumeId::from_raw(id.parse().ok()?).ok());
             volume.is_some_and(|volume| self.volumes.role(volume).is_some())
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_requested_verification_is_started_once_until_it_ends() {
+    fn a_running_verification_is_not_started_again() {
         let state = VerificationState::default();
         let runs = || state.shared.lock().runs.len();
         state.start(None);

@@ -3,10 +3,10 @@
 //!
 //! `VerifyRound` selects what is read next; `VolumeCheck` reads it. Damage is repaired at once. A replica is repaired
 //! from other replicas or from mirrors. A mirror is repaired from its source or from other mirrors. If no copy can
-//! repair the damage, it is listed with the affected object, and the repair is retried later.
+//! repair the damage, the worker reports the damage and the affected object, and retries the repair later.
 //!
-//! Invariants: the worker sleeps for `REST_FACTOR` times as long as each read took, so that clients have priority on a
-//! busy disk; its position is stored, so that the round continues after a restart.
+//! Invariants: after each read, the worker sleeps for `REST_FACTOR` times the duration of the read, so that clients
+//! have priority on a busy disk. The worker's position is stored, so that the round continues after a restart.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,14 +25,16 @@ use crate::driver::{Inner, Replication};
 use crate::mirror_repair::repair_mirror;
 use crate::verification::{VerificationRun, fid_prefix};
 
-/// The longest time that the worker sleeps before it checks whether a step is due or a read has found damage.
+/// The longest time that the worker sleeps between two checks for work. There is work if a step is due, or if a read
+/// has found damage.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Bytes that are read in one step.
 const STEP_SIZE: u64 = 4 << 20;
-/// The pause after a read, as a multiple of the read's duration. A requested verification pauses less.
+/// The pause after a read, as a multiple of the read's duration. A verification that an operator requested has shorter
+/// pauses.
 const REST_FACTOR: u32 = 4;
 const REST_FACTOR_REQUESTED: u32 = 1;
-/// The position is stored this often. What was read since then is read again after a restart.
+/// How often the position is stored. After a restart, the bytes after the stored position are read again.
 const STORE_INTERVAL: Duration = Duration::from_secs(60);
 /// The time until a repair is retried, if no copy could repair the damage.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -89,7 +91,7 @@ impl Replication {
             Ok(Ok(Ok(round))) if round.began_ms <= now_ms => round,
             Ok(Err(error)) if error.is_not_found() => VerifyRound::new(now_ms),
             unreadable => {
-                tracing::warn!(?unreadable, "the position of verification is not known: it starts again");
+                tracing::warn!(?unreadable, "the verification position is unknown: starting a new round");
                 VerifyRound::new(now_ms)
             }
         };
@@ -283,8 +285,8 @@ impl Worker {
         }
     }
 
-    /// Logs damage that no copy could repair, with the objects that it belongs to, and makes the list of damage
-    /// durable.
+    /// Logs the damaged ranges that could not be repaired from any copy, and the affected objects. Also stores the list
+    /// of these ranges on disk.
     async fn report(&self, volume: VolumeId, damaged: &[DamagedRange]) {
         if let Err(error) = self.inner.volumes.record_damage(volume).await {
             tracing::warn!(%volume, %error, "a restart will not know of the damage in this volume");

@@ -2,12 +2,12 @@
 //! acknowledged so far.
 //!
 //! An *origin* is a datacenter whose writes are awaited. Each origin determines its own "now". It takes a new timestamp
-//! and closes its partitions, its volumes and its volume registry at that timestamp, which means that every later write
-//! gets a greater one. The timestamp therefore covers every write that the origin has acknowledged so far. The caller
-//! can also pass the causal token of a client session instead of "now". Nothing is closed then, because the token
-//! already contains a timestamp for each origin. If a datacenter is both an origin and a destination, it does not wait
-//! for its own writes. The wait fails if an origin or a destination does not respond for `SILENCE_MAX`. Use `from` to
-//! exclude an unreachable origin.
+//! and closes its partitions, its volumes and its volume registry at that timestamp. Closing guarantees that every
+//! later write gets a greater timestamp. The closed timestamp therefore covers every write that the origin has
+//! acknowledged so far. The caller can also pass the causal token of a client session instead of "now". Nothing is
+//! closed then, because the token already contains a timestamp for each origin. If a datacenter is both an origin and a
+//! destination, it does not wait for its own writes. The wait fails if an origin or a destination does not respond for
+//! `SILENCE_MAX`. Use `from` to exclude an unreachable origin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,12 +28,12 @@ use crate::service::await_watermark;
 /// The longest wait within one request to a destination. A longer wait sends several requests.
 const AWAIT_CALL_MAX: Duration = Duration::from_secs(20);
 
-/// Extra time after the timeout of a request, in which the destination can still report why it is behind. If no
-/// response arrives by then, the destination is reported as not responding.
+/// Extra time that is added to the timeout of a request, so that the destination can still report why it is behind. If
+/// no response arrives by then, the destination is reported as not responding.
 const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
-/// How long requests to a datacenter may fail before a wait is abandoned. This is longer than an election or the
-/// detection of a dead connection takes, even on a busy machine.
+/// How long requests to a datacenter may fail before a wait is abandoned. This leaves enough time to elect a leader or
+/// to detect a dead connection, even on a busy machine.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The pause before the next request to a datacenter that did not respond to the last one.

@@ -1,8 +1,8 @@
 //! A write freeze blocks writes to a bucket while the bucket is deleted or its home moves. This module converts write
 //! freezes to and from their wire messages (freeze-bucket-everywhere, home-takes-all-writes).
 //!
-//! Invariant: if the outcome in a response is missing or has an unknown value, it is read as `Undecided`, which keeps
-//! the write freeze. So no write freeze is lifted because of an unreadable response.
+//! Invariant: a missing or unknown outcome in a response is read as `Undecided`, which keeps the write freeze. So no
+//! write freeze is lifted because of an unreadable response.
 
 use meridian_index::{BucketHome, WriteFreezeOutcome};
 use meridian_object::WriteFreezeStep;

@@ -1,11 +1,11 @@
-//! Delays the response to a write that was forwarded to another datacenter until this datacenter has applied the write
-//! too. The client can then read its own write here (read-your-write-anywhere).
+//! Delays the response to a write that was forwarded to another datacenter. The response is sent when this datacenter
+//! has applied the write too. The client can then read its own write here (read-your-write-anywhere).
 //!
-//! Invariants: A write counts as applied once this node's replica of its partition has applied it. If this node has no
-//! replica of the partition, the leader's replica is checked instead. Operations inside a datacenter are linearizable
-//! (promise 2 in docs/rules.md), so later reads on any of its nodes then see the write. The wait ends early if
-//! `session_wait` has passed or if the partition's replication stream has stopped. In both cases the write still
-//! succeeds, and its causal token lets later requests wait for it.
+//! Invariants: A write counts as applied once the local replica of the write's partition has applied it. If this node
+//! has no replica of the partition, the leader's replica is checked instead. Operations inside a datacenter are
+//! linearizable (promise 2 in docs/rules.md), so later reads on any node of this datacenter see the write. The wait
+//! ends early if `session_wait` has passed or if the partition's replication stream has stopped. In both cases the
+//! write still succeeds, and later requests can use its causal token to wait for the write.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ use crate::sources::Source;
 /// `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How often a wait checks whether the stream has stopped. A stopped stream applies nothing, so it never wakes the
-/// wait.
+/// How often a waiting request checks whether the stream has stopped. The request is otherwise woken only when entries
+/// are applied, and a stopped stream applies none.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Replication {
@@ -51,7 +51,7 @@ impl Replication {
         }
     }
 
-    /// Waits for everything that `origin` has acknowledged until now.
+    /// Waits until this datacenter has applied every write that `origin` has acknowledged so far.
     async fn is_everything_applied(&self, origin: DatacenterId, until: Instant) -> bool {
         let Ok(now) = self.now_at(origin, &self.name_of(origin), until).await else { return false };
         let left = until.saturating_duration_since(Instant::now());
@@ -59,7 +59,7 @@ impl Replication {
     }
 }
 
-/// Returns true once a partition has applied everything of `origin` up to `stamp`, and false if the partition's stream
+/// Returns true once a partition has applied the log of `origin` up to `stamp`. Returns false if the partition's stream
 /// has stopped or `origin` is no longer a member.
 async fn is_applied(inner: &Inner, origin: DatacenterId, partition: PartitionId, stamp: Timestamp) -> bool {
     let mut advanced = inner.meta.advanced();
@@ -98,8 +98,8 @@ fn has_reached(view: &dyn KvRead, origin: DatacenterId, stamp: Timestamp) -> Res
     Ok(last.is_some_and(|last| last.timestamp >= stamp))
 }
 
-/// Whether the stream of a partition has stopped at an entry that can't be applied (state `Held`). It resumes only
-/// after an operator intervenes or the metadata is copied in full.
+/// Whether the stream of a partition has stopped at an entry that can't be applied (state `Held`). The stream resumes
+/// only after an operator's intervention or a full copy of the metadata.
 fn is_stopped(source: &Source, partition: PartitionId) -> bool {
     matches!(source.facts.lock().streams.get(&partition), Some(StreamState::Held { .. }))
 }

@@ -1,6 +1,6 @@
 //! The admin interface. This module authenticates admin requests and handles many of them. Responses are JSON.
 //!
-//! Invariants: every admin request carries a SigV4 signature (service `meridian`) of an access key with the admin
+//! Invariants: every admin request is signed with SigV4 (service `meridian`), using an access key that has the admin
 //! policy; an error response does not reveal which access keys exist, nor which check failed.
 
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub struct Readiness {
     pub missing: Vec<String>,
 }
 
-/// The state and the operations of a node that the `meridian` binary provides to this gateway.
+/// Gives this gateway access to the state and the operations of the node. The `meridian` binary implements it.
 #[async_trait]
 pub trait NodeView: Send + Sync + 'static {
     fn readiness(&self) -> Readiness;
@@ -61,8 +61,8 @@ pub trait NodeView: Send + Sync + 'static {
     async fn status(&self) -> Value;
     /// The versions of the cluster's secrets, and which nodes have them.
     async fn secrets(&self) -> SecretsListing;
-    /// Performs one step of a rotation. The report is encrypted with the secret key of the administrator who sent the
-    /// request.
+    /// Performs one step of a rotation of the cluster's secrets. The report is encrypted with the secret key of the
+    /// administrator who sent the request.
     ///
     /// # Errors
     /// A message that explains why the step is refused.
@@ -376,8 +376,8 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
 }
 
 /// Reads the body of a request that is not authenticated yet. Its signature can be verified only when the body is
-/// complete. Until then the request occupies one of a few slots, which limits the memory that anonymous clients can
-/// use.
+/// complete. Until then the request occupies a slot. The number of slots is small, which limits the memory that
+/// anonymous clients can use.
 async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Response>> {
     let slow_down = || Box::new(TooMany.response());
     let (place, eviction) = places.enter().ok_or_else(slow_down)?;
@@ -402,7 +402,7 @@ async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Respo
     }
 }
 
-/// The access key that signed the request, and its secret.
+/// Verifies the signature. Returns the access key that signed the request, and the matching secret key.
 async fn verified(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<(String, SecretKey), VerifyError> {
     let claim = Claim::parse(parts)?;
     let secret = state.keys.secret_of(claim.access_key()).await.ok_or(VerifyError::Mismatch)?;

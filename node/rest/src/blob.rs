@@ -1,5 +1,5 @@
-//! The blob API: clients obtain fids (file ids: volume, needle key and a random cookie), and write, read and delete
-//! blobs by URL.
+//! The blob API: clients obtain file ids (fids), and then write, read and delete blobs by URL. A fid consists of a
+//! volume id, a needle key and a random cookie.
 //!
 //! ```text
 //! GET POST              /dir/assign    ?count= &collection= &replication= &ttl= &dataCenter= &rack= &dataNode=
@@ -10,8 +10,9 @@
 //! GET HEAD POST PUT DELETE   /3,01637037d6  /3,01637037d6_1  /3,01637037d6.jpg  /3/01637037d6  /3/01637037d6/name.jpg
 //! ```
 //!
-//! Every response except a blob is JSON, indented with `?pretty=y`. A read needs no credentials, because the random
-//! cookie makes the fid impossible to guess. The module `authority` describes the credentials that a write needs.
+//! Every response except a blob is JSON. The parameter `?pretty=y` requests indented JSON. A read needs no credentials,
+//! because the random cookie makes the fid impossible to guess. The module `authority` describes the credentials that a
+//! write needs.
 
 mod address;
 mod assign;

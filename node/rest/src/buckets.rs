@@ -52,7 +52,8 @@ pub struct BucketInfo {
     pub max_loss: Option<LossBudgetInfo>,
 }
 
-/// The loss budget of a bucket: the time span of its newest writes that may be lost if their datacenter is destroyed.
+/// The loss budget of a bucket. If a datacenter is destroyed, only the writes that it accepted within the last
+/// `max_loss_ms` may be lost.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LossBudgetInfo {

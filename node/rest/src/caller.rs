@@ -1,6 +1,6 @@
 //! Tracks which access key signed a request to the REST port. The access key is known once the signature is verified.
-//! The request then takes one slot of that access key's limit on concurrent requests. The access key is stored in the
-//! request's extensions, and written to the access log.
+//! Each access key has a limited number of slots for concurrent requests, and the request then takes one slot. The
+//! access key is stored in the request's extensions, and written to the access log.
 //!
 //! Invariant: a request acquires one slot after its signature was verified, and releases it when the response body
 //! ends.
@@ -60,8 +60,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Records that the signature or token of a request was verified. From then on its connection is not closed to make
-    /// room for new connections.
+    /// Records that the signature or token of a request was verified. From then on, the listener does not evict the
+    /// request's connection when it needs room for new connections.
     ///
     /// # Errors
     /// `TooMany`.

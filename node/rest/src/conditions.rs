@@ -51,7 +51,7 @@ fn etag_match<'a>(values: impl Iterator<Item = &'a str>) -> Option<EtagMatch> {
         if etag == "*" {
             return Some(EtagMatch::Any);
         }
-        // Meridian sends only strong ETags, but a proxy may have marked one as weak. The prefix `W/` is therefore
+        // Meridian sends only strong ETags, but a proxy may have marked an ETag as weak. The prefix `W/` is therefore
         // ignored.
         let etag = etag.strip_prefix("W/").unwrap_or(etag);
         etags.push(etag.trim_matches('"').to_owned());

@@ -6,10 +6,10 @@
 //! ```
 //!
 //! The console signs its requests in the browser, so the server keeps no session that a foreign page could abuse.
-//! S3 is served below `/ui/s3`, because a browser lets a page read only responses of its own origin (ADR 0189).
+//! S3 is served below `/ui/s3`, because a browser lets a page read only same-origin responses (ADR 0189).
 //!
-//! Invariants: the pages load nothing from elsewhere; an object that a client has stored, such as an HTML file, never
-//! runs scripts in the console's origin (`isolate`).
+//! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
+//! console's origin (`isolate`).
 
 use std::sync::Arc;
 
@@ -41,8 +41,8 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The Content Security Policy of objects that clients have stored. They may run scripts, but only in a sandbox with
-/// its own origin.
+/// The Content Security Policy of objects that clients have stored. These objects may run scripts, but only in a
+/// sandbox that has a separate origin.
 const DOCUMENT_POLICY: &str = "sandbox allow-downloads allow-forms allow-modals allow-popups allow-scripts";
 
 /// Media types that run no scripts in a browser.
@@ -92,7 +92,7 @@ pub(crate) fn routes() -> Router {
 async fn file(Path(file): Path<String>) -> Response {
     match ASSETS.iter().find(|asset| asset.name == file) {
         Some(asset) => asset.response(),
-        None => refuse(StatusCode::NOT_FOUND, "the console has no such file; it begins at /ui"),
+        None => refuse(StatusCode::NOT_FOUND, "the console has no such file; its start page is /ui"),
     }
 }
 
@@ -126,8 +126,9 @@ pub(crate) fn uri_for_s3(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Puts a response into a sandbox with its own origin if its media type can run scripts. Otherwise a stored object,
-/// such as an HTML file, could use the credentials that a console in the same browser has in memory.
+/// If the media type of a response can run scripts, puts the response into a sandbox that has a separate origin. The
+/// console keeps credentials in the browser's memory. Without the sandbox, a stored object such as an HTML file could
+/// use these credentials.
 pub(crate) fn isolate(response: &mut Response) {
     let media_type = response.headers().get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     let is_passive = PASSIVE_TYPES.iter().any(|passive| {
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn s3_requests_lose_the_prefix_that_their_signature_does_not_cover() {
+    fn the_unsigned_prefix_is_removed_from_s3_requests() {
         let rewritten = |uri: &str| uri_for_s3(&uri.parse().unwrap()).map(|uri| uri.to_string());
         assert_eq!(
             rewritten("/ui/s3/photos/a%20b?versions&prefix=x%2F").unwrap(),

@@ -6,8 +6,8 @@
 //! POST /admin/v1/drill/writes      {"after": [[0, 0, 17]], "through": T}: lists this datacenter's writes
 //! ```
 //!
-//! `after` holds log positions, each as `[partition, incarnation, sequence]`. A write is listed if it follows the
-//! position of its partition and is stamped at or below the timestamp `through`.
+//! `after` holds log positions, each as `[partition, incarnation, sequence]`. A write is listed if two conditions hold:
+//! it comes after the position given for its partition, and its stamp is at or below the timestamp `through`.
 
 use axum::body::Bytes;
 use axum::extract::{Query, State};

@@ -1,4 +1,5 @@
-//! The file API: objects in buckets as files in directories. They are the same objects that S3 clients see.
+//! The file API presents the objects of a bucket as files in directories. These are the same objects that S3 clients
+//! see.
 //!
 //! ```text
 //! GET              /buckets                        the buckets
@@ -14,7 +15,7 @@
 //! deletes the file's tags instead of its content.
 //!
 //! The path below `/buckets/B/` is the object key. A directory is a common prefix that ends with a slash. A directory
-//! exists as long as some object key begins with its prefix. A PUT of a directory creates a marker object: an empty
+//! exists as long as some object key begins with that prefix. A PUT of a directory creates a marker object: an empty
 //! object with the prefix as its key. Every request must be signed (service `meridian`) by an access key with the admin
 //! policy.
 //!

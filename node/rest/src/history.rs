@@ -1,7 +1,8 @@
 //! The recent history of replication for the console's plots: the last hour at a fine resolution, and the last week at
-//! a coarse one.
+//! a coarse resolution.
 //!
-//! The history is kept in memory and is lost when the process restarts. Prometheus keeps it longer (docs/monitoring).
+//! The history is kept in memory and is lost when the process restarts. For a longer history, use Prometheus
+//! (docs/monitoring).
 //!
 //! Invariants: the memory is bounded by `LINKS_MAX` and the lengths of both series; a coarse point is the worst state
 //! of its interval, so that a short outage stays visible.
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_outage_stays_visible_in_the_week() {
+    fn a_short_outage_stays_visible_in_the_weekly_series() {
         let history = History::default();
         let begin = COARSE.interval_ms * 1000;
         for step in 0..120 {
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_points_of_present_links_are_kept() {
+    fn old_points_and_removed_links_are_dropped() {
         let history = History::default();
         for step in 0..2000 {
             history.record(step * COARSE.interval_ms, &[link(None, step)]);

@@ -1,5 +1,5 @@
-//! The REST gateway of a node: health checks, metrics, the admin interface for `meridian`'s own commands, blobs and
-//! files.
+//! The REST gateway of a node: health checks, metrics, blobs, files, and the admin interface that the `meridian`
+//! commands use.
 //!
 //! ```text
 //! GET  /healthz                        200 while the process runs
@@ -28,9 +28,9 @@
 //! /dav/BUCKET/PATH                      WebDAV: see `webdav`                              Basic
 //! ```
 //!
-//! The gateway makes no decisions. It reports figures from `meridian-replication`, and from `meridian-meta` and
-//! `meridian-control` through the `NodeView` that the binary provides. An error response is JSON of the form
-//! `{"error": "..."}`, and its message says what to do next.
+//! The gateway makes no decisions. It reports figures from `meridian-replication`, `meridian-meta` and
+//! `meridian-control`. It reads the last two crates through a `NodeView`, which the binary provides. An error response
+//! is JSON of the form `{"error": "..."}`, and its message says what to do next.
 
 mod admin;
 mod blob;

@@ -12,7 +12,8 @@ use parking_lot::{Mutex, RwLock};
 const LATENCY_BUCKETS_SECONDS: [f64; 14] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
 
-/// The HELP texts. Every metric of a node has one; tests/clients/test_operators.py compares them with a scrape.
+/// The HELP texts. Every metric must have a HELP text. tests/clients/test_operators.py checks this against the output
+/// of `/metrics`.
 const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_requests_total", "Requests, by gateway, operation and status."),
     ("meridian_request_duration_seconds", "Time until the response header was sent, by gateway and operation."),
@@ -21,8 +22,8 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_connections_refused_total", "Connections refused because their port was at its limit."),
     ("meridian_tls_handshakes_total", "TLS handshakes, by port and outcome."),
     ("meridian_tls_reloads_total", "Changed certificates that were loaded (ok) or were invalid (failed)."),
-    ("meridian_certificate_expiry_seconds", "When this node's certificate for other nodes expires, as Unix time."),
-    ("meridian_requests_over_key_limit_total", "Requests refused because their access key had too many at once."),
+    ("meridian_certificate_expiry_seconds", "Unix time when this node's certificate for node-to-node TLS expires."),
+    ("meridian_requests_over_key_limit_total", "Requests refused by the concurrency limit of their access key."),
     ("meridian_unauthenticated_requests_evicted_total", "Unauthenticated requests ended to make room for newer ones."),
     ("meridian_access_log_lines_total", "Access log lines, by outcome (written or dropped)."),
     ("meridian_replication_visible_lag_seconds", "Metadata lag of this datacenter behind each source (W_meta)."),
@@ -34,33 +35,33 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_replication_log_bytes", "Estimated size of the replication log kept for other datacenters."),
     (
         "meridian_replication_backpressure_seconds",
-        "Delay of each chunk because a reachable destination does not keep up.",
+        "Delay added to each written chunk because a reachable destination datacenter replicates too slowly.",
     ),
     ("meridian_clock_offset_seconds", "Clock of a source minus the clock of this node."),
     ("meridian_stable_age_seconds", "Age of the newest state that every datacenter has."),
     ("meridian_reclaim_waiting", "Overwritten and deleted versions and parts that wait for reclaim."),
     ("meridian_reclaim_waiting_bytes", "Bytes of the versions and parts that wait for reclaim."),
-    ("meridian_reclaimed_total", "Versions and parts reclaimed since the start."),
-    ("meridian_unused_bytes_total", "Bytes of failed writes and expired blobs deleted since the start."),
+    ("meridian_reclaimed_total", "Versions and parts reclaimed since the node started."),
+    ("meridian_unused_bytes_total", "Bytes of failed writes and expired blobs deleted since the node started."),
     ("meridian_tombstones", "Tombstones kept until every datacenter has them."),
     ("meridian_conflicts", "Recorded writes that lost to a concurrent one, in partitions that this node leads."),
     ("meridian_proxied_reads_total", "Reads forwarded to other nodes or datacenters, by outcome."),
     (
         "meridian_loss_budget_writes_total",
-        "Writes that a loss budget delayed (waited), refused, or did not cover (uncovered).",
+        "Writes affected by a loss budget, by event: waited, refused, or uncovered (acknowledged over the budget).",
     ),
     ("meridian_volumes", "Volumes on this node, by role."),
     ("meridian_volume_bytes", "Committed bytes of the volumes on this node, by role."),
-    ("meridian_volume_live_bytes", "Bytes of the volumes on this node that are not deleted, by role."),
+    ("meridian_volume_live_bytes", "Bytes of live (not deleted) data in the volumes on this node, by role."),
     ("meridian_volume_occupied_bytes", "Bytes that the volumes on this node occupy on the disk, by role."),
-    ("meridian_volume_index_bytes", "Memory that the indexes of the volumes on this node take."),
+    ("meridian_volume_index_bytes", "Memory used by the indexes of the volumes on this node."),
     ("meridian_verified_bytes_total", "Bytes of volumes that were read again to find damage."),
     ("meridian_verification_damaged_total", "Damaged ranges and files that verification has found."),
     ("meridian_verification_repaired_total", "Damaged ranges and files that were repaired from other copies."),
     ("meridian_damaged_ranges", "Damaged ranges on this node that no copy could repair yet."),
     ("meridian_verification_oldest_seconds", "Time since the least recently verified data was read."),
     ("meridian_rebuild", "1 while this datacenter is being rebuilt after the loss of all its disks, else 0."),
-    ("meridian_rebuild_missing_bytes", "Bytes of this datacenter's volumes that are not back yet."),
+    ("meridian_rebuild_missing_bytes", "Bytes of this datacenter's volumes that are not recovered yet."),
     ("meridian_compared_rows_total", "Rows of this node that were compared with other datacenters."),
     ("meridian_compared_needles_total", "Needles of mirrors on this node that were compared with their sources."),
     ("meridian_comparison_found_total", "Differences from other datacenters that were found."),
@@ -69,7 +70,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_comparison_age_seconds", "Time since everything on this node was last compared with other datacenters."),
     ("meridian_disk_free_bytes", "Free space on the disk of this node's data."),
     ("meridian_disk_size_bytes", "Size of the disk of this node's data."),
-    ("meridian_bucket_quota_bytes", "The most that a bucket may store, for buckets with a quota."),
+    ("meridian_bucket_quota_bytes", "Quota of a bucket in bytes, for buckets that have a quota."),
     ("meridian_bucket_bytes", "Bytes that a bucket stores, by kind, in partitions that this node leads."),
     ("meridian_bucket_objects", "Objects that a bucket stores, by kind, in partitions that this node leads."),
     ("meridian_disk_full", "What a full disk prevents: 0 nothing, 1 new object data, 2 all but deletes, 3 all writes."),
@@ -78,7 +79,7 @@ const DESCRIPTIONS: &[(&str, &str)] = &[
     ("meridian_lifecycle_actions_total", "Actions of the lifecycle worker, by action."),
     ("meridian_events_accepted_total", "Events that webhooks have accepted, by webhook."),
     ("meridian_events_refused_total", "Events left out because their receiver refused them, by webhook."),
-    ("meridian_events_missed_total", "Log entries removed before a webhook that was far behind could receive them."),
+    ("meridian_events_missed_total", "Log entries that were removed before a lagging webhook could receive them."),
     ("meridian_events_failed_requests_total", "Requests to webhooks that were not accepted, by webhook."),
     ("meridian_events_lag_seconds", "Age of the oldest event that a webhook has not accepted, by webhook."),
     ("meridian_build_info", "Always 1, with the version and the commit as labels."),
@@ -106,11 +107,12 @@ impl RequestKind {
 pub struct NodeMetrics {
     recorder: PrometheusRecorder,
     handle: PrometheusHandle,
-    /// A cache of metric handles, by gateway and status, then by operation. There are about a hundred operations. The
-    /// cache avoids a lookup in the recorder, which would double the time of a small request.
+    /// A cache of metric handles, by gateway and status, then by operation. There are about a hundred operations.
+    /// Without the cache, each request would need a lookup in the recorder. That lookup would double the time of a
+    /// small request.
     requests: RwLock<BTreeMap<(RequestKind, u16), BTreeMap<String, RequestMetrics>>>,
-    /// The rendered text of the gauges whose series can disappear. They bypass the recorder, which would keep every
-    /// series forever.
+    /// The rendered text of the gauges whose series can disappear. These gauges bypass the recorder, because the
+    /// recorder would keep every series forever.
     replaced: Mutex<BTreeMap<&'static str, String>>,
 }
 
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_series_are_gone() {
+    fn replacing_a_gauge_removes_its_old_series() {
         let metrics = NodeMetrics::new();
         let label = |value: &'static str| vec![Label::new("bucket", value)];
         metrics.replace_gauge("meridian_bucket_bytes", vec![(label("old"), 1.0)]);

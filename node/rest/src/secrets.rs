@@ -1,5 +1,5 @@
-//! The rotation of the cluster's secrets. `meridian secrets` requests each step, and this node performs it on all
-//! nodes.
+//! The rotation of the cluster's secrets. `meridian secrets` requests each step, and the node that receives the request
+//! performs the step on all nodes.
 //!
 //! Invariants: a listing contains no secrets. The response to a step may contain secrets, and the port may have no TLS.
 //! That response is therefore sealed (encrypted) with the secret key of the administrator who signed the request.
@@ -76,8 +76,8 @@ pub struct NodePlace {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SecretsStep {
-    /// Creates a new version and sends it to all nodes. If a version exists that is not in use yet, it is sent again
-    /// instead. The administrator's keys are always created anew.
+    /// Creates a new version and sends it to all nodes. If an earlier `Create` left a version that is not in use yet,
+    /// that version is sent again instead. The administrator's keys are always created anew.
     Create { kind: SecretKind },
     /// Makes `version` the current version. If `others_end_after_ms` is set, older versions expire after that time.
     Use { kind: SecretKind, version: String, others_end_after_ms: Option<u64> },
@@ -87,9 +87,9 @@ pub enum SecretsStep {
     /// given.
     Install { authorities_pem: String, certificates: Vec<NewCertificate> },
     /// Removes the oldest version of the cluster key, if nothing in any datacenter is sealed under it. Repeat the step
-    /// until the report shows one of two results: the version was removed, or some data is still sealed under it. If
-    /// `end_sessions` is true, the step does not wait until the temporary credentials that were issued under the
-    /// version expire.
+    /// until the report shows one of two results: the version was removed, or some data is still sealed under it.
+    /// Normally, the version is removed only after all temporary credentials issued under it have expired. If
+    /// `end_sessions` is true, this condition is skipped.
     Retire { end_sessions: bool },
 }
 
@@ -113,7 +113,7 @@ pub struct StepReport {
     pub keys: Vec<(NodePlace, String)>,
     /// The nodes where the step failed, and why.
     pub problems: Vec<(NodePlace, String)>,
-    /// The data that is sealed under the version that is to be retired, by datacenter.
+    /// After `Retire`: how much data in each datacenter is still sealed under the oldest version of the cluster key.
     #[serde(default)]
     pub sealed: BTreeMap<String, SealedTexts>,
 }
@@ -126,7 +126,7 @@ pub struct SealedTexts {
     pub partitions_searched: u16,
     /// Versions of objects, and uploads in progress.
     pub objects: u64,
-    /// Versions that were replaced or deleted, and are kept until all datacenters have their successors.
+    /// Object versions that were replaced or deleted. They are kept until all datacenters have their successors.
     pub superseded: u64,
     /// Secret keys of users.
     pub access_keys: u64,

@@ -151,8 +151,8 @@ impl Gateway {
         Self { router: router(config, &blobs, history), blobs, metrics: Arc::clone(&config.metrics) }
     }
 
-    /// Handles one request. The most frequent requests bypass the router, because its layers account for a quarter of
-    /// the CPU instructions of a blob read (ADR 0119).
+    /// Handles one request. The most frequent requests bypass the router, because the router's layers account for a
+    /// quarter of the CPU instructions of a blob read (ADR 0119).
     async fn respond(&self, request: Request) -> Response {
         end_with_unread_body(request, async |request| {
             let Some(call) = FrequentCall::of(request.method(), request.uri().path()) else {

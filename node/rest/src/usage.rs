@@ -10,7 +10,7 @@ pub struct UsageInfo {
     /// The current objects, which a listing shows, and their bytes.
     pub objects: u64,
     pub bytes: u64,
-    /// Versions that newer ones or delete markers have replaced, and their bytes.
+    /// The versions that were replaced by a newer version or a delete marker, and their bytes.
     pub noncurrent_versions: u64,
     pub noncurrent_bytes: u64,
     /// Parts of uploads that are not completed, in this datacenter only.
@@ -39,7 +39,7 @@ impl UsageInfo {
     }
 }
 
-/// The most that a bucket or all buckets of a user may store; `None`: no limit.
+/// The storage limits of a bucket, or of all buckets of a user. `None` means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct QuotaInfo {

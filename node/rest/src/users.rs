@@ -97,8 +97,8 @@ pub struct UserRequest {
     pub secret_key: Option<String>,
 }
 
-/// A request to create an access key. Set both fields, or omit both to have the access key and its secret key
-/// generated.
+/// A request to create an access key. Set both fields or neither. If neither is set, the server generates the access
+/// key and its secret key.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct KeyRequest {
@@ -357,7 +357,8 @@ fn new_key(access_key: Option<String>, secret_key: Option<String>) -> Result<New
     }
 }
 
-/// Parses the policy in a request. An invalid policy is refused here, because it would silently allow nothing.
+/// Parses the policy in a request. An invalid policy is refused here. If it were stored, it would grant no access, and
+/// no error would show why.
 fn policy_document(body: &Bytes) -> Result<String, Box<Response>> {
     let PolicyRequest { document } = parse(body)?;
     match Policy::parse(&document, DocumentKind::Identity) {

@@ -1,7 +1,8 @@
 //! Summarizes the volumes of a datacenter for the console, because a full list of 10,000 volumes is megabytes long.
 //!
 //! `GET /admin/v1/volumes/summary`. Invariant: the response has a bounded length. It lists at most `LISTED_MAX`
-//! incomplete volumes, which are volumes with a missing or unreachable copy. `incomplete_count` counts all of them.
+//! incomplete volumes, which are volumes with a missing or unreachable copy. `incomplete_count` also counts the
+//! incomplete volumes that are not listed.
 
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@
 //! (ADR 0212).
 //!
 //! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; a PUT replaces a file
-//! when its whole body has arrived, or not at all; a lock is valid only on the node that granted it.
+//! only after the whole request body has arrived; a lock is valid only on the node that granted it.
 
 mod file_system;
 mod locks;
@@ -48,7 +48,7 @@ use locks::{DavLocks, SharedLocks};
 use transport::{GatewayClock, InMemory};
 
 const PREFIX: &str = "/dav";
-/// The memory for the bodies of all PUT requests together, and the size of the read cache.
+/// The size of the buffer that all PUT requests share for their bodies, and the size of the read cache.
 const WRITE_BUFFER_BYTES: u64 = 256 << 20;
 const CACHE_BYTES: u64 = 64 << 20;
 /// The number of bytes that are read from a file at once for a response.
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_user_and_password() {
+    fn basic_authentication_carries_the_access_key_and_the_secret_key() {
         let of = |value: &str| credentials(&HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]));
         assert_eq!(of("Basic QUs6c2VjOnJldA=="), Some(("AK".to_owned(), "sec:ret".to_owned())));
         assert_eq!((of("Bearer QUs6c2VjOnJldA=="), of("Basic %"), of("Basic QUs=")), (None, None, None));

@@ -1,6 +1,6 @@
 //! Serves the query API of IAM and STS at the S3 endpoint. A request is a form that is posted to `/` and signed for
 //! `iam` or `sts`. The response uses the XML format of those services. Accounts use this API to manage their own users,
-//! groups, roles and policies; administrators manage those of all accounts.
+//! groups, roles and policies; administrators can manage these entities in all accounts.
 //!
 //! Permissions come from the same policies as for S3, with actions named `iam:…` and `sts:…`. Invariants: no action
 //! runs before its signature is verified; a secret key is returned only once, by the request that creates it; a caller
@@ -144,7 +144,7 @@ impl Iam {
     async fn authenticate(&self, parts: &Parts, body: &Bytes, claim: &Claim<'_>) -> Result<Principal, IamError> {
         let verifier = match claim.scope().service.as_str() {
             "sts" => &self.sts,
-            _ => &self.iam, // for an unknown service, this verifier's error names the expected one
+            _ => &self.iam, // if the service is unknown, this verifier reports that `iam` was expected
         };
         let principal = self.claimed(claim.access_key(), session_token(&parts.headers, &parts.uri)).await?;
         let (hash, now_unix_ms) = (PayloadHash::of(body), self.guard.now_unix_ms());
@@ -393,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_forms_posted_to_the_root_are_theirs() {
+    fn only_forms_posted_to_the_root_are_iam_or_sts_requests() {
         let parts = |method: Method, uri: &str, content_type: &str| {
             let request = http::Request::builder().method(method).uri(uri).header(CONTENT_TYPE, content_type);
             request.body(()).unwrap().into_parts().0

@@ -1,8 +1,9 @@
 //! The S3 gateway: parses, authenticates and authorises S3 requests and turns them into operations of
 //! `meridian-object`. The library s3s reads and writes the protocol of S3 (parameters, XML). This crate adds limits,
-//! timeouts, validation of the request before any of it is used, memory limits for bodies, and S3's error messages.
+//! timeouts, memory limits for bodies, and S3's error messages. It also validates a request before any part of the
+//! request is used.
 //!
-//! It does not use volumes, partitions or raft directly.
+//! This crate does not use volumes, partitions or raft directly.
 //!
 //! Each module uses only those before it in this list: `protocol`, `auth`, `object`, `bucket`, `iam`, `server`.
 //!
@@ -13,7 +14,7 @@
 //!
 //! Invariants: no request acts before its signature is verified; memory per request and for the whole gateway is
 //! bounded; invalid input causes a 4xx response and never a panic; no secret, signature or body is logged by this
-//! crate. s3s itself logs whole requests: a log filter must silence `LOG_TARGET_SILENCED`.
+//! crate. s3s itself logs whole requests, so a log filter must drop the events of the target `LOG_TARGET_SILENCED`.
 
 mod auth;
 mod bucket;
@@ -34,5 +35,5 @@ pub use server::observe::{RequestObserver, RequestReport};
 pub use server::{ServeError, serve};
 
 /// The tracing target of s3s. Its events contain whole requests with their signatures, so every log filter must drop
-/// it.
+/// these events.
 pub const LOG_TARGET_SILENCED: &str = "s3s";

@@ -1,4 +1,4 @@
-//! The operations on objects, their versions and their uploads.
+//! The operations on objects, object versions and multipart uploads.
 
 pub(crate) mod acl;
 pub(crate) mod attributes;

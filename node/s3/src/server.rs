@@ -100,7 +100,8 @@ pub(crate) async fn serve_with(
     let respond = move |mut request: Request<RequestBody>, peer| {
         let responder = Arc::clone(&serving);
         let connection = request.extensions_mut().remove::<Connection>().unwrap_or_default();
-        // The future has some kilobytes, and hyper moves it several times. Boxed, only a pointer is moved.
+        // The future is a few kilobytes in size, and hyper moves it several times. Box it, so that only a pointer is
+        // moved.
         async move { responder.respond(request, Some(peer), connection).await }.boxed()
     };
     let serving = port.serve(listener, respond, shutdown);
@@ -119,7 +120,8 @@ fn listener_limits(config: &S3Config) -> ListenerLimits {
         handshake_timeout: limits.handshake_timeout,
         header_timeout: limits.header_timeout,
         write_stall_timeout: limits.write_stall_timeout,
-        // The listener does not enforce this timeout. `admission` does, because it can send the client an S3 error.
+        // This timeout is enforced by `admission` instead of the listener, because `admission` can send the client an
+        // S3 error.
         body_idle_timeout: None,
         streams_per_connection_max: limits.streams_per_connection_max,
         headers_size_max: limits.headers_size_max,

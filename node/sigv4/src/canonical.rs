@@ -1,7 +1,8 @@
 //! The canonical request and the string to sign.
 //!
 //! The canonical form of the path depends on the service, as documented by AWS. S3 encodes the decoded path once, and
-//! keeps `//` and `..`. Every other service normalises the path and encodes the transmitted form a second time.
+//! keeps `//` and `..`. Every other service normalises the path and encodes it without decoding it first, so the path
+//! is encoded twice.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -50,7 +51,7 @@ pub(crate) fn canonical_request(
 }
 
 /// Returns `canonical` with its path replaced by the path as the client sent it. Some clients sign the path without
-/// escaping characters such as `=`, although S3 expects them to be escaped. `None` if there is no difference.
+/// escaping characters such as `=`, although S3 expects them to be escaped. Returns `None` if the two paths are equal.
 pub(crate) fn with_path_as_sent(canonical: &str, uri: &Uri) -> Option<String> {
     let (method, rest) = canonical.split_once('\n')?;
     let (path, rest) = rest.split_once('\n')?;
@@ -61,7 +62,7 @@ pub(crate) fn with_path_as_sent(canonical: &str, uri: &Uri) -> Option<String> {
 pub(crate) fn signature(key: &SigningKey, canonical: &str, date: &AmzDate, scope: &Scope) -> hmac::Tag {
     let hash = digest::digest(&digest::SHA256, canonical.as_bytes());
     let mut text = [0; 2 * digest::SHA256_OUTPUT_LEN];
-    hex::encode_to_slice(hash, &mut text).expect("a digit for each half of a byte");
+    hex::encode_to_slice(hash, &mut text).expect("two hex digits for each byte");
     let hash = std::str::from_utf8(&text).expect("digits are text");
     let [a, b, c, d, e, f, g] = scope.pieces(date.day());
     key.sign(&[crate::ALGORITHM, "\n", date.as_str(), "\n", a, b, c, d, e, f, g, "\n", hash])
@@ -195,7 +196,7 @@ fn encode(bytes: &[u8], keep_slash: bool) -> String {
         match byte {
             byte if is_unreserved(*byte) => text.push(*byte as char),
             b'/' if keep_slash => text.push('/'),
-            byte => write!(text, "%{byte:02X}").expect("a string takes any text"),
+            byte => write!(text, "%{byte:02X}").expect("writing to a string can't fail"),
         }
     }
     text

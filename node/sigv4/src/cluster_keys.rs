@@ -4,8 +4,8 @@
 //! Version 0 is the key that the cluster was created with. Later versions have random numbers, so that two datacenters
 //! do not assign the same number to different keys.
 //!
-//! Nothing is sealed under a retired version. Its key is deleted, except for the derived key that verifies the cookies
-//! of fids (blob ids).
+//! Nothing is sealed under a retired version. The key of a retired version is deleted. Only one derived key is kept,
+//! which verifies the cookies of fids (blob ids).
 //!
 //! Invariants: the key of a version never changes; a version is in use only after every node has it.
 
@@ -25,12 +25,12 @@ pub struct KeyVersion {
     pub key: ClusterKey,
     /// When this version was replaced by a later one, in milliseconds since the Unix epoch. `None` if this version is
     /// in use, or has not been used yet. Session tokens and blob tokens are made under a key version and have a maximum
-    /// lifetime. When that much time has passed since the replacement, all tokens made under this version are refused.
+    /// lifetime. Once this version has been replaced for longer than that lifetime, all its tokens are refused.
     pub replaced_unix_ms: Option<u64>,
 }
 
 impl KeyVersion {
-    /// Whether a token with a lifetime of `lifetime_ms` can still be valid if it was made under this version.
+    /// Whether a token that was made under this version can still be valid. `lifetime_ms` is the token's lifetime.
     pub fn is_recent(&self, lifetime_ms: u64, now_unix_ms: u64) -> bool {
         self.replaced_unix_ms.is_none_or(|replaced| now_unix_ms <= replaced.saturating_add(lifetime_ms))
     }
@@ -91,8 +91,9 @@ impl ClusterKeys {
         *known = Arc::new(Versions { changes: known.changes + 1, in_use, all, retired });
     }
 
-    /// Whether there may be a version in use that this node does not know, because it has not reached any other node
-    /// recently. The node then can't distinguish a fid of that version from one that was never assigned.
+    /// Whether this node's list of versions may be outdated, because the node has not reached any other node recently.
+    /// Other nodes may then use a version that this node does not know. This node can't distinguish a fid of such a
+    /// version from a fid that was never assigned.
     pub fn may_be_outdated(&self) -> bool {
         self.0.may_be_outdated.load(Ordering::Relaxed)
     }
@@ -112,8 +113,8 @@ impl ClusterKeys {
     }
 
     /// # Errors
-    /// `UnknownKey` if this node does not have the version yet; it gets it within seconds. `RetiredKey` if the version
-    /// was retired.
+    /// `UnknownKey` if this node does not have the version yet. The version then arrives within seconds. `RetiredKey`
+    /// if the version was retired.
     pub fn get(&self, version: u32) -> Result<KeyVersion, SealError> {
         let versions = self.versions();
         let is_retired = versions.retired.iter().any(|retired| retired.version == version);
@@ -139,7 +140,7 @@ impl ClusterKeys {
     }
 
     /// # Errors
-    /// `UnknownKey`, `RetiredKey`; `Forged` unless it was sealed by this cluster for this purpose and context.
+    /// `UnknownKey`, `RetiredKey`; `Forged` unless the text was sealed by this cluster for this purpose and context.
     pub fn open(&self, purpose: Purpose, context: &str, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
         self.get(key_version(sealed)?)?.key.open(purpose, context, sealed)
     }
@@ -154,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_all_versions_are_readable_and_new_ones_use_the_last() {
+    fn texts_of_all_versions_are_readable_and_new_texts_use_the_current_version() {
         let version = |version: u32, replaced_unix_ms| {
             let key = ClusterKey::new([version as u8; 32]);
             KeyVersion { version, key, replaced_unix_ms }

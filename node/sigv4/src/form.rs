@@ -1,4 +1,5 @@
-//! The signature of a browser form. It covers the form's policy, in the base64 encoding in which the policy is sent.
+//! The signature of a browser form. The signature is computed over the base64 text of the form's policy, exactly as the
+//! client sent it.
 //!
 //! Invariants: signatures are compared in constant time.
 //!
@@ -8,8 +9,8 @@ use subtle::ConstantTimeEq;
 
 use crate::key::{Scope, SecretKey, SigningKey};
 
-/// The hex signature of a policy, which is given in base64 as in the form. `day` is the date in the credential, such as
-/// `20150830`.
+/// Returns the signature of a policy in hex. `policy` is the base64 text from the form. `day` is the date in the
+/// credential, such as `20150830`.
 pub fn sign_policy(secret: &SecretKey, day: &str, scope: &Scope, policy: &str) -> String {
     hex::encode(SigningKey::derive(secret, day, scope).sign(&[policy]))
 }

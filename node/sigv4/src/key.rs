@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use crate::seal::ClusterKey;
 
-/// The maximum number of signing keys in the cache. The cache holds one for each access key.
+/// The maximum number of signing keys in the cache. The cache holds one signing key for each access key.
 const KEYS_CACHED_MAX: usize = 1024;
 const TERMINATOR: &str = "aws4_request";
 /// The length of a secret's digest, in bytes.
@@ -36,14 +36,14 @@ impl SecretKey {
         &self.0
     }
 
-    /// Derives an encryption key from this secret. Other secrets in a response to an administrator are sealed
-    /// (encrypted) with that key, so that only a holder of this secret can read them.
+    /// Derives an encryption key from this secret. When a response to an administrator contains other secrets, they are
+    /// sealed (encrypted) with the derived key. Only a holder of this secret can then read them.
     pub fn sealer(&self) -> ClusterKey {
         let digest = digest::digest(&digest::SHA256, self.0.as_bytes());
         ClusterKey::new(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    /// A short hash that identifies the secret. Store it only inside sealed texts, because a short secret could be
+    /// A short hash that identifies the secret. Store the hash only in encrypted form, because a short secret could be
     /// guessed from its hash.
     pub fn digest(&self) -> String {
         hex::encode(&digest::digest(&digest::SHA256, self.0.as_bytes()).as_ref()[..DIGEST_LENGTH])
@@ -78,7 +78,7 @@ impl Scope {
     }
 }
 
-/// The key that signs one day's requests of one user to one service in one region.
+/// The key that signs requests. It is valid for one secret, one day, one region and one service.
 pub(crate) struct SigningKey(hmac::Key);
 
 impl SigningKey {
@@ -91,7 +91,7 @@ impl SigningKey {
         Self(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()))
     }
 
-    /// The raw signature of a string to sign, which is given in pieces.
+    /// Returns the raw signature of the SigV4 "string to sign". The string is passed in pieces.
     pub fn sign(&self, string_to_sign: &[&str]) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&self.0);
         string_to_sign.iter().for_each(|piece| context.update(piece.as_bytes()));
@@ -113,7 +113,7 @@ struct Derived {
 
 impl Derived {
     fn is_of(&self, secret: &SecretKey, day: &str, scope: &Scope) -> bool {
-        // Both secrets are the server's own, so this comparison does not need constant time.
+        // Both secrets come from the server and not from the client, so this comparison does not need constant time.
         self.day == day && self.scope == *scope && self.secret.expose() == secret.expose()
     }
 }

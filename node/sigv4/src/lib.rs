@@ -1,12 +1,12 @@
 //! AWS signatures of requests, for any region and service. The CLI creates Version 4 signatures in the `Authorization`
-//! header, and both gateways verify them. Presigned URLs, signed chunks, browser forms and Version 2 are specific to
-//! S3, and are only verified.
+//! header, and the S3 and REST gateways verify them. Presigned URLs, signed chunks, browser forms and Version 2 are
+//! specific to S3, and are only verified.
 //!
 //! The crate also manages the cluster key and its versions. This key seals (encrypts and authenticates) secrets and
 //! session tokens.
 //!
-//! It does not read a clock, look up secrets or read bodies: the caller passes the time, the secret and the payload's
-//! hash.
+//! The crate does not read a clock, look up secrets or read bodies: the caller passes the time, the secret and the
+//! payload's hash.
 //!
 //! Invariants: secrets and signatures are compared in constant time and never shown by `Debug`; a request is accepted
 //! only if every `x-amz-*` header (and in Version 4 its `host`) was signed; the limit on clock skew is checked before

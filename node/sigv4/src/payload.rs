@@ -1,4 +1,4 @@
-//! The hash of a request's payload, and the request's claim about it.
+//! The hash of a request's payload, and what the request claims about the payload in `x-amz-content-sha256`.
 
 use std::fmt;
 
@@ -106,7 +106,7 @@ impl Chunked {
     }
 }
 
-/// The value of `x-amz-content-sha256`. The caller verifies the body against it before using the body.
+/// The value of `x-amz-content-sha256`. The caller must verify the body against this value before using the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PayloadClaim {
     /// The signature covers this hash; the body must match it.
@@ -133,8 +133,8 @@ impl PayloadClaim {
         }
     }
 
-    /// The text that represents the payload in the canonical request. `None` for `Body` if the hash of the body is not
-    /// given.
+    /// The text that represents the payload in the canonical request. Returns `None` if the claim is `Body` and the
+    /// hash of the body is not given.
     pub(crate) fn canonical_text(&self, body: Option<&PayloadHash>) -> Option<String> {
         match self {
             Self::Hash(hash) => Some(hash.to_hex()),

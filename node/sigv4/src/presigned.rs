@@ -1,4 +1,5 @@
-//! Presigned URLs: a signature of Version 4 in the query, valid for a limited time and for any body.
+//! Presigned URLs: URLs whose query contains a SigV4 signature. The signature is valid for a limited time and for any
+//! body.
 //!
 //! Invariants: the whole query except the signature is signed; a URL is valid from its date until it expires, and is
 //! also accepted up to `SKEW_MS_MAX` before its date.
@@ -35,7 +36,8 @@ impl PresignedUrl {
         let Some(signature_hex) = value(crate::SIGNATURE_PARAMETER) else { return Ok(None) };
         let names = parts.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
         if names.filter(|name| *name == crate::SIGNATURE_PARAMETER).count() > 1 {
-            // Refuse a repeated signature parameter. It is excluded from the signed query, so anyone could add one.
+            // Refuse a repeated signature parameter. The signature does not cover this parameter, so anyone could
+            // append a second copy.
             return Err(VerifyError::Malformed);
         }
         let required = |name: &str| value(name).ok_or(VerifyError::Malformed);
@@ -106,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn the_published_presigned_url_is_valid_until_it_expires() {
+    fn the_example_url_from_aws_is_valid_until_it_expires() {
         let life_ms = 86_400_000;
         for now in [SIGNED_UNIX_MS - SKEW_MS_MAX, SIGNED_UNIX_MS, SIGNED_UNIX_MS + life_ms] {
             assert_eq!(check(URL, None, now), Ok(()));

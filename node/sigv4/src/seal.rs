@@ -1,18 +1,19 @@
-//! The cluster's key. Bytes that are sealed (encrypted and authenticated) with it can be opened in every datacenter of
-//! the cluster and nowhere else. It seals stored secret keys and session tokens.
+//! The cluster's key. To seal bytes means to encrypt and authenticate them with this key. Sealed bytes can be opened in
+//! every datacenter of the cluster and nowhere else. Stored secret keys and session tokens are sealed.
 //!
 //! ```text
 //! version u8 = 1 |                     nonce 12 | ciphertext | tag 16         AES-256-GCM
 //! version u8 = 2 | key version u32 LE | nonce 12 | ciphertext | tag 16
 //! ```
 //!
-//! The first form is for the key that the cluster was created with, the second one for later versions (`ClusterKeys`).
-//! Each text is sealed for a purpose (`Purpose`) and a context, which is a string such as the access key that the text
-//! belongs to. The encryption key for a purpose is HMAC-SHA256(cluster key, "meridian seal 1 " + purpose); the
-//! additional authenticated data is the header (the bytes before the nonce) followed by the context. So a text can be
-//! opened only with the purpose and context that it was sealed for. The caller provides random nonces.
+//! The first format is used with the cluster's original key. The second format is used with later versions of the key
+//! (`ClusterKeys`). Each text is sealed for a purpose (`Purpose`) and a context. The context is a string, such as the
+//! access key that the text belongs to. The encryption key for a purpose is
+//! HMAC-SHA256(cluster key, "meridian seal 1 " + purpose). The header consists of the bytes before the nonce. The
+//! additional authenticated data is the header followed by the context. So a text can be opened only with the purpose
+//! and context that it was sealed for. The caller provides random nonces.
 //!
-//! Invariants: nothing of a sealed text is returned unless all of it is authentic; keys are never shown by `Debug`.
+//! Invariants: no plaintext is returned unless the whole sealed text is authentic; keys are never shown by `Debug`.
 
 use std::fmt;
 
@@ -78,7 +79,7 @@ pub enum SealError {
     UnknownKey(u32),
     #[error("version {0:08x} of the cluster key was retired")]
     RetiredKey(u32),
-    #[error("a sealed text was changed, or sealed for something else or by another cluster")]
+    #[error("a sealed text was modified, was sealed for another purpose or context, or belongs to another cluster")]
     Forged,
 }
 
@@ -153,7 +154,7 @@ impl ClusterKey {
     }
 
     /// # Errors
-    /// `Forged` unless it was sealed with this key for this purpose and context.
+    /// `Forged` unless the text was sealed with this key for this purpose and context.
     pub fn open(&self, purpose: Purpose, context: &str, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let (header, rest) = sealed.split_at(header(sealed)?.1);
         let (nonce, text) = rest.split_first_chunk::<NONCE_LENGTH>().ok_or(SealError::Short)?;
@@ -178,8 +179,8 @@ impl ClusterKey {
     }
 }
 
-/// The key that verifies the cookies of fids (blob ids). It is derived from a cluster key, and is kept when that key is
-/// retired, because clients store fids forever.
+/// The key that verifies the cookies of fids (blob ids). It is derived from a cluster key, but is kept even after the
+/// cluster key is retired, because clients store fids forever.
 #[derive(Clone)]
 pub struct BlobIdKey(Zeroizing<[u8; KEY_LENGTH]>);
 
@@ -261,7 +262,7 @@ mod tests {
     const GOLDEN: &str = "010909090909090909090909093826ffb4ce8e72fc6defca9179bfb006c9c3c36d";
 
     #[test]
-    fn texts_under_later_keys_begin_with_the_version_of_the_key() {
+    fn texts_sealed_with_a_later_key_have_the_key_version_in_their_header() {
         let sealed = key(7).seal_as(0x0102_0304, Purpose::SecretKey, "AK", b"hush", [9; NONCE_LENGTH]);
         // The ciphertext is the same as in `GOLDEN`. The tag differs, because it also covers the key's version.
         assert_eq!(hex::encode(&sealed[..21]), "02040302010909090909090909090909093826ffb4");

@@ -1,9 +1,8 @@
-//! Verification: `Claim::parse` returns the access key that a request claims, the caller looks up its secret, and
-//! `Verifier::verify` checks the signature.
+//! Verifies a request in three steps. `Claim::parse` returns the access key that the request names. The caller looks up
+//! the secret of that key. `Verifier::verify` then checks the signature.
 //!
-//! Invariants: the time of the request is compared with the server's time, which the caller passes, before any
-//! signature is computed; `host` and all `x-amz-*` headers are covered by the signature; the comparison takes constant
-//! time.
+//! Invariants: no signature is computed until the time of the request has been checked against the server's time, which
+//! the caller passes; the signature covers `host` and all `x-amz-*` headers; signatures are compared in constant time.
 
 use std::sync::Arc;
 
@@ -150,7 +149,8 @@ fn pieces(text: &str, separator: u8) -> impl Iterator<Item = &str> {
 }
 
 pub(crate) fn parse_credential(text: &str) -> Option<(&str, &str, Scope)> {
-    // Parsed from the right, because an access key may contain slashes and the four fields of the scope may not.
+    // Parsed from the right, because an access key may contain slashes. The four fields of the scope never contain a
+    // slash.
     let mut slashes = memchr::memrchr_iter(b'/', text.as_bytes());
     let (last, third, second, first) = (slashes.next()?, slashes.next()?, slashes.next()?, slashes.next()?);
     let (access_key, day, region) = (&text[..first], &text[first + 1..second], &text[second + 1..third]);
@@ -159,9 +159,9 @@ pub(crate) fn parse_credential(text: &str) -> Option<(&str, &str, Scope)> {
     valid.then(|| (access_key, day, Scope::new(region, service)))
 }
 
-/// Parses the names of the signed headers. They are sorted as the canonical request requires, because some clients list
-/// them in another order. A name with upper-case letters is invalid, because a canonical request contains only
-/// lower-case names.
+/// Parses the names of the signed headers. The canonical request requires sorted names, and some clients send them
+/// unsorted, so this function sorts them. A name with upper-case letters is invalid, because a canonical request
+/// contains only lower-case names.
 pub(crate) fn parse_signed(text: &str) -> Option<Vec<&str>> {
     if text.bytes().fold(false, |found, byte| found | byte.is_ascii_uppercase()) {
         return None;
@@ -198,15 +198,16 @@ impl Verifier {
         self
     }
 
-    /// Also accepts `aws-chunked` bodies. The caller splits such a body into its chunks and verifies them with
-    /// `chunks`.
+    /// Also accepts `aws-chunked` bodies. The caller splits such a body into its chunks and verifies them with the
+    /// `ChunkVerifier` that `Verifier::chunks` returns.
     pub fn allow_chunked_payload(mut self) -> Self {
         self.chunked_payload = true;
         self
     }
 
-    /// Verifies `claim`, parsed from these `parts`, at the server's time `now_unix_ms`. `body` is the hash of the body
-    /// if it is already known; it is required for `PayloadClaim::Body` and compared for `PayloadClaim::Hash`.
+    /// Verifies `claim`, parsed from these `parts`, at the server's time `now_unix_ms`. `body` is the hash of the body,
+    /// if that hash is already known. `PayloadClaim::Body` requires the hash. With `PayloadClaim::Hash`, the hash is
+    /// compared with the claimed hash.
     ///
     /// # Errors
     /// `Mismatch` for a wrong secret, and for any change of the request after it was signed.
@@ -254,8 +255,8 @@ impl Verifier {
         self.check_service(&url.scope)?;
         url.check_time(now_unix_ms)?;
         let signed = parse_signed(&url.signed).ok_or(VerifyError::Malformed)?;
-        // A URL is presigned before its body is known, so the request may add `x-amz-content-sha256` without signing
-        // it.
+        // A URL is presigned before its body is known, so the request may add an unsigned `x-amz-content-sha256`
+        // header.
         let is_covered = |name: &str| signed.contains(&name) || name == crate::PAYLOAD_HEADER;
         if let Some(name) = must_be_signed(parts).find(|name| !is_covered(name)) {
             return Err(VerifyError::Unsigned(name.to_owned()));

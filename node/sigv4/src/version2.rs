@@ -1,5 +1,5 @@
 //! Signature Version 2: an HMAC-SHA1 over the method, three standard headers, every `x-amz-*` header and the resource.
-//! boto3 still uses it for presigned URLs and browser forms when its client has no region.
+//! boto3 still uses it for presigned URLs and browser forms when no region is configured.
 //!
 //! As defined by S3, the signature does not cover the host or the body. It also does not cover ordinary query
 //! parameters such as `prefix`.
@@ -125,8 +125,8 @@ impl ClaimV2 {
         &self.access_key
     }
 
-    /// Verifies the claim, parsed from these `parts`, at the server's time `now_unix_ms`. `host_bucket` is the bucket
-    /// name, if the request has it in the host name instead of the path.
+    /// Verifies the claim at the server's time `now_unix_ms`. `parts` must be the request from which the claim was
+    /// parsed. `host_bucket` is the bucket name if the request names the bucket in the host name instead of the path.
     ///
     /// # Errors
     /// `Expired` or `Skewed` if the time check fails. `Mismatch` for a wrong secret, and for any change of the
@@ -141,8 +141,8 @@ impl ClaimV2 {
         let date = match &self.time {
             Time::Signed(date) => {
                 check_skew(date, now_unix_ms)?;
-                // `x-amz-date` is signed with the other `x-amz-*` headers. If it is present, the line for `Date` stays
-                // empty.
+                // `x-amz-date` is signed with the other `x-amz-*` headers. If `x-amz-date` is present, the `Date` line
+                // of the signed text stays empty.
                 let is_amz = parts.headers.contains_key(DATE);
                 let date = parts.headers.get(http::header::DATE).filter(|_| !is_amz);
                 date.map(|date| text_of(date).into_owned()).unwrap_or_default()
@@ -165,7 +165,7 @@ impl ClaimV2 {
     }
 }
 
-/// Whether a browser form's signature matches its policy, both as sent in the form.
+/// Whether `signature` is valid for the `policy` of a browser form. Pass both values exactly as the form sent them.
 pub fn verify_policy_v2(secret: &SecretKey, policy: &str, signature: &str) -> bool {
     BASE64.decode(signature).is_ok_and(|given| sign(secret, policy).as_ref().ct_eq(&given).into())
 }

@@ -1,4 +1,4 @@
-//! Datacenters that join and are forgotten while the node runs.
+//! Tests of the cluster map when datacenters join or are forgotten while the node runs.
 
 use meridian_index::ForgottenAt;
 use meridian_types::{Incarnation, Stamp, Timestamp};
@@ -28,7 +28,7 @@ fn datacenter(id: u8, name: &str) -> Datacenter {
     Datacenter { id: dc(id), name: name.parse().unwrap(), nodes: vec![node] }
 }
 
-/// The map of the first node of dc-a. Its configuration lists dc-a and dc-b.
+/// The cluster map of the first node of dc-a. The node's configuration lists dc-a and dc-b.
 fn map() -> ClusterMap {
     let (own, other) = (datacenter(1, "dc-a"), datacenter(2, "dc-b"));
     ClusterMap {
@@ -84,7 +84,7 @@ fn a_datacenter_that_was_added_is_known_with_its_nodes_and_certificates() {
 }
 
 #[test]
-fn a_lost_datacenter_still_counts_and_gets_no_secrets() {
+fn a_lost_datacenter_stays_in_the_map_but_its_nodes_are_not_accepted() {
     let mut map = map();
     map.learn_datacenters([row(2, "dc-b", DatacenterState::Lost, 5)]);
     assert!(names(&map).contains(&"dc-b".to_owned()));

@@ -70,7 +70,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
     show(connection, &one, || rows_of(std::slice::from_ref(&one), &owners))
 }
 
-/// Names of the accounts that own buckets, by their canonical ids, for the table.
+/// Maps canonical ids to account names, so that the table can show the owner of each bucket by name.
 async fn owners(connection: &ConnectionArgs, client: &AdminClient, buckets: &[BucketInfo]) -> BTreeMap<String, String> {
     if connection.json || buckets.iter().all(|bucket| bucket.owner == ADMINISTRATOR) {
         return BTreeMap::new();

@@ -74,8 +74,8 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     let restart = Restart::new(vec![config.data.clone()]);
     let started = tokio::select! {
         started = RunningNode::start(config, memory) => started,
-        // The start may wait for the other nodes of the datacenter for minutes, so a signal interrupts it. That is as
-        // safe as a kill, and the next start continues the work.
+        // Startup may wait several minutes for the other nodes of the datacenter, so a signal must be able to interrupt
+        // it. The interruption is as safe as killing the process, and the next startup continues the work.
         () = stop.received() => return Ok(ExitCode::SUCCESS),
     };
     let node = match started {
@@ -146,7 +146,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let status: Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
     let ready = status["ready"].as_bool().unwrap_or(false);
     let has_all_copies = status["short_volumes"].as_array().is_none_or(Vec::is_empty);
-    // An older node does not send this field, so a missing one counts as empty.
+    // An older node does not send this field, so a missing field is treated as an empty listing.
     let verification: VerificationListing = serde_json::from_value(status["verification"].clone()).unwrap_or_default();
     let is_intact = !verification.nodes.iter().any(NodeVerification::has_damage);
     let rebuilds: Vec<RebuildListing> = serde_json::from_value(status["rebuilds"].clone()).unwrap_or_default();
@@ -208,7 +208,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     Ok(code)
 }
 
-/// Returns a warning that lists the nodes whose certificates expire soon or have expired, if there are any.
+/// Returns a warning if any certificates expire soon or have expired. The warning lists the affected nodes.
 fn expiring(nodes: &Value, now_unix_ms: u64) -> Option<String> {
     let nodes = nodes.as_array().into_iter().flatten();
     let days = nodes.filter_map(|node| {

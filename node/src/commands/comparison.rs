@@ -33,8 +33,8 @@ struct Verified {
     verification: Option<VerificationListing>,
 }
 
-/// Shows what was compared, or compares everything now and waits for the result. Exit code 1 while something differs or
-/// could not be compared.
+/// Shows the results of earlier comparisons. With `--now`, compares everything and waits for the result. The exit code
+/// is 1 if something differs or could not be compared.
 pub async fn replication_verify(connection: &ConnectionArgs, args: &CompareArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_to_first(connection)?;
     let (mut comparison, mut verification): (ComparisonListing, _) = match args.now {
@@ -164,8 +164,8 @@ fn say_repaired(listing: &VerificationListing) -> Result<()> {
     Ok(())
 }
 
-/// Lists the writes that a datacenter has not received, up to the limit. If there are more, a note goes to standard
-/// error. The exit code is 0 even if writes are missing.
+/// Lists the writes that a datacenter has not received, up to the limit. If there are more writes, prints a note on
+/// standard error. The exit code is 0 even if writes are missing.
 pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let mut all = BacklogPage { to: args.to.clone(), next: args.after.clone(), ..BacklogPage::default() };

@@ -18,8 +18,8 @@ use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
 use crate::new_datacenter::{ClusterFiles, DatacenterPlan};
 use crate::output::{remark, say, say_json, table};
 
-/// How often the command checks whether all datacenters know the new one, and how often it prints the datacenters that
-/// it is still waiting for.
+/// `AGREED_POLL` is how often the command checks whether all datacenters know the new datacenter. `REMARK_INTERVAL` is
+/// how often the command prints what it is still waiting for.
 const AGREED_POLL: Duration = Duration::from_millis(500);
 const REMARK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -115,9 +115,10 @@ fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {
     }
 }
 
-/// Returns when every datacenter has committed the new one under its id. Two concurrent commands in datacenters that
-/// can't reach each other may get the same id. Each command writes a catalog row for that id, and the later row wins
-/// everywhere. Only the command that wrote the winning row continues (ids-issued-once).
+/// Returns when all existing datacenters have committed the new datacenter with the id `added.id`. If two datacenters
+/// can't reach each other, a concurrent `dc add` command in each of them may get the same id. Each command writes a
+/// catalog row for that id, and the later row wins everywhere. Only the command that wrote the winning row continues
+/// (ids-issued-once).
 async fn wait_until_known(
     client: &AdminClient,
     entry: &DatacenterEntry,
@@ -138,8 +139,8 @@ async fn wait_until_known(
         let waits_for = row.waits_for.join("; ");
         if Instant::now() >= until {
             return Err(UsageError(format!(
-                "{waits_for}. {} can join only when every other datacenter knows it; run the command again then, or \
-                 remove a datacenter that will not return with `meridian dc forget`",
+                "{waits_for}. {} can join only when every other datacenter knows it. Run the command again \
+                 later. If a datacenter will not return, remove it with `meridian dc forget`",
                 entry.name
             ))
             .into());
@@ -166,8 +167,8 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
     let commands: Vec<String> =
         configs.iter().map(|config| format!("  meridian node --config {}", config.display())).collect();
     say(format!(
-        "Start the nodes of {name}, on their machines with a copy of their directories:\n\n{}\n\n\
-         They copy the metadata first, and serve when it is complete. Replica codes may then use one more\n\
+        "Start the nodes of {name}. Copy each node's directory to its machine, and run the node there:\n\n{}\n\n\
+         The nodes first copy the metadata, and then serve clients. After that, replica codes can use one more\n\
          datacenter. Follow the progress with: meridian dc list",
         commands.join("\n")
     ))?;

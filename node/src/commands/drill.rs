@@ -1,11 +1,12 @@
 //! `meridian drill`: cuts a datacenter off for a while, measures what happens, and writes a report.
 //!
-//! The command calls every datacenter at the REST port that the ready file lists. The datacenter whose loss is
-//! simulated closes its links to the other datacenters, which are called the survivors. The links stay closed as long
-//! as the command renews a lease. If the command dies, the links open again after `LEASE_MS`.
+//! The command calls every datacenter at the REST port that the ready file lists. The drill simulates the loss of one
+//! datacenter. That datacenter closes its links to the other datacenters, which are called the survivors. The links
+//! stay closed as long as the command renews a lease. If the command dies, the links open again after `LEASE_MS`.
 //!
-//! Invariants: the links are always opened again, even if the drill fails or is interrupted. The writes that would have
-//! been lost are determined while the links are closed, from the data that the survivors have at that time.
+//! Invariants: the links are always opened again, even if the drill fails or is interrupted. While the links are
+//! closed, the command determines which writes would have been lost. It uses the data that the survivors have at that
+//! time.
 
 mod forecast;
 mod losses;
@@ -46,8 +47,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of samples in a report. A longer drill increases the sample interval to stay within this limit.
 const SAMPLES_MAX: u32 = 3_600;
-/// Once the survivors' log positions have not changed for this long, they are assumed to have applied all that they
-/// received.
+/// Once the survivors' log positions have not changed for this long, the command assumes that the survivors have
+/// applied everything that they received.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,7 +56,8 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
 const LIST_DEADLINE: Duration = Duration::from_secs(120);
 /// Maximum number of partitions in one request, because the size of a request body is limited.
 const PLACES_MAX: usize = 1_000;
-/// How long the datacenters may take to catch up in total, and the timeout of one request that waits for them.
+/// The total time that the datacenters may take to catch up. The command waits with a series of requests, each with a
+/// timeout of `CATCH_UP_STEP`.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3600);
 const CATCH_UP_STEP: Duration = Duration::from_secs(10);
 
@@ -295,8 +297,8 @@ impl Drill {
         }
     }
 
-    /// Returns the writes up to the stamp `through` that are missing on the survivors. Also returns, for each
-    /// partition, the position that the log of the disconnected datacenter had reached at that stamp.
+    /// Examines the logs of the disconnected datacenter up to the stamp `through`. Returns the writes that are missing
+    /// on the survivors, and the position of each partition's log at that stamp.
     async fn losses(&self, through: u64) -> Result<(Losses, Vec<DrillPlace>)> {
         let positions = self.settled().await?;
         let saved = Saved::new(&positions);
@@ -318,7 +320,7 @@ impl Drill {
         Ok((losses, heads.into_values().collect()))
     }
 
-    /// The positions of the survivors, once they have applied what they had received.
+    /// Waits until the survivors have applied everything that they received, and returns their log positions.
     async fn settled(&self) -> Result<Vec<DrillPosition>> {
         let until = Instant::now() + SETTLE_MAX;
         let positions = || try_join_all(self.survivors.iter().map(|site| site.position(&self.lost.name)));
@@ -383,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepted_writes_are_the_growth_of_the_logs() {
+    fn accepted_writes_are_counted_from_the_growth_of_the_logs() {
         assert_eq!(behind(&[(0, 0, 5), (1, 0, 7)], &[(0, 0, 9), (1, 1, 7), (2, 0, 40)]), 4);
     }
 }

@@ -1,6 +1,6 @@
 //! `meridian import`: copies buckets, users and objects from another S3 store.
 //!
-//! The commands connect to the other store directly to count its objects and to copy the settings of its buckets. The
+//! The commands connect directly to the other store, in order to count the objects and copy the bucket settings. The
 //! objects themselves are copied by the nodes.
 
 mod quotas;
@@ -73,7 +73,7 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
     let store = Store::open(&args.source)?;
     let buckets = store.buckets(&args.source.buckets).await?;
     if buckets.is_empty() {
-        bail!("{} has no buckets that this key can list; name them with --bucket", args.source.from);
+        bail!("{} has no buckets that this key can list; specify buckets with --bucket", args.source.from);
     }
     let mut request = StartRequest {
         name: args.name.clone(),
@@ -87,8 +87,8 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
         write_back: args.write_back,
     };
     let mut left_out = Vec::new();
-    // If the import is started again, do not copy the settings of its buckets again, because clients may have changed
-    // them here.
+    // If an unfinished import is started again, do not copy the bucket settings a second time. Clients may have changed
+    // these settings in Meridian since the first start.
     let reports: Vec<ImportReport> = client.get(PATH).await?;
     let known = reports.iter().filter(|report| report.name == args.name && report.state != ImportState::Finished);
     let known: Vec<&str> = known.flat_map(|report| &report.buckets).map(|bucket| bucket.bucket.as_str()).collect();
@@ -149,7 +149,7 @@ async fn verify(connection: &ConnectionArgs, name: &str) -> Result<ExitCode> {
     let (skipped, screen) = (report.skipped, || screen(std::slice::from_ref(&report)));
     show(connection, &report, || match (missing, skipped) {
         (0, 0) => format!("All {} versions of {} are here.", report.objects, report.source),
-        (0, _) => format!("All versions but {skipped} are here. These can't be imported:\n\n{}", screen()),
+        (0, _) => format!("All versions are here, except {skipped} that can't be imported:\n\n{}", screen()),
         _ => format!("{missing} versions were missing or different, or could not be read.\n\n{}", screen()),
     })?;
     Ok(ExitCode::from(u8::from(missing + skipped > 0)))
@@ -184,8 +184,8 @@ async fn cut_over(connection: &ConnectionArgs, name: &str, no_wait: bool, withou
     }
 }
 
-/// Prints why an import is blocked, unless the reason equals `known`, which is the previous reason. The import retries,
-/// so the command continues.
+/// Prints why an import is blocked. `known` holds the previous reason, so that an unchanged reason is not printed
+/// again. The command keeps waiting, because the nodes retry the import.
 fn report_problem(known: &mut String, report: &ImportReport) {
     let new = problem_of(report);
     if new != *known && !new.is_empty() {
@@ -262,7 +262,8 @@ fn screen(reports: &[ImportReport]) -> String {
     text
 }
 
-/// The table of running imports that `replication status` appends. Empty if no import runs, or if the request fails.
+/// The table of running imports. `replication status` appends this table to its output. Empty if no import runs, or if
+/// the request fails.
 pub(super) async fn import_lines(client: &AdminClient) -> String {
     let reports: Vec<ImportReport> = client.get(PATH).await.unwrap_or_default();
     let running: Vec<ImportReport> =
@@ -275,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_import_is_one_line_with_its_problems_below() {
+    fn the_status_shows_one_line_per_import_followed_by_its_problems() {
         let bucket = serde_json::json!({
             "bucket": "photos", "state": "blocked", "passes": 0, "pass_wanted": 0, "last_changes": 0, "last_errors": 1,
             "imported": 5, "removed": 0, "written_back": 0, "problem": "the source can't be reached",

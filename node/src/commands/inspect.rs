@@ -87,7 +87,7 @@ pub async fn replication_conflicts(connection: &ConnectionArgs, args: &Conflicts
         }
     }
     for datacenter in not_asked {
-        remark(format!("{datacenter} could not be reached: conflicts that only it recorded are missing here"));
+        remark(format!("{datacenter} could not be reached: conflicts recorded only there are not shown"));
     }
     if let Some(next) = &after {
         remark(format!("{} conflicts are shown; continue with --after {next}", conflicts.len()));

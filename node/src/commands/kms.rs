@@ -64,8 +64,8 @@ fn lists(connection: &ConnectionArgs, place: &KeyPlace) -> Result<Vec<PathBuf>> 
     files.iter().map(|file| Ok(NodeConfig::load(file)?.encryption.keys)).collect()
 }
 
-/// Finds the cluster directory. It must belong to the cluster that the connection options name. Otherwise the command
-/// would change another cluster's keys.
+/// Finds the cluster directory. The directory must belong to the cluster that is specified by the connection options.
+/// Otherwise the command would change another cluster's keys.
 fn directory(connection: &ConnectionArgs, place: &KeyPlace) -> Result<PathBuf> {
     if let Some(directory) = &place.dir {
         return Ok(directory.clone());
@@ -97,7 +97,7 @@ fn known(lists: &[PathBuf], id: &str) -> Result<KeyEntry> {
     all_keys(lists)?.remove(id).with_context(|| format!("there is no key {id}; see `meridian kms list`"))
 }
 
-/// Changes a key in one list. If only another list has the key, it is added to this list.
+/// Changes a key in one list. If this list does not contain the key yet, the key is added first.
 fn set(list: &mut KeyList, id: &str, set: impl Fn(&mut KeyEntry)) -> Result<()> {
     list.add(id)?;
     set(list.entry(id).context("the key was just added")?);

@@ -42,20 +42,20 @@ struct Departure {
     datacenter: String,
     /// The state of the datacenter: `member`, `leaving`, `lost` (given up, but not forgotten yet) or `forgotten`.
     state: String,
-    /// The number of writes whose bytes no other datacenter has completely. The list of lost writes has one line for
-    /// each.
+    /// The number of writes whose bytes are missing or incomplete in every other datacenter. The list of lost writes
+    /// has one line for each of these writes.
     lost_writes: u64,
     /// The lost writes whose keys were reverted to an older version.
     replaced_by_older: u64,
-    /// The other datacenters have every write that the datacenter acknowledged up to this time, in milliseconds since
-    /// the Unix epoch. Later writes that are not in the list may be lost too.
+    /// A time in milliseconds since the Unix epoch. The other datacenters know of every write that the departing
+    /// datacenter acknowledged up to this time. Later writes may be lost without appearing in the list of lost writes.
     known_until_ms: u64,
-    /// A lower bound on the writes after `known_until_ms` that no other datacenter has. It is based on the reports that
-    /// the departing datacenter sent.
+    /// The minimum number of writes that were acknowledged after `known_until_ms` and reached no other datacenter. The
+    /// number is based on the reports that the departing datacenter sent.
     unknown_writes: u64,
     /// Bytes of the departing datacenter's volumes that have only one copy left, on one disk of another datacenter.
     bytes_on_one_disk: u64,
-    /// Buckets whose home was the datacenter. They accept no writes until they get another home.
+    /// Buckets whose home was the departing datacenter. They accept no writes until they get another home.
     homes: Vec<String>,
     report: Option<PathBuf>,
 }
@@ -76,7 +76,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
         }
         return Ok(ExitCode::SUCCESS);
     }
-    remark(format!("{} takes no more writes; interrupt the command at any time, and run it again", args.name));
+    remark(format!("{} takes no more writes; this command can safely be interrupted and run again", args.name));
     let others = wait_until_stored_elsewhere(&client, &request).await?;
     if let [only] = &others[..] {
         remark(format!(
@@ -153,8 +153,8 @@ async fn wait_until_equal(client: &AdminClient, name: &str, others: &[String]) -
     }
 }
 
-/// Searches for lost writes while the removal can still be cancelled. The next step declares the datacenter lost, and
-/// after that step it can't return to the cluster.
+/// Searches for lost writes while the removal can still be cancelled. The next step declares the datacenter lost. After
+/// that step, the datacenter can't return to the cluster.
 async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()> {
     let until = Instant::now() + MISSING_MAX;
     loop {
@@ -176,12 +176,12 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
     }
 }
 
-/// Gives up datacenters that will never return.
+/// Runs `dc forget`, which permanently removes datacenters that will never return.
 pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_beyond(connection, &args.names)?;
     if !args.dry_run {
-        // Declare all of the datacenters lost before forgetting any of them. Forgetting one needs the agreement of all
-        // remaining datacenters, and a datacenter counts as remaining until it is declared lost.
+        // Declare all named datacenters lost before forgetting any of them. Forgetting a datacenter needs the agreement
+        // of all remaining datacenters, and a datacenter counts as remaining until it is declared lost.
         for name in &args.names {
             let request = DepartureRequest { also_lost: args.names.clone(), ..DepartureRequest::of(name) };
             let _: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
@@ -251,7 +251,8 @@ struct Listed {
     replaced_by_older: u64,
 }
 
-/// Fetches all lost writes and counts them. If `list` is given, appends one line of JSON to it for each lost write.
+/// Fetches all lost writes and counts them. If `list` is given, each lost write is appended to that file as one line of
+/// JSON.
 async fn list_lost(
     client: &AdminClient,
     mut request: DepartureRequest,
@@ -368,8 +369,8 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
     let would = if departure.state == "forgotten" { "" } else { "would be " };
     let mut text = format!(
         "{datacenter} {would}forgotten. {lost_writes} writes {would}lost with their bytes; {replaced_by_older} of \
-         their keys have an older version again.\nThe other datacenters know every write that it acknowledged until \
-         {until}. Later ones may be lost without a trace"
+         their keys have an older version again.\nThe other datacenters know of every write that {datacenter} \
+         acknowledged until {until}. Later writes may be lost without a trace"
     );
     if *unknown_writes > 0 {
         text += &format!(", at least {unknown_writes} of them");

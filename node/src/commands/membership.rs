@@ -22,8 +22,8 @@ use crate::output::{remark, say, say_json};
 const LEAVING_POLL: Duration = Duration::from_secs(1);
 /// How often the progress is printed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// How long `replace` retries adding the new node after it has removed a lost node. The datacenter may need this time
-/// to commit its first cluster map (the list of its nodes and of the members of its raft groups).
+/// After `replace` has removed a lost node, it retries adding the new node for this long. The datacenter may need this
+/// time to commit its first cluster map (the list of its nodes and of the members of its raft groups).
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The lowest feature level at which a datacenter has a cluster map.
@@ -37,10 +37,10 @@ struct Addition {
     /// None for a dry run.
     id: Option<u32>,
     config: Option<PathBuf>,
-    /// An estimate of the bytes that will move to the new node: an equal share of the datacenter's data, or the data of
-    /// the node that it replaces.
+    /// An estimate of the bytes that will move to the new node. For a replacement, this is the data of the old node.
+    /// Otherwise it is an equal share of the datacenter's data.
     bytes: u64,
-    /// The node that it replaces.
+    /// The old node, if the new node is a replacement.
     replaces: Option<RemovedNode>,
 }
 
@@ -151,7 +151,7 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
                 say(format!("{name} replaces {}; {}", old.name, amount(old)))?;
             }
             say(format!(
-                "Start the new node, on another machine with a copy of its directory:\n\n  \
+                "Start the new node. To run it on another machine, first copy the node's directory there:\n\n  \
                  meridian node --config {}\n\nThen: meridian repair status",
                 config.display()
             ))?

@@ -13,7 +13,7 @@ use crate::config::NodeConfig;
 use crate::output::{say, say_json, table};
 use crate::server::{self, RestartReport, RestartRequest};
 
-/// Deleted data below this size is normal, and is not shown.
+/// A small amount of deleted data on disk is normal. The summary does not show amounts below this size.
 const DELETED_BYTES_SHOWN_MIN: u64 = 1 << 20;
 
 /// Shows or controls repair in the datacenter. `repair status` exits with 1 while copies are missing.
@@ -51,8 +51,8 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
     Ok(ExitCode::from(u8::from(is_short)))
 }
 
-/// Restarts the raft groups of a datacenter from the data of one node, whose configuration is `args.config`. A dry run
-/// only reports what would be lost.
+/// Restarts the raft groups of a datacenter from the data of one node. `args.config` is the configuration file of that
+/// node. A dry run only reports what would be lost.
 async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode> {
     let mut config = NodeConfig::load(&args.config)?;
     config.data = args.data.clone().unwrap_or(config.data);
@@ -68,11 +68,11 @@ async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode
         rows.add_row(vec![row.partition, row.returned.to_string(), time(row.complete_until_ms)]);
     }
     say(format!("{rows}\n"))?;
-    say("Changes made after these times are lost, if neither this node nor another datacenter had received them.")?;
+    say("A change made after these times is lost unless this node or another datacenter has received it.")?;
     if let Some(until) = bytes_until_ms {
         let count = volumes.len();
         say(format!(
-            "{count} volumes have no copy in {datacenter}. Other datacenters have what was written to them until {}.",
+            "{count} volumes have no copy in {datacenter}. Other datacenters have the data of these volumes up to {}.",
             time(until)
         ))?;
     }
@@ -84,8 +84,8 @@ async fn restart_groups(args: &RestartGroupsArgs, json: bool) -> Result<ExitCode
     say(match dry_run {
         true => "\nNothing was changed.".to_owned(),
         false => format!(
-            "\n{datacenter} restarts from {node}. Start it:\n\n  meridian node --config {}\n\nThen add nodes again: \
-             meridian node replace OLD NEW",
+            "\n{datacenter} restarts from {node}. Start this node:\n\n  meridian node --config {}\n\n\
+             Then add nodes again: meridian node replace OLD NEW",
             args.config.display()
         ),
     })?;

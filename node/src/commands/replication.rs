@@ -33,7 +33,8 @@ pub async fn replication_status(connection: &ConnectionArgs, watch: Option<Durat
     Ok(exit_code(last.get().unwrap_or(Health::Critical)))
 }
 
-/// Prints the status once or, with `watch`, until standard output is closed. Stores the latest verdict in `last`.
+/// Prints the status once. With `watch`, prints it repeatedly until standard output is closed. Stores the latest
+/// verdict in `last`.
 async fn draw(client: &AdminClient, json: bool, watch: Option<Duration>, last: &Cell<Option<Health>>) -> Result<()> {
     // These escape codes move the cursor to the top left and clear the terminal.
     let clear = if watch.is_some() && std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };

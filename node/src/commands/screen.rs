@@ -224,7 +224,8 @@ fn everywhere(lag: &[LagCell]) -> Option<String> {
     let through = time(Timestamp::from_raw(last.data).unix_ms(), "%H:%M:%S");
     let mut line = format!("Everywhere: all writes up to {through}, {} ago", short_duration(behind));
     if last.state != LagState::Ok {
-        // During a network partition both directions lag equally, so name the datacenter that can't be reached.
+        // During a network partition, both directions lag equally, so the largest lag does not show which datacenter is
+        // cut off. Name the datacenter that can't be reached.
         let silent = lag.iter().find(|cell| cell.stale && cell.state == LagState::Down).unwrap_or(last);
         line.push_str(&format!("; what was deleted since is kept for {}", silent.to));
     }
@@ -247,7 +248,7 @@ fn copy(row: &DatacenterStatus) -> Option<String> {
         short_bytes(copy.bytes)
     );
     if copy.is_incomplete {
-        line.push_str("; other datacenters handle its requests until then");
+        line.push_str("; other datacenters handle its requests until the copy is complete");
     }
     if !copy.waits_for.is_empty() {
         line.push_str(&format!("\n WAITS: {}", copy.waits_for));
@@ -282,8 +283,8 @@ fn compared(rows: &[DatacenterStatus], now_ms: u64) -> Option<String> {
     Some(format!("Compared with the others: {}", of_each.collect::<Vec<_>>().join(", ")))
 }
 
-/// The line that says how long a datacenter can be away before the replication log that is kept for it reaches its size
-/// limit.
+/// The line that says how long a datacenter can be away before the replication log of another datacenter reaches the
+/// size limit.
 fn log_kept(rows: &[DatacenterStatus]) -> Option<String> {
     if rows.len() < 2 {
         return None;
@@ -309,8 +310,8 @@ fn catalog_of(row: &DatacenterStatus) -> String {
     format!("{} {}{missing}", row.name, row.catalog_position)
 }
 
-/// Describes what would be lost with the datacenter `name`, or says that it never reported. `None` if the cluster has
-/// only one datacenter.
+/// Describes what would be lost if the datacenter `name` were destroyed, or says that this datacenter has never sent a
+/// report. `None` if the cluster has only one datacenter.
 fn exposure_of(name: &str, status: &ReplicationStatus) -> Option<String> {
     let known = status.exposure.iter().find(|row| row.datacenter == name);
     let unknown = || format!("If {name} were lost now: not known, because it never reported to {}", status.asked);
@@ -333,7 +334,7 @@ fn exposure(row: &Exposure) -> String {
     }
     if row.returning_writes > 0 || row.returning_bytes > 0 {
         line.push_str(&format!(
-            "; {} writes and {} of datacenters that lost their disks, of which it may have the only copy",
+            "; {} writes and {} of datacenters that lost their disks (the only copy may be in this datacenter)",
             short_count(row.returning_writes),
             short_bytes(row.returning_bytes)
         ));
@@ -345,7 +346,7 @@ fn exposure(row: &Exposure) -> String {
     if row.stale {
         line.push_str(&format!(
             "; and what it has acknowledged since its last report. `meridian dc forget {} --dry-run` counts the known \
-             ones exactly",
+             writes exactly",
             row.datacenter
         ));
     }
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_shows_whether_it_held() {
+    fn a_loss_budget_row_shows_its_state_and_figures() {
         let row = BudgetStatus {
             bucket: "orders".to_owned(),
             max_loss_ms: 30_000,
@@ -431,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_about_all_datacenters_names_the_slowest() {
+    fn the_everywhere_line_names_the_slowest_datacenter() {
         let late = |to: &str, state, durable_ms| LagCell {
             to: to.to_owned(),
             data: Timestamp::from_unix_ms(1_795_170_475_000).raw(),
@@ -449,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_and_a_catalog_that_are_off_are_marked() {
+    fn clock_offsets_incomplete_catalogs_and_stale_reports_are_marked() {
         let row = |clock_state, catalog_lacks: &[&str]| DatacenterStatus {
             clock_state,
             catalog_lacks: catalog_lacks.iter().map(|name| (*name).to_owned()).collect(),

@@ -1,6 +1,6 @@
 //! `meridian secrets list` and `secrets rotate`.
 //!
-//! A new version of a secret is first sent to all nodes, and is used only when all of them have it
+//! A new version of a secret is first sent to all nodes, and is used only when all nodes have it
 //! (secrets-reach-all-first). The state of a rotation is on the nodes, so that the command can be interrupted at any
 //! time and run again.
 
@@ -32,8 +32,8 @@ const POLL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of certificates in one request, because the size of a request is limited.
 const CERTIFICATES_IN_STEP: usize = 16;
-/// Maximum number of attempts to install a certificate. An attempt fails if the node restarts, because it loses the
-/// private key that it generated for the certificate.
+/// Maximum number of attempts to install a certificate. An attempt fails if the node restarts, because the private key
+/// that the node generated for the certificate is lost in the restart.
 const ATTEMPTS_MAX: usize = 3;
 
 pub async fn secrets(connection: &ConnectionArgs, command: SecretsCommand) -> Result<ExitCode> {
@@ -153,8 +153,8 @@ impl Rotation<'_> {
         }
     }
 
-    /// Sends a new version to all nodes, and uses it when all have it. If `overlap` is set, the other versions expire
-    /// after that time.
+    /// Sends a new version to all nodes, and switches to that version when all nodes have it. If `overlap` is set, the
+    /// other versions expire after that time.
     async fn rotate(&mut self, kind: SecretKind, overlap: Option<Duration>) -> Result<()> {
         let created = self.step(&SecretsStep::Create { kind }).await?;
         let version = created.version.context("the node's response contains no version")?;
@@ -171,7 +171,7 @@ impl Rotation<'_> {
         }
         let others_end_after_ms = overlap.map(|overlap| overlap.as_millis() as u64);
         self.step(&SecretsStep::Use { kind, version: version.clone(), others_end_after_ms }).await?;
-        self.wait("the switch to it", |listing| find(listing).map_or_else(Vec::new, |known| known.unused_by)).await
+        self.wait("the version switch", |listing| find(listing).map_or_else(Vec::new, |known| known.unused_by)).await
     }
 
     /// Expires all versions except the one in use.
@@ -212,7 +212,7 @@ impl Rotation<'_> {
         }
     }
 
-    /// Writes the administrator's new keys to the ready file, or prints them if there is none.
+    /// Writes the administrator's new keys to the ready file, or prints the keys if there is no ready file.
     fn keep_admin(&mut self, (access_key, secret_key): (String, String)) -> Result<()> {
         let file = match (&self.connection.ready_file, &self.connection.endpoint) {
             (Some(file), _) => Some(file.clone()),
@@ -232,7 +232,7 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// Replaces the certificates of all nodes, and the CA if that is requested.
+    /// Replaces the certificates of all nodes. With `new_ca`, also replaces the CA.
     async fn renew(&self, directory: &Path, (new_ca, retire): (bool, bool), days: u32) -> Result<()> {
         let ca = CaDirectory::open(directory)?;
         let silent = |listing: &SecretsListing| {
@@ -321,7 +321,8 @@ fn left_under(sealed: &BTreeMap<String, SealedTexts>) -> String {
         }
         false => {
             "replaced versions are removed when all datacenters have their successors; writes that lost a conflict \
-             (`meridian replication conflicts`) are removed after a week, or with their objects; wait"
+             (`meridian replication conflicts`) are removed after a week, or with their objects; wait until they are \
+             removed"
         }
     };
     let lines: Vec<String> = lines.collect();
@@ -334,8 +335,8 @@ fn sign(authority: &Authority, (place, public_key): (NodePlace, String), days: u
     Ok(NewCertificate { place, certificate_pem: Some(certificate) })
 }
 
-/// The directory `ca` of a cluster directory. While one CA replaces another, `ca.pem` contains the certificates of
-/// both, and the new one comes first.
+/// The directory `ca` of a cluster directory. While one CA replaces another, `ca.pem` contains the certificates of both
+/// CAs, and the new certificate comes first.
 struct CaDirectory {
     path: PathBuf,
     cluster_name: String,
@@ -346,7 +347,7 @@ impl CaDirectory {
         let path = directory.join("ca");
         if !path.join("ca.key").exists() {
             let directory = directory.display();
-            let advice = "run this where `meridian init` wrote it, or name that directory with --dir";
+            let advice = "run this command in the directory that `meridian init` created, or name it with --dir";
             return Err(UsageError(format!("{directory} has no ca/ca.key; {advice}")).into());
         }
         let nodes = crate::init::node_files(directory)?;
@@ -391,9 +392,9 @@ impl CaDirectory {
         first_certificate(&self.read("ca.pem")?)
     }
 
-    /// Writes the CA certificates `trusted` to `ca.pem`, so that new nodes trust them. Also adds the first of them to
-    /// the ready file, so that clients trust it. The ready file keeps its old CAs, because they have signed the
-    /// certificates of the client ports.
+    /// Writes the CA certificates `trusted` to `ca.pem`, so that new nodes trust them. Also adds the first certificate
+    /// to the ready file, so that clients trust that CA. The ready file keeps its old CAs, because the certificates of
+    /// the client ports were signed by the old CAs.
     fn trust(&self, trusted: &str) -> Result<()> {
         write_atomically(&self.path.join("ca.pem"), trusted.as_bytes())?;
         let ready_file = self.path.with_file_name("ready.json");

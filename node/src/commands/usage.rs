@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cells_show_all_stored_bytes_and_what_is_allowed() {
+    fn cells_show_the_total_size_and_the_quota() {
         let usage = UsageInfo { objects: 2, bytes: 1024, noncurrent_bytes: 512, ..UsageInfo::default() };
         let quota = QuotaInfo { bytes: Some(1 << 30), objects: Some(5) };
         assert_eq!(cells(Some(&usage), &quota), ["2", "1.5 KiB", "1.0 GiB, 5 objects"]);

@@ -178,7 +178,7 @@ fn user_path(name: &str) -> String {
     format!("/admin/v1/users/{}", encode(name))
 }
 
-/// Prints `value` as JSON, or as the text that `text` returns.
+/// Prints `value` as JSON if `--json` was given. Otherwise prints the result of `text`.
 pub(super) fn show<T: Display>(
     connection: &ConnectionArgs,
     value: &impl Serialize,

@@ -1,4 +1,4 @@
-//! `meridian volume verify`. Also prints the damage report of `status` and `repair status`.
+//! `meridian volume verify`. This module also prints the damage report for the commands `status` and `repair status`.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -95,8 +95,8 @@ pub fn say_damage(listing: &VerificationListing) -> Result<()> {
     say(rows).map(drop)
 }
 
-/// Describes the progress of the background verification. The text includes how long ago the least recently verified
-/// data was read, and the limit for that time. Both values come from the node that lags most.
+/// Describes the progress of the background verification. The text includes the longest time that any data has gone
+/// without verification, and the limit for that time. Both values come from the node that lags most.
 pub fn progress(listing: &VerificationListing) -> Option<String> {
     let latest = listing.nodes.iter().max_by_key(|node| node.oldest_seconds)?;
     let sum = |field: fn(&NodeVerification) -> u64| listing.nodes.iter().map(field).sum::<u64>();

@@ -64,7 +64,7 @@ fn refusal(change: impl FnOnce(&mut NodeFile)) -> String {
 }
 
 #[test]
-fn a_good_file_is_taken_and_survives_a_round_trip() {
+fn a_valid_file_is_accepted_and_survives_a_round_trip() {
     let text = toml::to_string(&file()).unwrap();
     let config = NodeConfig::check(toml::from_str(&text).unwrap(), Path::new("/x"), secrets()).unwrap();
     assert_eq!((config.datacenter.id.get(), config.others.len()), (1, 1));

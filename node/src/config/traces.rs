@@ -34,13 +34,13 @@ fn sampled_percent() -> f64 {
     SAMPLED_PERCENT
 }
 
-/// Checks a section whose paths are relative to `base`.
+/// Validates the section, and resolves its relative paths against `base`.
 pub(super) fn check(section: TracesSection, base: &Path) -> Result<TracesSection, ConfigError> {
     let url = section.endpoint.parse::<Uri>().ok();
     let is_url = url.is_some_and(|url| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some());
     if !is_url {
         let problem = format!("{:?} is not the address of a receiver", section.endpoint);
-        return Err(field("traces.endpoint", problem, "write one such as http://127.0.0.1:4317"));
+        return Err(field("traces.endpoint", problem, "use a URL such as http://127.0.0.1:4317"));
     }
     if !(0.0..=100.0).contains(&section.sampled_percent) {
         let problem = format!("{} is outside 0..=100", section.sampled_percent);
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_in_traces_are_named() {
+    fn an_invalid_trace_setting_is_named_in_the_error() {
         let of = |endpoint: &str, sampled_percent| {
             check(TracesSection { endpoint: endpoint.to_owned(), sampled_percent, ca: None }, Path::new("/"))
         };

@@ -18,7 +18,7 @@ use super::{ConfigError, check_private, field, read};
 /// Longest name, in characters.
 const NAME_LENGTH_MAX: usize = 64;
 
-/// An address that receives events. Each datacenter may have its own address for the same name.
+/// An address that receives events. A webhook with the same name may have a different address in each datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookSection {
@@ -36,7 +36,7 @@ pub struct WebhookSection {
     pub ca: Option<PathBuf>,
 }
 
-/// Checks webhooks whose paths are relative to `base`, and reads their headers.
+/// Validates the webhook sections and reads their header files. File paths are relative to `base`.
 pub(super) fn check(sections: &[WebhookSection], base: &Path) -> Result<Vec<WebhookConfig>, ConfigError> {
     let mut webhooks: Vec<WebhookConfig> = Vec::new();
     for section in sections {
@@ -47,7 +47,7 @@ pub(super) fn check(sections: &[WebhookSection], base: &Path) -> Result<Vec<Webh
             return Err(field(at, "is not a name", advice));
         }
         if webhooks.iter().any(|known| known.name == section.name) {
-            return Err(field(at, "its name is used twice", "give each webhook its own"));
+            return Err(field(at, "its name is used twice", "give each webhook its own name"));
         }
         let url = section.url.parse::<Uri>().ok();
         let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some());
@@ -55,7 +55,7 @@ pub(super) fn check(sections: &[WebhookSection], base: &Path) -> Result<Vec<Webh
             field(
                 &at,
                 format!("{:?} is not the address of a receiver", section.url),
-                "write one such as https://host/path",
+                "specify a URL such as https://host/path",
             )
         })?;
         let header = section.header.as_ref().map(|path| secret_header(&at, &base.join(path))).transpose()?;
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_in_webhooks_are_named() {
+    fn errors_describe_what_is_wrong_with_a_webhook() {
         let refusal = |sections: &[WebhookSection]| check(sections, Path::new("/")).unwrap_err().to_string();
         let good = section("orders", "https://example.com/events");
         assert_eq!(check(std::slice::from_ref(&good), Path::new("/")).unwrap()[0].name, "orders");

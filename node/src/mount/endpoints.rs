@@ -1,9 +1,10 @@
-//! The S3 endpoints of a mount. The first one that responds is used, and the nodes of the nearest datacenter come
-//! first. A mount therefore survives the failure of a node. If the whole datacenter fails, the mount continues with the
-//! files that another datacenter has (docs/files.md).
+//! The S3 endpoints of a mount. The list begins with the nodes of the nearest datacenter. The mount uses the first
+//! endpoint in the list that responds. A mount therefore survives the failure of a node. If the whole datacenter fails,
+//! the mount continues with the files that another datacenter has (docs/files.md).
 //!
 //! Invariants: each request has a deadline. After a switch to another endpoint, the first endpoint is tried again
-//! periodically. Only one request tries it each time, because the attempt may take long to fail.
+//! periodically. Each of these attempts uses only one request, because a request to a failed endpoint may take a long
+//! time.
 
 use std::time::Duration;
 
@@ -22,8 +23,9 @@ use crate::client::UsageError;
 use crate::output::remark;
 use crate::tls_client::{HttpClient, http_client};
 
-/// Timeout for the response headers, including the upload of one part, and for each piece of the response body. A long
-/// copy does not time out, because the server sends spaces until it ends.
+/// The timeout for sending a request and receiving the response headers. The request may upload one part of a file. The
+/// same timeout applies to each piece of the response body. A long server-side copy does not time out, because the
+/// server sends whitespace until the copy ends.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 /// Maximum size of a response body. The largest responses are listings and blocks of files.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;
@@ -124,7 +126,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn another_endpoint_is_used_for_a_while() {
+    async fn the_mount_fails_over_and_retries_the_first_endpoint_later() {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let endpoints = Endpoints::new(&["http://a:1/".to_owned(), "http://b:1".to_owned()], None).unwrap();
         assert_eq!(endpoints.endpoint(), "http://a:1");

@@ -27,8 +27,9 @@ const CACHED: Duration = Duration::from_secs(1);
 /// The inode number for a directory entry that the kernel has not looked up.
 const UNKNOWN: INodeNo = INodeNo(0xffff_ffff);
 const FIRST: Generation = Generation(0);
-/// The unit of `st_blocks`. `SPACE_UNIT` is the block size that `df` sees.
+/// The unit of `st_blocks`.
 const BLOCK_SIZE: u64 = 512;
+/// The block size that `df` sees.
 const SPACE_UNIT: u32 = 4096;
 const NS_PER_S: i128 = 1_000_000_000;
 /// The delay between attempts to acquire a lock for a waiting process. It starts at the minimum and doubles up to the
@@ -46,8 +47,8 @@ const RENAME_NOREPLACE: u32 = 1;
 const XATTR_CREATE: i32 = 1;
 const XATTR_REPLACE: i32 = 2;
 const TYPE_MASK: u32 = 0o170_000;
-/// Only this namespace of extended attributes is supported. The others have kernel semantics that this store does not
-/// implement.
+/// Only this namespace of extended attributes is supported. The other namespaces have kernel semantics that this store
+/// does not implement.
 const USER_NAMES: &str = "user.";
 
 pub struct FileSystem {
@@ -145,7 +146,7 @@ macro_rules! respond {
     }};
 }
 
-/// Converts a file name to text. Responds with `EINVAL` if it is not UTF-8, which object keys must be.
+/// Converts a file name to text. Object keys must be UTF-8, so the response is `EINVAL` for any other name.
 macro_rules! text {
     ($name:expr, $reply:ident) => {
         match $name.to_str() {
@@ -168,7 +169,8 @@ impl FileSystem {
 
 impl Filesystem for FileSystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        // Without one of these capabilities the kernel uses simpler requests, or handles locks only for this machine.
+        // These capabilities are optional. Without `FUSE_POSIX_LOCKS`, locks apply only on this machine. Without the
+        // other capabilities, the kernel uses simpler requests.
         for wanted in [
             InitFlags::FUSE_POSIX_LOCKS,
             InitFlags::FUSE_DO_READDIRPLUS,
@@ -322,8 +324,8 @@ impl Filesystem for FileSystem {
     }
 
     fn open(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        // Without `FOPEN_KEEP_CACHE` the kernel drops its cached pages of the file, because other clients may have
-        // written it.
+        // Other clients may have written the file. So `FOPEN_KEEP_CACHE` is not set, and the kernel drops its cached
+        // pages of the file.
         respond!(self, reply, |mounted| mounted.open(number.0), |handle| {
             reply.opened(FileHandle(handle), FopenFlags::empty());
         });
@@ -439,7 +441,7 @@ impl Filesystem for FileSystem {
     ) {
         let of = Arc::clone(&self.mounted);
         respond!(self, reply, |mounted| mounted.listing(handle.0, offset == 0), |listing| {
-            // `.` and `..` get dummy attributes, because the kernel ignores them.
+            // `.` and `..` get dummy attributes, because the kernel ignores the attributes of these two entries.
             let dot = FileAttributes::of(&[], true, of.tree.owner(), 0);
             let dot = attr_of(&Node { number: number.0, attributes: dot, size: 0, is_deleted: false });
             for (place, name) in [".", ".."].into_iter().enumerate().skip(offset as usize) {
@@ -451,7 +453,8 @@ impl Filesystem for FileSystem {
                 let Some(node) = of.entry(&listing, entry).await else { continue };
                 let attr = attr_of(&node);
                 if reply.add(attr.ino, place as u64 + 3, &entry.name, &CACHED, &attr, FIRST) {
-                    // The entry did not fit into the reply, so undo the lookup that `entry` has counted.
+                    // The entry did not fit into the reply, so undo the increment of the lookup count that
+                    // `Mounted::entry` made.
                     of.forget(node.number, 1);
                     break;
                 }
@@ -580,8 +583,8 @@ impl Filesystem for FileSystem {
             if kind.is_none() {
                 return reply.ok();
             }
-            // Invalidate the page cache, because the previous lock holder may have written in another mount. The call
-            // blocks until running reads have finished.
+            // Invalidate the page cache, because the previous lock holder may have written the file through another
+            // mount. The call blocks until running reads have finished.
             let dropping = move || kernel.get().map_or(Ok(()), |kernel| kernel.inval_inode(number, 0, 0));
             match tokio::task::spawn_blocking(dropping).await {
                 Ok(Ok(())) => reply.ok(),
@@ -622,14 +625,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_before_1970_come_back() {
+    fn time_conversion_round_trips_before_and_after_1970() {
         for ns in [0, 1, NS_PER_S + 5, -1, -5 * NS_PER_S - 7] {
             assert_eq!(ns_of(time_of(ns)), ns);
         }
     }
 
     #[test]
-    fn no_signal_waits_for_this_process() {
+    fn the_test_process_has_no_pending_signal() {
         assert!(!has_signal(std::process::id()) && !has_signal(0));
     }
 }

@@ -1,6 +1,7 @@
 //! The inode numbers that the kernel knows, and the paths that they stand for. This module does no I/O.
 //!
-//! Invariants: a path has one number as long as the kernel knows it; a number is never used for another file.
+//! Invariants: a path keeps its inode number as long as the kernel refers to that number; a number is never reused for
+//! another file.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ pub const ROOT: u64 = 1;
 
 #[derive(Debug)]
 struct Node {
-    /// `None` if the file was deleted while it is still open or the kernel still refers to it.
+    /// `None` if the file was deleted. The inode remains while the file is open or the kernel refers to it.
     path: Option<String>,
     /// The kernel's reference count: lookups minus forgets.
     lookups: u64,
@@ -86,7 +87,7 @@ impl Inodes {
         }
     }
 
-    /// Records that the kernel has written up to the offset `end`, which may increase the size that it has cached.
+    /// Records that the kernel has written up to the offset `end`. Such a write may increase the kernel's cached size.
     pub fn note_write(&mut self, number: u64, end: u64) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.size = node.size.max(end);
@@ -148,7 +149,7 @@ impl Inodes {
         self.changes
     }
 
-    /// Whether this mount has changed a file since its change counter was `changes`.
+    /// Whether this mount has changed a file since `Inodes::changes` returned the value `changes`.
     pub fn has_changed(&self, number: u64, changes: u64) -> bool {
         self.nodes.get(&number).is_some_and(|node| node.changed > changes)
     }
@@ -206,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_follow_their_files() {
+    fn inode_numbers_survive_renames_and_are_not_reused() {
         let mut inodes = Inodes::new();
         let [a, b, near, c] = ["a", "a/b", "a-1", "c"].map(|path| inodes.look_up(path));
         assert_eq!((inodes.look_up("a/b"), inodes.number("a-1")), (b, Some(near)));
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_another_size_is_looked_up_once_before_it_is_opened() {
+    fn an_open_is_refused_once_if_the_cached_size_is_stale() {
         let mut inodes = Inodes::new();
         let file = inodes.look_up("f");
         inodes.note_size(file, 5);

@@ -71,7 +71,8 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     let mut unmounter = session.unmount_callable();
     let mut running = tokio::task::spawn_blocking(move || session.run());
     let directory = args.directory.clone();
-    // A file keeps the read-ahead that applied when it was opened, so raise it before the mount is reported as ready.
+    // A file keeps the read-ahead that applied when it was opened, so raise the setting before the mount is reported as
+    // ready.
     tokio::task::spawn_blocking(move || raise_read_ahead(&directory)).await?;
     say(format!("{READY}: {} at {}", args.source, args.directory.display()))?;
     // Both tasks run until the process ends. Even during the unmount, writers may wait for `relieve` to free memory.
@@ -87,8 +88,8 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
         None => {
             mounted.commit_all().await; // store as much as possible before unmounting
             let directory = args.directory.clone();
-            // Unmount on a blocking thread, because the kernel may still send requests, which this runtime must respond
-            // to.
+            // Unmount on a blocking thread, because this runtime must keep serving the kernel's requests during the
+            // unmount.
             tokio::task::spawn_blocking(move || unmount(&mut unmounter, &directory)).await??;
             tokio::time::timeout(USERS_DEADLINE, &mut running).await.ok()
         }

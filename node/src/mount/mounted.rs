@@ -6,8 +6,8 @@
 //! the mounts of a datacenter: once one mount has closed a file, a process that opens the file in another mount sees
 //! the writes.
 //!
-//! Invariants: a file that is deleted while it is open is moved to a reserved key (below `DELETED_PREFIX`) until its
-//! last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
+//! Invariants: if an open file is deleted, it is moved to a reserved key (below `DELETED_PREFIX`). It stays there until
+//! its last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ pub const NAME_LENGTH_MAX: usize = 255;
 const RELIEVE_EVERY: Duration = Duration::from_millis(100);
 /// If a directory has this permission bit, new entries inherit the group of the directory.
 const SETGID: u32 = 0o2000;
-/// When a rename replaces an open file, that file is first copied to a reserved key. Above this size it is moved
-/// instead, so other mounts briefly find no file with its name.
+/// When a rename replaces an open file, that file is first copied to a reserved key. A file above this size is moved to
+/// the reserved key instead. Other mounts then briefly find no file with that name.
 const COPIED_SIZE_MAX: u64 = 1 << 30;
 
 /// A file that has at least one open handle.
@@ -98,7 +98,8 @@ struct OpenDirectory {
 pub struct Listing {
     pub path: String,
     pub entries: Vec<Entry>,
-    /// This mount's change counter before the listing was read. The listing includes all changes up to this value.
+    /// The value of this mount's change counter just before the listing was read. The listing includes all changes up
+    /// to this value.
     changes: u64,
 }
 
@@ -157,8 +158,8 @@ impl Mounted {
         Node { number, attributes, size, is_deleted: inodes.path(number).is_none() }
     }
 
-    /// Returns the attributes for a new entry of `parent`. If `parent` has the `SETGID` bit, the entry inherits its
-    /// group, and a subdirectory also inherits the bit.
+    /// Returns the attributes for a new entry of `parent`. If `parent` has the `SETGID` bit, the entry inherits the
+    /// group of `parent`, and a subdirectory also inherits the bit.
     fn inherited(&self, parent: u64, mut attributes: FileAttributes) -> FileAttributes {
         if let Some(group) = self.inodes.lock().group(parent) {
             attributes.gid = group;
@@ -168,7 +169,7 @@ impl Mounted {
     }
 
     /// Records that an entry of a directory was created, removed or renamed. The new modification time of the directory
-    /// is kept only in the memory of this mount, because storing it would cost a request for each change.
+    /// is kept only in the memory of this mount, because storing the time would cost a request for each change.
     fn note_entries(&self, directory: u64) {
         let now_ns = self.tree.client().now_ns();
         self.inodes.lock().note_entries(directory, Some(now_ns));
@@ -313,8 +314,9 @@ impl Mounted {
         Ok(self.next_handle.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Adds a handle to a file. If the file was already open, returns its shared content, which may be older than what
-    /// is stored. Otherwise registers `new`, if given, as its content, and returns `None`.
+    /// Adds a handle to a file. If the file was already open, returns its shared content, which may be older than the
+    /// stored object. If the file was not open, returns `None`. In that case the handle is added only if `new` is
+    /// given, and `new` becomes the file's content.
     fn add_handle(&self, number: u64, new: Option<Arc<FileContent>>) -> Option<Arc<FileContent>> {
         let mut open = self.open.lock();
         if let Some(file) = open.get_mut(&number) {
@@ -364,7 +366,7 @@ impl Mounted {
                 self.note_entries(parent);
                 let older = self.add_handle(node.number, Some(Arc::new(content)));
                 drop(opening);
-                // Another mount may have deleted an older file with this name while it was still open here. The new
+                // An older file with this name may still be open here, although another mount has deleted it. The new
                 // handle then shares the `FileContent` of the older file, so that content must be refreshed.
                 if let Some(older) = older
                     && let Err(error) = self.refresh(node.number, &older).await
@@ -391,7 +393,7 @@ impl Mounted {
         }
     }
 
-    /// Creates a file without opening it. `content` may be empty. For a symbolic link, it is the target.
+    /// Creates a file without opening it. `content` may be empty. For a symbolic link, `content` is the link's target.
     pub async fn make_file(
         &self,
         (parent, name): (u64, &str),
@@ -523,9 +525,9 @@ impl Mounted {
             self.note_entries(parent);
             return Ok(());
         };
-        // Programs may continue to use a deleted file that is open, so it moves to a reserved key. `hold` commits the
-        // file first. If that commit fails, the file must still be deleted. So call `hold` again: it skips the commit
-        // for a file whose commit has failed.
+        // Programs may continue to use a deleted file that is open, so the file is moved to a reserved key. `hold`
+        // commits the file first. If that commit fails, the file must still be deleted. So call `hold` again: it skips
+        // the commit for a file whose commit has failed.
         let mut file = match content.hold().await {
             Ok(file) => file,
             Err(_) => content.hold().await?,
@@ -601,7 +603,7 @@ impl Mounted {
         let is_large = concerned.iter().any(|(_, path, content)| *path == new && content.size() > COPIED_SIZE_MAX);
         if let Some((_, _, file)) = replaced {
             // Copy the replaced file instead of moving it, so that the name always refers to the old or the new file.
-            // Large files are the exception.
+            // Only a file above `COPIED_SIZE_MAX` is moved.
             let key = deleted_key();
             let saved = match is_large {
                 true => client.rename(bucket, file.key(), &key, false).await,
@@ -619,8 +621,8 @@ impl Mounted {
                 Some(key) => client.delete(bucket, &key).await?,
                 None => {}
             }
-            // The rename of a directory may have failed halfway. Point the open files that were already moved to their
-            // new keys.
+            // The rename of a directory may have failed halfway. Some open files may then already be under their new
+            // keys, so update the keys that this mount uses for those files.
             for (_, path, file) in held.iter_mut().filter(|(_, path, _)| **path != new) {
                 if client.head(bucket, file.key()).await == Err(FileError::NotFound) {
                     self.moved(file, self.tree.key(&format!("{new}{}", &path[old.len()..]))?).await;
@@ -671,8 +673,8 @@ impl Mounted {
     }
 
     /// Gives the kernel a reference to the inode of a listed entry. If this mount has changed the entry since the
-    /// directory was listed, its attributes are read again from the store. Returns `None` if that read fails, for
-    /// example because the entry was deleted.
+    /// directory was listed, the entry's attributes are read again from the store. Returns `None` if that read fails,
+    /// for example because the entry was deleted.
     pub async fn entry(&self, listing: &Listing, entry: &Entry) -> Option<Node> {
         let path = path_below(&listing.path, &entry.name);
         let number = self.inodes.lock().number(&path);
@@ -709,7 +711,7 @@ impl Mounted {
             while self.content.buffer.is_contended() {
                 let files: Vec<_> = self.open.lock().values().map(|file| Arc::clone(&file.content)).collect();
                 for content in files.into_iter().filter(|content| content.is_idle_with_parts()) {
-                    // Each commit runs in its own task, because one may wait for memory that the others hold.
+                    // Each commit runs in its own task, because one commit may wait for memory that other commits hold.
                     tokio::spawn(async move {
                         if let Err(error) = content.commit_if_idle().await {
                             tracing::warn!(%error, "an idle file could not be stored");

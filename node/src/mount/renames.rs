@@ -1,4 +1,5 @@
-//! Delays the opening of a file while it is being renamed. Otherwise the open file would keep its old key.
+//! Delays the opening of a file while it is being renamed. Otherwise the open file would still refer to the object's
+//! old key.
 
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 
@@ -39,8 +40,9 @@ impl Renames {
         let mut paths = self.paths.subscribe();
         loop {
             let guard = self.opening.read().await;
-            // Read the list of renamed paths before the file's own path. A rename first updates the file's path, and
-            // then removes its paths from the list. If we read the path first, an outdated path could pass the check.
+            // The order of the next two reads matters. A rename first updates the file's path, and then removes its
+            // entries from the list of renamed paths. If we read the file's path first, the rename could finish before
+            // we read the list. The outdated path would then pass the check.
             let renamed = paths.borrow_and_update().clone();
             let path = path()?;
             if !renamed.iter().any(|renamed| is_within(&path, renamed)) {

@@ -1,14 +1,15 @@
-//! The certificate of this node: its next key, its files, and when it expires.
+//! Manages the certificate of this node: generates the key for a renewal, stores the renewed certificate, and announces
+//! the expiry time.
 //!
 //! The private key is generated here and never leaves the node. The CA signs only the public key. A renewed identity
 //! (CAs, certificate and key) is stored as one file in the data directory, because the configuration may be read-only
 //! for the node. The renewed identity overrides the certificate that was in `node.tls` at the time of the renewal. If
 //! the operator later puts another certificate into `node.tls`, the node uses that certificate instead.
 //!
-//! Invariants: a new certificate is installed only if it names this node, and if the node trusts the certificate's CA
-//! both before and after the installation. So a wrong certificate can't lock the node out. The node remembers which CAs
-//! have signed its certificates. Once such a CA is removed from the trusted CAs, it is never trusted again, even if an
-//! old installation request that lists it is replayed.
+//! Invariants: a new certificate is installed only if it names this node and the node trusts the certificate's CA both
+//! before and after the installation. So a wrong certificate can't lock the node out. The node remembers which CAs have
+//! signed its certificates. Once such a CA is removed from the trusted CAs, the node never trusts it again. Replaying
+//! an old installation request that lists the CA does not restore the trust.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -80,7 +81,7 @@ pub struct NodeCertificate {
     identity: Identity,
     /// The authorities that have signed certificates of this node.
     signers: Mutex<Vec<Fingerprint>>,
-    /// The most recently generated key, until its certificate is installed.
+    /// The most recently generated key. It is kept here until its certificate is installed.
     next_key: Mutex<Option<KeyPair>>,
 }
 
@@ -106,13 +107,13 @@ impl NodeCertificate {
         Ok(Self { server_name, file, configured, identity, signers, next_key })
     }
 
-    /// The current identity. Its clones are updated by a renewal too.
+    /// The current identity. A renewal also updates all clones of this value.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Generates a key pair for the next certificate, and returns the public key. The key is lost if the node stops
-    /// before it gets the certificate.
+    /// Generates a key pair for the next certificate, and returns the public key. The key pair is lost if the node
+    /// stops before the certificate is installed.
     ///
     /// # Errors
     /// When no key can be made.
@@ -183,7 +184,8 @@ impl NodeCertificate {
     }
 }
 
-/// Announces when this node's certificate expires, until the membership is dropped.
+/// Periodically announces the expiry time of this node's certificate through gossip. Returns when `gossip` has been
+/// dropped.
 pub async fn announce_expiry(gossip: Weak<ChitchatMembership>, identity: Identity) {
     loop {
         let Some(gossip) = gossip.upgrade() else { return };
@@ -197,7 +199,7 @@ pub async fn announce_expiry(gossip: Weak<ChitchatMembership>, identity: Identit
     }
 }
 
-/// When the certificate of a node expires, as it has announced.
+/// The expiry time that `node` has announced for its certificate.
 pub fn expiry_of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> {
     let members = gossip.members();
     members.iter().find(|member| member.node == node)?.values.get(EXPIRY_KEY)?.parse().ok()
@@ -214,7 +216,7 @@ fn authorities(pem: &str) -> Result<Vec<(Fingerprint, String)>> {
     certificates.collect()
 }
 
-/// Returns when the first certificate in a PEM text expires.
+/// Returns the expiry time of the first certificate in a PEM text.
 fn expires_unix_ms(pem: &str) -> Option<u64> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     // Enter `Certificate` and then `TBSCertificate`, to reach the fields (RFC 5280, section 4.1).
@@ -272,7 +274,7 @@ mod tests {
     const NAME: &str = "dc-a-1.dc-a.meridian";
 
     #[test]
-    fn the_expiry_of_certificates_is_read_in_both_forms() {
+    fn the_expiry_is_read_from_utc_time_and_from_generalized_time() {
         for (year, expected) in [(2030, 1_893_456_000_000), (2055, 2_682_374_400_000)] {
             let mut params = rcgen::CertificateParams::new(vec![NAME.to_owned()]).unwrap();
             params.not_after = rcgen::date_time_ymd(year, 1, 1);

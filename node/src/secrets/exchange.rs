@@ -2,7 +2,8 @@
 //! other node knows.
 //!
 //! The node that performs a step of a rotation calls all other nodes. In addition, every node calls all others when it
-//! starts, and then periodically calls them one at a time. So a node that was down or cut off learns of changes.
+//! starts, and then periodically calls them one at a time. These calls bring a node up to date after it was down or cut
+//! off.
 //!
 //! Invariants: a node reports a version to other nodes only after it has stored that version; when a node calls all
 //! others, the calls run concurrently, so a slow node does not delay the other calls.
@@ -40,8 +41,8 @@ const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a node calls another node when nothing has changed.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(5);
-/// The shorter interval that applies while the node can't reach any other node, because it may then have missed a
-/// version that is already in use.
+/// Replaces `EXCHANGE_INTERVAL` while this node can't reach any other node. The interval is shorter because this node
+/// may have missed a version that is already in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The state of a node's secrets.
@@ -94,7 +95,8 @@ impl SecretExchange {
         *self.0.nodes.write() = datacenters;
     }
 
-    /// Enables this node to search its datacenter for data sealed under a version. Only the first call has an effect.
+    /// Enables this node to search its datacenter for data that is sealed (encrypted) under a given version of the
+    /// cluster key. Only the first call has an effect.
     pub fn attach(&self, search: SealedSearch) {
         let _ = self.0.search.set(search);
     }
@@ -102,7 +104,7 @@ impl SecretExchange {
     /// This node's search for data that is sealed under an old cluster key.
     ///
     /// # Errors
-    /// While the node starts.
+    /// The node is still starting.
     pub fn search(&self) -> Result<&SealedSearch, String> {
         self.0.search.get().ok_or_else(|| "it is still starting".to_owned())
     }
@@ -179,7 +181,8 @@ impl SecretExchange {
         }
     }
 
-    /// Exchanges versions with all nodes. A version that only one node knew is sent to the others too.
+    /// Exchanges versions with all nodes. If this node learns of a new version, a second round sends that version to
+    /// all nodes.
     pub async fn exchange_all(&self) -> Responses<NodeState> {
         let before = self.0.keeper.versions();
         let responses = self.query_all().await;
@@ -196,7 +199,7 @@ impl SecretExchange {
         .await
     }
 
-    /// Has each of the given nodes generate a key pair for its next certificate. Returns the public keys.
+    /// Asks each of the given nodes to generate a key pair for its next certificate. Returns the public keys.
     pub async fn next_keys(&self, places: Vec<NodePlace>) -> Responses<Vec<u8>> {
         self.each(places, |exchange, datacenter, node, is_own| async move {
             if is_own {
@@ -316,7 +319,7 @@ impl SecretExchange {
     }
 
     /// Checks that the node named in the request matches the TLS certificate of the connection.
-    #[allow(clippy::result_large_err, reason = "tonic's status is as large as it is")]
+    #[allow(clippy::result_large_err, reason = "tonic determines the size of `Status`")]
     fn check(&self, shown: &PeerCertificates, caller: Option<&Caller>) -> Result<(), Status> {
         let peer = self.0.local.check(caller)?;
         Ok(self.0.members.check(shown, peer)?)

@@ -1,7 +1,7 @@
-//! Stores the versions of all secrets in this node's data directory, and passes them to the components that use them.
-//! The first version of each secret is in `secrets.toml`, which only the operator changes.
+//! Stores the versions of all secrets in this node's data directory, and passes the secrets to the components that need
+//! them. The first version of each secret is in `secrets.toml`, which only the operator changes.
 //!
-//! Invariant: a new version is durable before anything uses it, and before this node reports that it has it.
+//! Invariant: a new version is durable before it is used, and before this node reports having that version.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -52,7 +52,7 @@ impl SecretKeeper {
         let (first, file) = (config.secrets.clone(), config.data.join(FILE));
         let versions = match std::fs::read(&file) {
             Ok(bytes) => Versions::decode(&bytes).with_context(|| {
-                format!("{}; delete it, and the node gets its content from the others", file.display())
+                format!("{}; delete this file, and the node will restore it from the other nodes", file.display())
             })?,
             Err(error) if error.kind() == ErrorKind::NotFound => Versions::default(),
             Err(error) => return Err(error).with_context(|| format!("read {}", file.display())),

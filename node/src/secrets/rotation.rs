@@ -1,7 +1,8 @@
-//! The steps of `meridian secrets rotate` on the node that receives the request, and the listing of all versions.
+//! The server side of `meridian secrets rotate`. The node that receives a request performs one step of the rotation, or
+//! lists all versions of the secrets.
 //!
-//! The command decides when to run the next step. It uses only the listing, which shows the nodes that have a version
-//! and the nodes that use it. So running the command again continues an interrupted rotation.
+//! The command decides when to run the next step. This decision depends only on the listing, which shows for each
+//! version which nodes have it and which nodes use it. So running the command again continues an interrupted rotation.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,7 @@ const LEVEL: FeatureLevel = FeatureLevel(2);
 const SWITCH_MS_MAX: u64 = 60_000;
 const KINDS: [SecretKind; 3] = [SecretKind::ClusterKey, SecretKind::Gossip, SecretKind::Admin];
 
-/// Lists every version of every secret, and reports which nodes do not have it or do not use it yet.
+/// Lists every version of every secret, and reports which nodes do not have that version or do not use it yet.
 pub async fn list(exchange: &SecretExchange) -> SecretsListing {
     let responses = exchange.exchange_all().await;
     let (own, now) = (exchange.keeper().versions(), SystemClock::new().wall().unix_ms());
@@ -102,7 +103,7 @@ pub async fn change(
             let version = u32::from_str_radix(&version, 16).context("a version has 8 hex digits")?;
             let now = SystemClock::new().wall().unix_ms();
             if kind == SecretKind::ClusterKey && others_end_after_ms.is_some() {
-                bail!("a cluster key ends only once it encrypts no data: use the step `retire`");
+                bail!("a cluster key can't expire while it encrypts data: use the step `retire`");
             }
             let others_end = others_end_after_ms.map(|after| now.saturating_add(after));
             if exchange.keeper().versions().get(kind, version).is_none_or(|_| version == 0) {
@@ -139,7 +140,8 @@ pub async fn change(
 }
 
 /// Creates a new version, or reuses a pending one (created but not yet in use). A pending key of the administrator is
-/// never reused: the rotation may be meant to lock out a person, and that person may have created the key.
+/// never reused. The purpose of the rotation may be to lock a person out, and that person may have created the pending
+/// key.
 async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepReport> {
     // Query the other nodes first, because one of them may have a pending version.
     exchange.exchange_all().await;
@@ -177,8 +179,8 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
     let behind = may_seal_under(&responses, version);
     if !behind.is_empty() {
         bail!(
-            "{}: not known to use a newer cluster key; data that they encrypt under version {version:08x} would become \
-             unreadable; start these nodes or remove them (`meridian node remove`), and run the command again",
+            "{}: these nodes may still encrypt data under version {version:08x} of the cluster key; that data would \
+             become unreadable; start or remove these nodes (`meridian node remove`), and run the command again",
             behind.join(", ")
         );
     }
@@ -199,8 +201,9 @@ async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool
     Ok(StepReport { version: Some(format!("{version:08x}")), sealed, ..StepReport::default() })
 }
 
-/// The nodes that may still encrypt under `version`: those that use it, and those that do not respond. A node that was
-/// stopped during the rotation uses the old key after its start, until it reaches another node.
+/// The nodes that may still encrypt under `version`: those that use it, and those that do not respond. A node that does
+/// not respond may have been stopped during the rotation. When such a node starts, it uses the old key until it reaches
+/// another node.
 fn may_seal_under(responses: &Responses<NodeState>, version: u32) -> Vec<String> {
     let uses_another = |state: &NodeState| state.versions.in_use(SecretKind::ClusterKey) != version;
     let behind = responses.iter().filter(|(_, response)| !response.as_ref().is_ok_and(uses_another));
@@ -248,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_retired_only_after_its_writes_and_sessions() {
+    fn a_key_is_retired_only_after_its_writes_and_sessions_have_ended() {
         const HOUR_MS: u64 = 3600 * 1000;
         let too_early = |hours, end_sessions| too_early(5, 5 + hours * HOUR_MS, 24 * HOUR_MS, end_sessions);
         assert!(too_early(24, true).unwrap().contains("in 1m00s"));

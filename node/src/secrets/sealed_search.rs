@@ -1,10 +1,10 @@
 //! Searches this datacenter for data that is sealed (encrypted) under a version of the cluster key, before that version
 //! is retired.
 //!
-//! One node searches all partitions. It searches one at a time to limit the load, because the search reads every row.
-//! The caller repeats its request until the search is complete. Nothing new is sealed under a version that was
-//! replaced, so an empty result stays true and is kept longer. Any other result expires soon, and the next request
-//! starts a new search.
+//! One node searches all partitions. The node searches one partition at a time to limit the load, because the search
+//! reads every row. The caller repeats its request until the search is complete. After a version has been replaced, no
+//! new data is sealed under it. An empty result therefore stays correct, and is kept longer than other results. Any
+//! other result expires soon, and the next request starts a new search.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,10 +16,10 @@ use meridian_types::PartitionId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A non-empty result is returned for this long. The next request begins another search.
+/// A non-empty result is kept for this long. After that, the next request starts a new search.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(5);
 /// An empty result is kept for this long after the last request. The caller repeats its request until the searches of
-/// all datacenters are complete, and the others may take longer than this one.
+/// all datacenters are complete, and other datacenters may need more time than this datacenter.
 const EMPTY_RESULT_KEPT: Duration = Duration::from_secs(30);
 /// The pause after each partition, as a multiple of the time that its search took. The pause leaves disk bandwidth for
 /// client requests.
@@ -34,8 +34,8 @@ pub struct SealedSearch {
 }
 
 struct Search {
-    /// Identifies the search. A task of an earlier search must not add to this one, because its progress through the
-    /// partitions is different.
+    /// Identifies the search. The task of an earlier search must not add its results to this search, because that task
+    /// has reached a different partition.
     number: u64,
     version: u32,
     found: Result<SealedTexts, String>,

@@ -3,12 +3,12 @@
 //!
 //! A version has three stages. While it is `new`, it is distributed to the nodes. While it is `used`, new ciphertexts
 //! refer to it. It is `ended` when a later rotation has expired it. Version 0 is the secret that `meridian init` made;
-//! it has an entry here only after it has ended. Other versions have random numbers, because two datacenters may rotate
-//! at the same time.
+//! it has an entry here only after it has ended. The numbers of the other versions are chosen at random, because two
+//! datacenters may rotate at the same time.
 //!
-//! A version of the cluster key is an exception: a rotation does not expire it. It ends when it is retired, which is
-//! possible once nothing is encrypted under it any more. Its secret is then discarded. Only one key that is derived
-//! from the secret is kept: the key that verifies blob ids.
+//! A version of the cluster key is an exception: a rotation does not expire it. Such a version ends when it is retired.
+//! It can be retired once no data is encrypted under it any more. Its secret is then discarded. Only the key that
+//! verifies blob ids, which is derived from the secret, is kept.
 //!
 //! This module does no I/O. Invariants: merging is commutative and idempotent, so that the order of messages does not
 //! matter. The secret of a version is never replaced with a different secret. The version in use never ends, even if
@@ -22,10 +22,11 @@ use meridian_sigv4::ClusterKey;
 use meridian_types::{RecordError, RecordKind, decode_record, encode_record};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of versions of all secrets together. They are kept for ever, because old ciphertexts refer to them.
+/// Maximum number of versions of all secrets together. Versions are kept for ever, because old ciphertexts refer to
+/// them.
 pub const VERSIONS_MAX: usize = 1000;
 const FORMAT: u8 = 1;
-/// The prefix of a retired cluster key's value. The key that verifies blob ids follows it.
+/// The value of a retired cluster key consists of this prefix and the key that verifies blob ids.
 pub const BLOB_IDS: &str = "blob-ids:";
 
 /// One version of a secret. Times are in milliseconds since the Unix epoch.
@@ -33,8 +34,9 @@ pub const BLOB_IDS: &str = "blob-ids:";
 pub struct RotatedSecret {
     pub kind: SecretKind,
     pub version: u32,
-    /// Empty for version 0, which is in `secrets.toml`. For the administrator, it is `ACCESS_KEY:SECRET_KEY`. For a
-    /// retired cluster key, it is `BLOB_IDS` followed by the key that verifies blob ids.
+    /// The value is empty for version 0, whose secret is in `secrets.toml`. For the administrator's credentials, the
+    /// value is `ACCESS_KEY:SECRET_KEY`. For a retired cluster key, the value is `BLOB_IDS` followed by the key that
+    /// verifies blob ids.
     pub value: String,
     pub created_unix_ms: u64,
     pub used_since_unix_ms: Option<u64>,
@@ -79,7 +81,7 @@ impl FromIterator<RotatedSecret> for Versions {
 }
 
 impl Versions {
-    /// Encodes the versions as nodes store them and send them to each other (docs/formats/node-directory.md).
+    /// Encodes the versions in the format that nodes store and exchange (docs/formats/node-directory.md).
     pub fn encode(&self) -> Vec<u8> {
         encode_record(RecordKind::Secrets, FORMAT, &self.0.values().collect::<Vec<_>>())
     }
@@ -129,7 +131,7 @@ impl Versions {
         used.max().map_or(0, |(_, version)| version)
     }
 
-    /// The newest version that is not in use yet.
+    /// The newest version that has never been in use and has not ended.
     pub fn pending(&self, kind: SecretKind) -> Option<u32> {
         let new =
             self.later(kind).filter(|secret| secret.used_since_unix_ms.is_none() && secret.ends_unix_ms.is_none());
@@ -157,8 +159,8 @@ impl Versions {
         kept.filter_map(|version| Some((version, self.replaced_unix_ms(KIND, version)?))).min_by_key(|(_, at)| *at)
     }
 
-    /// Retires a version of the cluster key under which nothing is sealed any more. Does nothing if the version is in
-    /// use.
+    /// Retires a version of the cluster key. No data may be encrypted under this version any more. Does nothing if the
+    /// version is in use.
     pub fn retire_cluster_key(&mut self, version: u32, now_unix_ms: u64) {
         const KIND: SecretKind = SecretKind::ClusterKey;
         if version == self.in_use(KIND) {
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_cluster_key_is_removed_wherever_it_is_known() {
+    fn a_retired_cluster_key_is_discarded_and_no_merge_restores_it() {
         const KEY: SecretKind = SecretKind::ClusterKey;
         let key =
             |version: u32| RotatedSecret { kind: KEY, value: hex::encode([version as u8; 32]), ..new(version, 1) };
@@ -261,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_gives_the_same_in_any_order() {
+    fn the_result_of_merging_does_not_depend_on_the_order() {
         let mut one = Versions::from_iter([new(1, 10), new(2, 20)]);
         let mut other = one.clone();
         one.use_version((KIND, 1), 30, Some(40));

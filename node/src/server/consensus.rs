@@ -1,10 +1,10 @@
-//! Second phase of a node's start: it joins the raft groups of its datacenter. It also starts gossip and volume
-//! replication, because the control group needs them.
+//! Second phase of a node's start: the node joins the raft groups of its datacenter. The node also starts gossip and
+//! volume replication, because the control group needs them.
 //!
-//! Invariants: before the node issues a timestamp, casts a vote or appends to a log, it queries its peers. They report
-//! their current time, and the last boot of this node that they have recorded (rollback-detected,
-//! stamps-below-durable-bound). A node whose disk was restored from an older state switches to new volumes and a new
-//! incarnation of its logs (a *renewal*) before it serves any client.
+//! Invariants: before the node issues a timestamp, casts a vote or appends to a log, it queries its peers. Each peer
+//! reports its current time. It also reports the last boot that it has recorded for this node (rollback-detected,
+//! stamps-below-durable-bound). If a node's disk was restored from an older state, the node performs a *renewal* before
+//! it serves any client: it switches to new volumes and to a new incarnation of its logs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,8 +43,8 @@ use crate::server::tasks::Tasks;
 
 /// How long a node waits for all partitions to begin a new incarnation of their logs.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How often a node checks whether its clock and its disk allow it to lead raft groups. If they do not for `UNFIT_MIN`,
-/// the node transfers its leaderships.
+/// How often a node checks whether its clock and its disk allow it to lead raft groups. If the check keeps failing for
+/// `UNFIT_MIN`, the node transfers its leaderships.
 const LEAD_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const UNFIT_MIN: Duration = Duration::from_secs(3);
 /// How long a control command waits for its outcome. In a datacenter of one node, this is also how long the starting
@@ -53,7 +53,7 @@ const CONTROL_WAIT_MS_MAX: u64 = 20_000;
 /// How long a starting node waits for a quorum. The wait is long because the nodes may be started one by one.
 pub const JOIN_WAIT_MS_MAX: u64 = 15 * 60_000;
 
-/// The groups that this node is a member of, and the components that they depend on.
+/// The groups that this node is a member of, and the components that these groups depend on.
 pub(super) struct Consensus {
     pub host: Arc<RaftHost>,
     pub gossip: Arc<ChitchatMembership>,
@@ -150,10 +150,11 @@ impl Consensus {
         let control_config =
             ControlConfig { renewal, first_map, ..control_config(config, voters, boot_counter, liveness) };
         let control = Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone()).await?;
-        // Check the feature level again, because the entries that this node has just received may have raised it.
+        // Check the feature level again, because the raft entries that this node has just received may have raised the
+        // level.
         feature_level::check(store, config.feature_level)?;
         // The group plan, which lists the members of each raft group, comes from the cluster map. Refresh the map
-        // first, so that this node does not apply a plan that is older than its own registration.
+        // first, so that this node does not apply a plan from before this node was registered.
         map.learn(control.newer_maps(|_| 0));
         let plan = map.groups();
         control.apply_plan(&plan);
@@ -188,9 +189,9 @@ impl Consensus {
     }
 }
 
-/// Transfers this node's leaderships to other nodes while its clock can't be trusted or its disk is full. Such a node
-/// must not lead, because a leader assigns the timestamps of its groups' writes, and refuses a write if its own disk
-/// has no room for it.
+/// While this node's clock can't be trusted or its disk is full, transfers its leaderships to other nodes. A leader
+/// needs a correct clock, because it assigns the timestamps of writes. It needs free disk space, because it refuses
+/// writes that do not fit on its own disk.
 async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<DiskRoom>) {
     let mut unfit_since = None;
     loop {

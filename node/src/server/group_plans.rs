@@ -1,10 +1,12 @@
-//! Decides which nodes vote in which raft group of the datacenter, after nodes are added, are lost or leave. The leader
-//! of the control group makes this plan.
+//! Plans which nodes vote in which raft group of the datacenter. The leader of the control group makes a new plan after
+//! a node is added, is lost or leaves.
 //!
-//! Each plan changes a few groups by one node. The plan is committed first, and the leaders of these groups then carry
-//! it out. The next plan is made when they have finished. A new leader continues from the committed plan.
+//! Each plan changes a few groups, and each of these groups changes by one node. The plan is committed first, and the
+//! leaders of these groups then carry it out. The next plan is made when these leaders have finished. A new leader of
+//! the control group continues from the committed plan.
 //!
-//! Invariants: only the leader plans; a plan is committed before any group changes (`steps-name-their-plan`).
+//! Invariants: only the leader of the control group makes plans; a plan is committed before any group changes
+//! (`steps-name-their-plan`).
 
 use std::time::Duration;
 
@@ -34,7 +36,8 @@ async fn step(control: &Control, meta: &Meta, settled: &mut u64) -> Result<(), C
             return Ok(());
         }
     }
-    // Wait until the current plan is carried out, unless it includes a lost node. Such a plan may never complete.
+    // Wait until the current plan is carried out, unless it includes a lost node. A plan with a lost node may never
+    // complete.
     let is_reached = control.has_reached(&work.current).await && meta.has_reached(&work.current).await;
     if !is_reached && !work.names_lost {
         return Ok(());

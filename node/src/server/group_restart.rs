@@ -1,9 +1,9 @@
 //! Restarts the raft groups of a datacenter from its only surviving node (`explicit-restart`). The node's server
 //! process must not be running during the restart.
 //!
-//! 1. The other datacenters report how much they have of this datacenter's logs and volumes, and of their own logs.
-//!    If one can't be reached, the operator decides whether to continue without it. The command fails if this node
-//!    needs log entries that no datacenter has any more.
+//! 1. Each other datacenter reports how much of this datacenter's logs and volumes it has, and where its own logs end.
+//!    If a datacenter can't be reached, the operator decides whether to continue without it. The command fails if this
+//!    node needs log entries that no datacenter has any more.
 //! 2. One write batch makes this node the only member of every group and marks the other nodes as lost.
 //! 3. Each partition fetches the entries that only other datacenters have.
 //!
@@ -42,7 +42,7 @@ use crate::server::storage::Storage;
 
 /// This file exists while a restart is in progress.
 const UNFINISHED: &str = "restarting";
-/// How long another datacenter may take to respond; one of its partitions may be electing a leader.
+/// How long another datacenter may take to respond. This leaves time for a leader election in one of its partitions.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -66,7 +66,7 @@ pub struct RestartReport {
     pub volumes: Vec<VolumeReport>,
     /// Other datacenters have everything that was written to `volumes` up to this time; `None` if `volumes` is empty.
     pub bytes_until_ms: Option<u64>,
-    /// Describes each log that could not be compared with, or recovered from, another datacenter.
+    /// One message for each log whose comparison with another datacenter, or whose recovery, has failed.
     pub problems: BTreeSet<String>,
 }
 
@@ -180,8 +180,8 @@ impl<'a> Restart<'a> {
             let volumes = patiently(async || logs.volumes(*datacenter).await).await;
             kept.insert(*datacenter, volumes.map_err(|reason| unreachable(name, &reason))?);
         }
-        // A datacenter in `--without` may still respond. No entries are fetched from it, but check its logs for gaps
-        // too, because a gap would stop replication with it permanently.
+        // A datacenter in `--without` may still respond. No entries are fetched from that datacenter, but its logs are
+        // still checked for gaps. A gap would permanently stop replication with that datacenter.
         for (datacenter, name) in logs.datacenters().filter(|(id, _)| !kept.contains_key(id)) {
             let own = (self.config.datacenter.id, before.clone());
             for (origin, heads) in [own, (datacenter, self.applied(datacenter)?)] {
@@ -239,8 +239,8 @@ impl<'a> Restart<'a> {
         if !left.is_empty() {
             let left = left.join(", ");
             bail!(UsageError(format!(
-                "{left} would also remain: this command is for the last node of a datacenter. Start {left}; name them \
-                 with --lost only if they are lost"
+                "{left} would also remain: this command is for the last node of a datacenter. Start {left}; name a \
+                 node with --lost only if it is lost"
             )));
         }
         Ok(())
@@ -386,7 +386,7 @@ struct LongerLog {
 }
 
 impl LongerLog {
-    /// `None` if the holder's log has diverged from the log on this node.
+    /// Returns `None` if the log in the datacenter `holder` has diverged from the log on this node.
     fn new(origin: DatacenterId, holder: &str, log: &KeptLog) -> Option<Self> {
         let (partition, is_trimmed) = (log.partition, log.is_trimmed);
         let is_continued = is_trimmed || log.batch.is_ok();
@@ -394,10 +394,11 @@ impl LongerLog {
     }
 }
 
-/// Fails if no datacenter can supply the entries of a log that this node needs next. One datacenter that has these
-/// entries is enough. An entry is trimmed only after all datacenters have applied it (`trim-the-released`). So that
-/// datacenter has also applied every entry that the others have trimmed, and there is no gap between its entries and
-/// theirs.
+/// Fails if this node needs the next entries of a log and no datacenter can supply them.
+///
+/// One supplier is enough. An entry is trimmed only after all datacenters have applied it (`trim-the-released`). The
+/// supplier has therefore applied every entry that another datacenter has trimmed. Any entries that the supplier does
+/// not have are still in the logs of the other datacenters, so no gap remains.
 fn check_continued(logs: &[LongerLog]) -> Result<()> {
     let given: BTreeSet<(DatacenterId, PartitionId)> =
         logs.iter().filter(|log| !log.is_trimmed).map(|log| (log.origin, log.partition)).collect();
@@ -414,10 +415,10 @@ fn check_continued(logs: &[LongerLog]) -> Result<()> {
     });
     let gaps: Vec<String> = gaps.collect();
     bail!(
-        "this node is too far behind: the changes that follow what it has are no longer in the logs of {}. If the \
-         datacenter went on from this node, it would never get them, and its new changes could be refused. Start one \
-         of the lost nodes with its old disk. If there is none, let the datacenter start with empty disks: see \
-         docs/troubleshooting.md",
+        "this node is too far behind: the changes that it needs next are no longer in the logs of {}. If the \
+         datacenter were restarted from this node, it would never get these changes, and other datacenters could \
+         refuse its new changes. Start one of the lost nodes with its old disk. If no such disk is left, let the \
+         datacenter start with empty disks: see docs/troubleshooting.md",
         gaps.join(", ")
     )
 }
@@ -457,7 +458,7 @@ async fn patiently<T>(try_once: impl AsyncFn() -> Result<T, String>) -> Result<T
 fn unreachable(datacenter: &str, reason: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "{datacenter} did not report which data of this datacenter it has ({reason}); try again when it can be \
-         reached, or give up what only {datacenter} has with --without {datacenter}"
+         reached, or use --without {datacenter} to give up the data that only {datacenter} has"
     )
 }
 
@@ -473,8 +474,8 @@ fn name(node: &meridian_control::MapNode) -> &str {
     node.addresses.info.name.as_str()
 }
 
-/// Returns the volumes without a replica here, and the time up to which the other datacenters have all bytes of these
-/// volumes.
+/// Returns the volumes that have no replica left in this datacenter, and a time. The other datacenters have all bytes
+/// that were written to these volumes up to that time.
 fn lost_volumes(
     restarted: &RestartedControl,
     kept: &BTreeMap<DatacenterId, KeptVolumes>,
@@ -505,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_no_log_continues_is_refused() {
+    fn a_restart_is_refused_if_no_datacenter_has_the_next_log_entries() {
         let (first, second) = (PartitionId(0), PartitionId(1));
         assert!(check_continued(&[]).is_ok());
         let returned = [log(1, first, "dc-b", true), log(1, first, "dc-c", false), log(2, first, "dc-b", false)];
@@ -515,7 +516,7 @@ mod tests {
             log(1, first, "dc-b", true),
             log(1, second, "dc-b", false),
             log(2, PartitionId::CATALOG, "dc-b", true),
-            // dc-b supplies this partition only for origin 1. This log has origin 3, so it has a gap.
+            // For the second partition, dc-b supplies only the log of origin 1. So the log of origin 3 has a gap.
             log(3, second, "dc-c", true),
         ];
         let refusal = check_continued(&trimmed).unwrap_err().to_string();

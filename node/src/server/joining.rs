@@ -1,9 +1,10 @@
 //! Joins a new datacenter to a running cluster (`meridian dc add`). The new datacenter copies the metadata of the other
-//! datacenters, and becomes a member when the copy is complete. A datacenter that is started again with empty disks,
-//! after all of its disks were lost, copies the metadata in the same way.
+//! datacenters, and becomes a member when the copy is complete. A datacenter that has lost all its disks copies the
+//! metadata in the same way when it is started again.
 //!
-//! Replication performs the copy itself. Invariants: no client is served until the partitions are durably marked as
-//! incomplete; the datacenter becomes a member only when every partition has been copied.
+//! This module only starts the copy and waits for its end. `Replication` copies the rows. Invariants: the partitions
+//! are durably marked as incomplete before any client is served; the datacenter becomes a member only when every
+//! partition has been copied.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use meridian_types::DatacenterName;
 
 use crate::server::JOIN_WAIT_MS_MAX;
 
-/// The pause before the copy is requested again, while a group of this datacenter has no leader.
+/// The pause between attempts to start the copy. An attempt fails while a raft group of this datacenter has no leader.
 const BEGIN_PAUSE: Duration = Duration::from_millis(500);
 /// How often a node checks whether the copy is complete.
 const COMPLETE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +24,7 @@ const COMPLETE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// committed.
 ///
 /// # Errors
-/// When a group has no leader for `JOIN_WAIT_MS_MAX`.
+/// When a raft group has no leader for `JOIN_WAIT_MS_MAX`.
 pub(super) async fn begin(replication: &Replication) -> Result<()> {
     let Some(reason) = replication.copy_to_begin() else { return Ok(()) };
     let until = Instant::now() + Duration::from_millis(JOIN_WAIT_MS_MAX);

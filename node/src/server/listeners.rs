@@ -1,5 +1,5 @@
-//! The sockets of a node's ports. All are bound before anything is started, so that a port in use fails the start with
-//! an error that names the port.
+//! The sockets of a node's ports. All sockets are bound before any component is started. If a port is already in use,
+//! the node fails to start, and the error names the port.
 
 use std::net::SocketAddr;
 
@@ -41,7 +41,7 @@ pub(super) fn unusable_identity(error: IdentityError) -> anyhow::Error {
         // This error's message already contains advice, so none is added.
         IdentityError::KeyExposed { .. } => UsageError(format!("node.tls: {error}")).into(),
         _ => {
-            field("node.tls", error.to_string(), "put the files there that `meridian init` wrote for this node").into()
+            field("node.tls", error.to_string(), "use the TLS files that `meridian init` created for this node").into()
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Applies changes of the cluster map to all parts of a running node: certificates, links, the sources of replication,
 //! and the raft groups.
 //!
-//! This module makes no decisions. The control group commits the maps of this datacenter and of the others, and the
-//! catalog defines which datacenters exist.
+//! This module makes no decisions. The control group commits the cluster map of each datacenter, and the catalog
+//! defines which datacenters exist.
 //!
-//! Invariant: a change that can't be applied is logged and retried with the next change, and the parts keep their
-//! previous state.
+//! Invariant: if a change can't be applied, the error is logged, and the parts that were not updated keep their
+//! previous state. The update is retried when the map changes again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +67,8 @@ impl MapChanges {
     }
 
     /// Updates the map from the datacenter rows in the catalog. `applied` is the catalog's applied index at the
-    /// previous call. If that index has not changed, the rows are not read. Returns whether any row is new.
+    /// previous call. If that index has not changed, the rows are not read. Returns whether any row was added or
+    /// changed.
     fn learn_datacenters(&mut self, applied: &mut Option<u64>) -> bool {
         let now = self.meta.applied(PartitionId::CATALOG).ok();
         if now.is_none() || now == *applied {

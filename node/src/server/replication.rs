@@ -20,11 +20,12 @@ use crate::server::consensus::Consensus;
 use crate::server::storage::Storage;
 use crate::server::tasks::Tasks;
 
-/// All rows and needles are compared with another datacenter within this time.
+/// Within this time, all rows and needles are compared with their copies in another datacenter.
 const COMPARISON_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// The parts of replication that are created earlier, in the consensus phase of the node's start. That phase needs some
-/// of them for the boot checks, in which peers verify that a node's disk was not restored from an older copy.
+/// of these parts for the boot checks. In these checks, peers verify that a node's disk was not restored from an older
+/// copy.
 pub(super) struct ReplicationParts {
     pub config: ReplicationConfig,
     pub service: ReplicationService,

@@ -43,7 +43,7 @@ impl Storage {
         Ok(Self { clock, store, volumes, room })
     }
 
-    /// Why a part of the node has stopped, if it is because the disk was full.
+    /// If a full disk has stopped the store, the clock or the volumes, returns the error message.
     pub fn stopped_by_full_disk(&self) -> Option<String> {
         let store = self.store.check().err().map(|error| error.to_string());
         let failures = [store, self.clock.failed().map(str::to_owned), self.volumes.disk_failure()];

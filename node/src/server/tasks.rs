@@ -1,4 +1,4 @@
-//! The background tasks of a node, which all end when it stops.
+//! The background tasks of a node. All tasks end when the node stops.
 
 use std::time::Duration;
 

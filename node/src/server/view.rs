@@ -33,7 +33,7 @@ use crate::usage_figures;
 
 /// If reading the usage of all buckets takes at most this long, no pause follows.
 const USAGE_READ_SHORT: Duration = Duration::from_millis(50);
-/// After a longer read, the pause is this factor times the amount by which the read exceeded `USAGE_READ_SHORT`.
+/// A longer read is followed by a pause of `(read time - USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR`.
 const USAGE_PAUSE_FACTOR: u32 = 20;
 
 /// What the REST port reports of this node.
@@ -57,8 +57,8 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Returns advice for the operator if a raft group has no quorum, because gossip reports at least half of its
-    /// members as not live.
+    /// Returns advice for the operator if a raft group has no quorum. A group counts as having no quorum if gossip
+    /// reports at least half of the group's members as not live.
     fn lost_majority(&self) -> Option<String> {
         let map = self.control.map()?;
         let live: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
@@ -144,7 +144,8 @@ impl NodeView for View {
                 None => "the control group has no leader yet, or no volume is writable".to_owned(),
             });
         }
-        // The leader checks above miss a lost majority, because a follower continues to report the last leader.
+        // The leader checks above do not detect that a group has lost its quorum, because a follower continues to
+        // report the last leader.
         missing.extend(self.lost_majority());
         Readiness { ready: missing.is_empty(), missing }
     }

@@ -1,9 +1,9 @@
 //! Writes that become visible together and are replayed together.
 //!
-//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. A batch that was
-//! built before a snapshot was installed into its group must not be written afterwards: the installation changes the
-//! group's key prefix, and the batch's keys contain the old one. The store does not check this. Each group's state has
-//! a single owner, which both writes batches and installs snapshots, and must keep them in order.
+//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. No snapshot may
+//! be installed into a group between building a batch for that group and writing the batch. The installation changes
+//! the group's key prefix, so the batch's keys would have the old prefix. The store does not check this rule. Each
+//! group's state has a single owner, which both writes batches and installs snapshots. The owner must follow the rule.
 
 use meridian_index::kv::WriteSet;
 use rocksdb::WriteBatch;
@@ -17,11 +17,11 @@ use crate::engine::{Engine, key};
 pub enum Column {
     /// The rows of the group's state machine. `GroupView` and `LiveView` read this column.
     State,
-    /// The group's raft log, vote and marks.
+    /// The group's raft log, its vote, and its committed and purged positions.
     Log,
 }
 
-/// A RocksDB batch, and the state rows that it changes. `empty_ranges` needs those rows.
+/// A RocksDB batch, and the state rows that it changes. `empty_ranges` needs these changes to update its cache.
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) batch: WriteBatch,
@@ -90,7 +90,7 @@ impl<'s> Batch<'s> {
         self.writes.batch.is_empty()
     }
 
-    /// Bytes of the encoded batch.
+    /// The size of the encoded batch in bytes.
     pub fn size_bytes(&self) -> usize {
         self.writes.batch.size_in_bytes()
     }

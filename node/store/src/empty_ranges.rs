@@ -1,17 +1,17 @@
 //! Ranges of keys that are known to have no rows, so that scans skip them.
 //!
-//! A deleted row stays in RocksDB's write buffer and tables until they are compacted, and a scan needs about a
-//! microsecond or two to pass it. This is slow for a queue, whose entries are written and deleted in order: each scan
-//! from the start of the queue would pass all entries that were ever deleted. Therefore a scan that has passed many
-//! deleted rows between two live rows records that range as empty (`Known::learn`). A row that is written there later
-//! splits the range, and its deletion joins the parts again.
+//! A deleted row stays in RocksDB's write buffer and tables until they are compacted. A scan needs one or two
+//! microseconds to step over each deleted row. This is slow for a queue, whose entries are written and deleted in
+//! order: each scan from the start of the queue would step over all entries that were ever deleted. So when a scan
+//! finds many deleted rows between two live rows, it records that range as empty (`Known::learn`). If a row is later
+//! written into the range, the range is split. If that row is deleted, the two parts are joined again.
 //!
 //! This is only a cache: it is lost with the process, and limited to `RANGES_MAX` ranges for each group.
 //!
-//! Invariants: while the lock of `groups` is free, no range contains a visible row. Three rules ensure this. The key of
-//! a new row is removed from its range before the row becomes visible. The key of a deleted row is added to a range
-//! only after the deletion is visible. A view takes its snapshot and its ranges under the same lock. These rules assume
-//! that the rows of a group are written by one thread at a time.
+//! Invariants: whenever no thread holds the lock of `Known::groups`, no range contains a visible row. Three rules
+//! ensure this. The key of a new row is removed from its range before the row becomes visible. The key of a deleted row
+//! is added to a range only after the deletion is visible. A view takes its snapshot and its ranges under the same
+//! lock. These rules assume that the rows of a group are written by one thread at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,10 +19,11 @@ use std::time::Duration;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 
-/// Maximum number of ranges per group. More would slow writes, because a write copies the list while a view uses it.
+/// Maximum number of ranges per group. More would slow writes, because a write must copy the list if a view is using
+/// the list.
 const RANGES_MAX: usize = if cfg!(test) { 8 } else { 256 };
-/// How long a scan waits for running writes before it gives up recording a range. New writes wait for the scan
-/// meanwhile.
+/// How long a scan waits for running writes before it gives up recording a range. During this wait, new writes are
+/// blocked.
 const WRITES_WAIT_MAX: Duration = Duration::from_millis(20);
 
 type Prefix = [u8; 4];
@@ -149,8 +150,8 @@ impl Group {
 #[derive(Default)]
 pub(crate) struct Known {
     groups: RwLock<HashMap<Prefix, Group>>,
-    /// Each write holds this lock for reading until it has finished updating the ranges. `learn` takes it for writing,
-    /// to wait for running writes.
+    /// Each write holds this lock in shared mode until the write has finished updating the ranges. `learn` takes the
+    /// lock in exclusive mode, to wait for running writes.
     writes: RwLock<()>,
     none: Arc<EmptyRanges>,
 }
@@ -196,9 +197,9 @@ impl Known {
     }
 
     /// Records a range that a scan has found empty. Rows may have been written since the snapshot of that scan, so
-    /// `visit_rows` checks again. `visit_rows` passes the key of each row that is now in the range to a callback, until
-    /// the callback returns false, and returns whether the read succeeded. Rows that are written meanwhile split the
-    /// range as usual.
+    /// `visit_rows` checks again. `visit_rows` reads the rows that are now in the range, and passes each key to a
+    /// callback. It stops early if the callback returns false. Its own result is whether the read succeeded. Rows that
+    /// are written meanwhile split the range as usual.
     pub(crate) fn learn(
         &self,
         prefix: Prefix,
@@ -206,8 +207,8 @@ impl Known {
         visit_rows: impl FnOnce(&mut dyn FnMut(&[u8]) -> bool) -> bool,
     ) {
         {
-            // Wait for running writes. Such a write has not seen the new range, and its row could become visible only
-            // after `visit_rows` has checked the range.
+            // Wait for running writes. Such a write has not seen the new range, so it would not split the range. If its
+            // row became visible after the check by `visit_rows`, the range would wrongly count as empty.
             let Some(_no_writes) = self.writes.try_write_for(WRITES_WAIT_MAX) else { return };
             let mut groups = self.groups.write();
             let group = groups.entry(prefix).or_default();

@@ -4,9 +4,10 @@
 //! a peer is written to the unused slot, and becomes the state when the slot row flips. The slot is the top bit of the
 //! key's prefix.
 //!
-//! Invariants: the slot row and its copy in memory (`slots`) change under the write lock of `slots`. A point-in-time
-//! view of a group reads the slot and takes its RocksDB snapshot under the read lock. So the slot can't flip between
-//! these two steps, and the view sees one whole state. A store that has failed stays failed (failed-sync-is-final).
+//! Invariants: `slots` is the in-memory copy of the slot rows. A slot row and its copy change only under the write lock
+//! of `slots`. A point-in-time view of a group reads the slot and takes its RocksDB snapshot under the read lock. So
+//! the slot can't flip between these two steps, and the view sees one whole state. A store that has failed stays failed
+//! (failed-sync-is-final).
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -144,7 +145,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes all that was written before the call durable. Called by one thread at a time.
+    /// Makes all earlier writes durable. Called by one thread at a time.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
         self.check()?;
         if let Some(room) = &self.room {
@@ -166,7 +167,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Records for a later recovery how far the WAL had been synced (see `wal`).
+    /// Records how far the WAL has been synced. A later recovery reads this mark (see `wal`).
     fn write_mark(&self) -> Result<(), StoreError> {
         let synced = *self.synced.lock();
         if synced == 0 {
@@ -200,8 +201,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Deletes all rows of a slot with one range tombstone. A state is too large for single deletes, and nothing scans
-    /// the slot until it is filled again.
+    /// Deletes all rows of a slot with one range tombstone. A state has too many rows to delete them one by one.
+    /// Nothing scans the slot until it is filled again.
     pub(crate) fn delete_slot(&self, group: GroupId, slot: Slot, writes: &mut Writes) {
         let prefix = slot.prefix(group);
         writes.batch.delete_range_cf(self.handle(Column::State), prefix.to_vec(), prefix_end(prefix));
@@ -226,7 +227,7 @@ impl Engine {
         rows.status().map_err(StoreError::rocks("read the slot rows"))
     }
 
-    /// Deletes the rows that a crash during a snapshot installation has left in an unused slot.
+    /// A crash during the installation of a snapshot leaves rows in the unused slot. This function deletes those rows.
     fn drop_unfinished_installs(&self) -> Result<(), StoreError> {
         let mut writes = Writes::default();
         let mut rows = self.database.raw_iterator_cf(self.handle(Column::State));

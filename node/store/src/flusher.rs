@@ -1,12 +1,12 @@
-//! The group commit: one thread syncs the writes of all groups.
+//! The group commit: one thread syncs the writes of all raft groups.
 //!
 //! Requests that arrive during a sync are queued, and the next sync serves all of them. The thread does not sync while
 //! the queue is empty.
 //!
-//! Invariants: a callback gets `Ok` only from a sync that began after the callback was passed to `sync`. Otherwise it
-//! gets the error of the store. Every callback runs exactly once. After a failed sync no callback ever gets `Ok`
-//! (failed-sync-is-final). The thread is joined on drop, because the process aborts at exit if a detached thread still
-//! owns the database.
+//! Invariants: a callback gets `Ok` only from a sync that began after the callback was passed to `sync`. If that sync
+//! fails, the callback gets the error of the store. Every callback runs exactly once. After a failed sync no callback
+//! ever gets `Ok` (failed-sync-is-final). The thread is joined on drop, because the process aborts at exit if a
+//! detached thread still owns the database.
 
 use std::mem;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use parking_lot::{Condvar, Mutex};
 use crate::StoreError;
 use crate::engine::Engine;
 
-/// Called once with the result of the sync that covers all earlier writes. Runs on the flusher's thread: it must be
-/// quick.
+/// Called once with the result of the sync that covers all earlier writes. The callback runs on the flusher's thread,
+/// so it must return quickly.
 pub(crate) type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 #[derive(Default)]
@@ -66,7 +66,7 @@ impl Drop for Flusher {
         self.queue.changed.notify_one();
         let Some(thread) = self.thread.take() else { return };
         // A callback may drop the last handle of the store, and then this code runs on the sync thread. Skip the join
-        // in that case: a thread can't join itself, and this one is about to end.
+        // in that case: a thread can't join itself, and the sync thread is about to end anyway.
         if thread.thread().id() != thread::current().id() && thread.join().is_err() {
             tracing::error!("the sync thread panicked");
         }

@@ -8,7 +8,7 @@ use std::fmt;
 
 use meridian_types::PartitionId;
 
-/// The bit of a state key's prefix that says which of two slots it lies in.
+/// The bit in the prefix of a state key that selects one of the group's two state slots.
 pub(crate) const SLOT_BIT: u32 = 1 << 31;
 
 /// The id of a raft group in a datacenter. It is below 2^31. Its big-endian bytes prefix every key of the group.

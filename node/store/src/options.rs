@@ -1,8 +1,9 @@
 //! How RocksDB is set up.
 //!
-//! Invariants: the WAL is on for every write and its replay tolerates no corruption (cut-torn-tail-only). That works
-//! because `wal` truncates a torn end before RocksDB opens the log. The WAL is written to the file at a sync, not at
-//! each write, so that a sync is one write and one fdatasync for all groups.
+//! Invariants: every write goes through the WAL, and WAL replay tolerates no corruption (cut-torn-tail-only). Replay
+//! can be this strict because the `wal` module truncates a torn end before RocksDB opens the WAL. WAL records are
+//! buffered in memory until the next sync. So a sync needs only one `write` and one `fdatasync` call for all raft
+//! groups.
 
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, DBCompressionType, DBRecoveryMode, Options};
 
@@ -15,8 +16,8 @@ const STATE_WRITE_BUFFER_BYTES: usize = 32 << 20;
 const LOG_WRITE_BUFFER_BYTES: usize = 16 << 20;
 /// Small, because a node has three columns and a process may run nine nodes.
 const ARENA_BLOCK_BYTES: usize = 256 << 10;
-/// Limits the total size of the WAL files. This bounds the replay time at start. It also bounds the disk space of old
-/// WAL files, which are kept while a rarely written column has unflushed rows in them.
+/// Limits the total size of the WAL files. This bounds the replay time when the node starts. It also bounds the disk
+/// space of old WAL files, which are kept while a rarely written column has unflushed rows in them.
 const WAL_BYTES_MAX: u64 = 128 << 20;
 const OPEN_FILES_MAX: i32 = 512;
 const BACKGROUND_JOBS_MAX: i32 = 2;
@@ -58,7 +59,7 @@ fn column(memory: &SharedMemory, write_buffer_bytes: usize) -> Options {
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     // Partition the filters. As a single block, the filter of a large table would not fit a cache shard, and every
-    // lookup would read it (ADR 0116).
+    // lookup would read that block from the file again (ADR 0116).
     table.set_partition_filters(true);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_cache_index_and_filter_blocks(true);

@@ -15,9 +15,9 @@ use crate::empty_ranges::{EmptyRange, EmptyRanges};
 use crate::engine::{Engine, key};
 
 const PREFIX_LENGTH: usize = 4;
-/// A scan that passes more deleted rows than this between two live rows records the range as empty.
+/// If a scan skips more than this many deleted rows between two live rows, it records that range as empty.
 const PASSED_MAX: u64 = if cfg!(test) { 4 } else { 32 };
-/// Skipping a recorded range requires a new iterator, which costs as much as passing this many deleted rows.
+/// Skipping a recorded range requires a new iterator, which costs as much as stepping over this many deleted rows.
 const RANGE_EFFORT: u64 = 16;
 
 /// What a scan reads: the rows under one prefix.
@@ -34,8 +34,8 @@ pub(crate) struct Rows<'s> {
 }
 
 impl<'s> Rows<'s> {
-    /// Reads a group's current state without a snapshot. It is meant for the group's single writer, because no other
-    /// code changes the rows while that writer reads them.
+    /// Reads a group's current state without a snapshot. This is meant for the group's single writer. That writer needs
+    /// no snapshot, because no other code changes the rows.
     pub(crate) fn live(engine: &'s Engine, prefix: [u8; 4]) -> Self {
         let ((), empty) = engine.empty.pin(prefix, || ());
         Self { engine, column: Column::State, prefix, snapshot: None, empty, learns: true }
@@ -122,7 +122,7 @@ impl<'s> Rows<'s> {
             let read = now.forward_keys(start, &end, &mut |row, _| {
                 if take(&key(self.prefix, row)) { Step::Next } else { Step::Stop }
             });
-            // Dropping the error is safe: a reader that needs these rows will hit it too.
+            // Ignoring the error is safe: a reader that needs these rows will get the same error.
             read.is_ok()
         });
     }
@@ -132,7 +132,8 @@ impl<'s> Rows<'s> {
 struct Passed {
     /// RocksDB's counters of this thread.
     counters: PerfContext,
-    /// Where the current gap begins: just after the last live row, or where the scan began or sought.
+    /// Where the current gap begins: just after the last live row, at the start of the scan, or at the target of a
+    /// seek.
     start: Vec<u8>,
     deleted: u64,
     ranges: u64,
@@ -161,7 +162,8 @@ impl Passed {
         (self.deleted, self.ranges) = (0, 0);
     }
 
-    /// Called when the scan reaches a live row or its end. Records the gap before `found` if it was costly to cross.
+    /// Called when the scan reaches a live row or the end of the scanned range. If the gap before `found` was costly to
+    /// cross, records the gap as an empty range.
     fn reach(&mut self, rows: &Rows<'_>, found: &[u8]) {
         let effort = self.deleted + self.ranges * RANGE_EFFORT;
         if effort > PASSED_MAX && rows.learns && self.start.as_slice() < found {

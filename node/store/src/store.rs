@@ -1,7 +1,8 @@
 //! The store of a node: open, write, sync, read.
 //!
-//! Invariants: a write is atomic and visible when it returns, and durable when a `sync` that was requested afterwards
-//! reports success; writes become durable in the order in which they were made, because all groups share one WAL.
+//! Invariants: a write is atomic, and is visible when the call returns. The write is durable once a later call of
+//! `sync` reports success. Writes become durable in the order in which they were made, because all groups share one
+//! WAL.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -33,7 +34,8 @@ pub struct Store {
 }
 
 struct Inner {
-    /// Declared first, so that the flusher is dropped, and syncs a last time, before the database closes.
+    /// Declared first, so that the flusher is dropped before the database closes. The flusher syncs a last time when it
+    /// is dropped.
     flusher: Flusher,
     engine: Arc<Engine>,
     installing: Arc<Mutex<HashSet<GroupId>>>,
@@ -82,7 +84,7 @@ impl Store {
         Self::open_with(path, memory, None)
     }
 
-    /// Like `open`, but syncs wait while the disk has no room for them.
+    /// Like `open`, but each sync waits while the disk has no room for it.
     ///
     /// # Errors
     /// As `open`.
@@ -210,7 +212,7 @@ impl Store {
         GroupView::new(self.inner.engine.clone(), group)
     }
 
-    /// A view in which each read sees the group's latest state. It is meant for the only writer of that state.
+    /// A view in which each read sees the group's latest state. It is meant for the single writer of that state.
     pub fn live(&self, group: GroupId) -> LiveView {
         LiveView::new(self.inner.engine.clone(), group)
     }

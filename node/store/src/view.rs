@@ -2,8 +2,8 @@
 //!
 //! Neither view waits for raft. The raft crate decides whether a view is recent enough for a read.
 //!
-//! Invariants: a `GroupView` never changes, whatever is applied or installed meanwhile. It keeps RocksDB from dropping
-//! overwritten rows of all groups, so it should not outlive a request.
+//! Invariants: a `GroupView` never changes, whatever is applied or installed meanwhile. While a `GroupView` exists,
+//! RocksDB can't drop the overwritten rows of any group. A `GroupView` should therefore not outlive a request.
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ impl GroupView {
         self.scan_from(&[], visit)
     }
 
-    /// Visits all rows of the state from `start` on in ascending order.
+    /// Visits the rows of the state in ascending order, beginning at `start`.
     ///
     /// # Errors
     /// `KvError` when RocksDB fails.
@@ -116,7 +116,7 @@ impl KvRead for GroupView {
     }
 }
 
-/// A view in which each read sees the group's latest state. It is meant for the only writer of that state.
+/// A view in which each read sees the group's latest state. Only the single writer of that state should use this view.
 #[derive(Clone)]
 pub struct LiveView {
     engine: Arc<Engine>,

@@ -1,14 +1,15 @@
-//! Decides, before RocksDB opens it, whether the write-ahead log ends in a torn write or is damaged
-//! (cut-torn-tail-only).
+//! Checks the write-ahead log before RocksDB opens it. The check decides whether the log only ends in a torn write or
+//! is damaged (cut-torn-tail-only).
 //!
 //! RocksDB's own recovery tolerates too much. If a length field in the last block of a log is corrupt, RocksDB treats
 //! it as the end of the log and silently drops everything after it. So RocksDB is configured to tolerate no corruption,
 //! and this module truncates a torn end first.
 //!
-//! Marks distinguish a torn end from damage. Each sync first writes a *mark* with the sequence number up to which the
-//! previous sync made the log durable. Whole records may still follow a torn end, because the kernel writes the pages
-//! of an unsynced tail in any order. But after a torn write, no mark in those records covers the missing data. If a
-//! mark does cover it, the data had been synced, so the log is damaged.
+//! Marks distinguish a torn end from damage. Each sync first writes a *mark* into the log. The mark contains the last
+//! sequence number that the previous sync made durable. Whole records may follow the gap that a torn write leaves,
+//! because the kernel writes unsynced pages in any order. But the data in such a gap was never synced, so no mark in
+//! the later records covers its sequence numbers. If a mark does cover the missing data, that data had been synced, and
+//! the log is damaged.
 //!
 //! ```text
 //! log file   = blocks of 32 KiB; a record that does not fit is split into fragments
@@ -208,8 +209,8 @@ fn scan(file: &File) -> io::Result<Scan> {
     unreachable!("a file ends")
 }
 
-/// `begun` holds the first bytes of a record. Appends bytes of `payload` to it until it contains a whole batch header.
-/// The rest of the record is not needed.
+/// Collects the batch header at the start of a record. Appends bytes of `payload` to `begun` until the header is
+/// complete. The rest of the record is not needed.
 fn head(mut begun: Vec<u8>, payload: &[u8]) -> Vec<u8> {
     let missing = BATCH_HEADER_LENGTH.saturating_sub(begun.len());
     begun.extend_from_slice(&payload[..missing.min(payload.len())]);
@@ -267,7 +268,7 @@ fn log_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// `StoreError::WalDamaged` for any damage but a torn end.
-#[allow(clippy::disallowed_methods, reason = "it repairs the log before RocksDB opens it; a failure ends the start")]
+#[allow(clippy::disallowed_methods, reason = "it repairs the log before RocksDB opens it; a failure aborts startup")]
 pub(crate) fn check_and_cut(directory: &Path) -> Result<(), StoreError> {
     if !directory.join("IDENTITY").exists() {
         return Ok(());
@@ -275,8 +276,8 @@ pub(crate) fn check_and_cut(directory: &Path) -> Result<(), StoreError> {
     let mark = SyncMark::load(directory)?;
     let files = log_files(directory).map_err(StoreError::file("list", directory))?;
     let mut cuts = Vec::new();
-    // Go from the newest file to the oldest. Only the newest file that has a record, and files after it, may have a
-    // torn end. All older files must be intact.
+    // Go from the newest file to the oldest. A file may have a torn end only if no newer file contains a whole record.
+    // All other files must be intact.
     let mut is_end = true;
     for path in files.iter().rev() {
         let file = File::open(path).map_err(StoreError::file("open", path))?;
@@ -284,7 +285,8 @@ pub(crate) fn check_and_cut(directory: &Path) -> Result<(), StoreError> {
         if let Some((offset, reason)) = found.damage {
             let damaged = || StoreError::WalDamaged { path: path.clone(), offset, reason: reason.to_owned() };
             let synced = marks_behind(&file, offset, &mark).map_err(StoreError::file("read", path))?;
-            // If no batch precedes the damage in this file, the missing batch is unknown, so any mark proves data loss.
+            // If no batch precedes the damage in this file, the sequence number of the first missing batch is unknown.
+            // Any mark after the damage then counts as proof of data loss.
             let lost = found.last_sequence.map_or(0, |last| last.saturating_add(1));
             if !is_end || synced.is_some_and(|synced| synced >= lost) {
                 return Err(damaged());

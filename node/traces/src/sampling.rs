@@ -1,15 +1,17 @@
 //! Which requests are traced.
 //!
-//! Invariant: at most `DEMANDED_PER_SECOND_MAX` requests per second are traced because a client demands it.
+//! A client can demand that its request is traced. Invariant: at most `DEMANDED_PER_SECOND_MAX` such demands are
+//! granted per second.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use meridian_types::TraceParent;
 
-/// Maximum number of requests per second that are traced because the client requests it.
+/// The maximum number of traces per second that clients can demand.
 const DEMANDED_PER_SECOND_MAX: u64 = 100;
-/// The number of low bits of `demanded` that count requests. The upper bits hold the second that they are counted for.
+/// The number of low bits of `demanded` that count requests. The upper bits identify the second to which the count
+/// belongs.
 const COUNT_BITS: u32 = 16;
 const MILLION: u64 = 1_000_000;
 
@@ -64,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_decide_within_a_limit() {
+    fn the_sampled_flag_of_a_client_is_obeyed_up_to_a_rate_limit() {
         let text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-";
         let sampling = Sampling::new(100.0);
         assert!(sampling.takes(Some(format!("{text}01").parse().unwrap())));

@@ -63,7 +63,7 @@ impl Tracer {
         self.0.as_ref().map_or_else(Span::default, span)
     }
 
-    /// Sends the queued spans, for a limited time.
+    /// Sends the queued spans. Gives up after a timeout.
     pub async fn shutdown(&self) {
         let Some(exporter) = self.0.clone() else { return };
         if let Err(error) = tokio::task::spawn_blocking(move || exporter.shutdown()).await {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn what_is_not_sampled_has_no_spans() {
+    async fn an_unsampled_request_has_no_spans() {
         let client: TraceParent = CLIENT.parse().unwrap();
         for span in [Tracer::default().request("a", Some(client)), tracer(0.0).request("a", None)] {
             assert!(!span.is_on() && !span.parent().child("b").is_on() && span.context().is_none());

@@ -128,8 +128,8 @@ impl ChunkFrames {
         let signature = trailers.iter().position(|(name, _)| name == TRAILER_SIGNATURE);
         let signature = signature.map(|place| trailers.remove(place).1);
         trailers.sort();
-        // Verify the signature even if there are no other trailers. If a line break was changed, the trailers may have
-        // become part of the signature's value, and they must not be dropped unnoticed.
+        // Verify the signature even if it is the only trailer. If a line break was altered, the other trailers may have
+        // been parsed as part of the signature's value. Without the check, they would be dropped unnoticed.
         if let Some(signed) = self.signed.as_mut().filter(|_| signature.is_some() || !trailers.is_empty()) {
             let text: String = trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
             if !signature.is_some_and(|signature| signed.verifier.accepts_trailers(&text, &signature)) {
@@ -156,7 +156,7 @@ impl ChunkFrames {
         Ok(())
     }
 
-    /// Returns the size of the next chunk, once its line is complete.
+    /// Returns the size of the next chunk, or `None` until the whole size line has arrived.
     fn size(&mut self, input: &mut Bytes) -> Result<Option<u64>, ChunkedError> {
         let end = input.iter().position(|byte| *byte == b'\n');
         let part = input.split_to(end.map_or(input.len(), |end| end + 1));
@@ -269,7 +269,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_make_no_difference(
+        fn the_result_does_not_depend_on_how_the_body_is_split(
             chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..50), 0..5),
             cuts in proptest::collection::vec(any::<prop::sample::Index>(), 0..8),
         ) {
@@ -295,7 +295,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_framed_or_refused(bytes: Vec<u8>) {
+        fn arbitrary_bytes_cause_no_panic(bytes: Vec<u8>) {
             let _ = run(None, &[&bytes]);
             let _ = run(Some(verifier()), &[&bytes]);
         }

@@ -1,8 +1,9 @@
 //! Parses a browser form (`multipart/form-data`) as it arrives. The fields are read first, and the file is then
 //! returned as a stream.
 //!
-//! Invariants: names and values of the fields before the file take at most `FIELDS_SIZE_MAX`; at most `AHEAD_SIZE_MAX`
-//! bytes are read before the file begins; the file is never buffered whole, and ends only at the form's boundary.
+//! Invariants: the fields that precede the file have at most `FIELDS_SIZE_MAX` bytes of names and values. At most
+//! `AHEAD_SIZE_MAX` bytes are read before the file begins. The file is never buffered whole, and ends only at the
+//! form's boundary.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/RESTObjectPOST.html>
 
@@ -31,7 +32,7 @@ pub type FileStream = Pin<Box<dyn Stream<Item = Result<Bytes, StreamError>> + Se
 
 /// A form, read up to the beginning of its file.
 pub struct Form {
-    /// Names in lower case, with their values, in the order of the form.
+    /// The name and value of each field, in the order in which the form contains them. Names are in lower case.
     pub fields: Vec<(String, String)>,
     /// The file's name as the browser sent it, without directories.
     pub file_name: String,
@@ -41,7 +42,8 @@ pub struct Form {
 /// Why a form could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FormError {
-    /// Also returned if reading the request body failed. In that case, the body's stream has the cause.
+    /// Also returned if reading the request body failed. In that case, the caller must get the cause from the body
+    /// stream.
     #[error("the body is not well-formed multipart/form-data")]
     Malformed(#[source] Option<multer::Error>),
     #[error("the fields before the file are too large or too many")]
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fields_come_before_the_file_and_what_follows_is_passed_over() {
+    async fn fields_before_the_file_are_read_and_fields_after_it_are_ignored() {
         let body =
             [field("kEy", "a/${filename}"), field("x", ""), file("C:\\d\\f.txt", "by\r\n--xytes"), field("y", "z")];
         for step in [1, 7, 10_000] {
@@ -203,13 +205,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_does_not_end_is_an_error() {
+    async fn a_file_without_a_closing_boundary_is_an_error() {
         let form = read(format!("{}{}", field("key", "k"), file("f", "cut").trim_end()), 5).await.unwrap();
         assert!(bytes_of(form.file).await.is_err());
     }
 
     #[tokio::test]
-    async fn forms_without_end_or_file_are_refused() {
+    async fn malformed_forms_and_forms_without_a_file_are_refused() {
         let none = read(format!("{}--xyz--\r\n", field("key", "k")), 9).await;
         assert!(matches!(none, Err(FormError::NoFile)));
         assert!(matches!(read("no form".to_owned(), 9).await, Err(FormError::Malformed(_))));
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_precedes_the_file_is_limited() {
+    async fn fields_before_the_file_are_limited_in_size_and_number() {
         let large = format!("{}{}", field("key", &"k".repeat(30_000)), file("f", ""));
         let headers = format!("--xyz\r\nContent-Disposition: {}", "a".repeat(1 << 20));
         let many = (0..300).map(|number| field(&number.to_string(), "")).collect();

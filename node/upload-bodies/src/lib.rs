@@ -2,7 +2,8 @@
 //! policies.
 //!
 //! The crate depends neither on s3s nor on the storage code, so the fuzz targets in `tests/fuzz` build it without
-//! RocksDB. The S3 gateway reads from the connection, looks up secrets, and maps the errors of this crate to S3 errors.
+//! RocksDB. The rest is left to the S3 gateway, which reads from the connection, looks up secrets, and maps the errors
+//! of this crate to S3 errors.
 //!
 //! Invariants: object data is never buffered whole; every other part of a body has a size limit; malformed input is an
 //! error and never a panic.

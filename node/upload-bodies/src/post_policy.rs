@@ -1,7 +1,7 @@
-//! The POST policy of a browser form: when it expires, and the conditions on the form's fields and on the size of its
-//! file.
+//! The POST policy of a browser form: an expiry time, and conditions on the form's fields and on the size of the
+//! uploaded file.
 //!
-//! Invariants: each field of a form is covered by a condition of its policy; a policy that can't be parsed allows
+//! Invariants: each field of a form is covered by a condition of the policy; a policy that can't be parsed allows
 //! nothing.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/sigv4-HTTPPOSTConstructPolicy.html>
@@ -80,7 +80,7 @@ impl PostPolicy {
         for condition in conditions {
             condition_of(condition, &mut read)?;
         }
-        // A policy that expires before 1970 counts as expired too.
+        // An expiry time before 1970 is negative. It is stored as 0, so the policy counts as expired.
         Ok(Self { expires_unix_ms: u64::try_from(expires.as_millisecond()).unwrap_or(0), conditions: read })
     }
 
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn every_condition_must_hold_in_any_letter_case() {
+    fn every_condition_must_hold_and_names_in_a_policy_are_case_insensitive() {
         let policy = policy(json!([
             {"bUcKeT": "photos"}, ["StArTs-WiTh", "$KeY", "foo"], {"AcL": "private"}, ["eq", "$Content-Type", "a/b"],
             ["content-length-range", 1, "1024"]
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_must_cover_the_bucket_and_expires() {
+    fn a_form_is_refused_if_the_policy_omits_the_bucket_or_has_expired() {
         let silent = policy(json!([["starts-with", "$key", ""]]));
         assert!(refusal(&silent, &[("key", "k")]).ends_with("Extra input fields: bucket"));
         let policy = policy(json!([{"bucket": "photos"}]));

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The response is 200 with the result, or 409 with a `Refusal` as JSON. Every call names the cluster, the datacenter,
-//! both nodes, and the volume's generation and epoch. The server refuses a call if one of these values differs from its
-//! own, and the refusal names the field. Reads and deletes are accepted at any epoch.
+//! both nodes, and the volume's generation and epoch. The server refuses a call if one of these values differs from
+//! what the server expects. The refusal names the field that differs. Reads and deletes are accepted at any epoch.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -82,7 +82,8 @@ pub(crate) enum Verb {
     DeleteAll {
         end: u64,
     },
-    /// Reads a range of the volume file's committed bytes. The response contains them exactly as they are stored.
+    /// Reads a range of committed bytes from the volume file. The response contains the bytes exactly as they are
+    /// stored.
     Range {
         offset: u64,
         length: u64,
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn golden_path_and_round_trips() {
+    fn paths_have_a_fixed_format_and_round_trip() {
         let write = call(Verb::Write { session: Session(7), offset: 64, committed: 64 });
         assert_eq!(
             write.path(),

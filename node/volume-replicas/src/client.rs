@@ -1,8 +1,9 @@
 //! The client for calls to one peer node. It uses HTTP/1.1 over the cluster's mutual TLS, and every body has a
-//! Content-Length. The pieces of a body are written to the socket without being joined.
+//! Content-Length. A body can consist of several pieces, which are written to the socket without being concatenated
+//! first.
 //!
-//! Invariants: a client has at most `CONNECTIONS_MAX` connections; every call has a deadline; a response longer than
-//! its limit is refused.
+//! Invariants: a client has at most `CONNECTIONS_MAX` connections; every call has a deadline; a response that exceeds
+//! the call's size limit is refused.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -192,5 +193,5 @@ impl PeerClient {
     }
 }
 
-/// Shared by all callers of one node.
+/// One client, shared by all calls to the same peer node.
 pub(crate) type SharedClient = Arc<PeerClient>;

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 /// A pause lasts at most this many times as long as the transfer of the preceding piece.
 const PAUSE_FACTOR_MAX: u32 = 4;
-/// The upper limit of any pause. It is needed because a piece may be slow only because its source did not respond,
-/// which says nothing about the load.
+/// The upper limit of any pause. A transfer may take long merely because the source did not respond. Such a delay says
+/// nothing about the load, so it must not cause a long pause.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Clients count as delayed if their recent latency exceeds twice the usual latency by more than this.
+/// Clients count as delayed if `recent latency > 2 * usual latency + DELAY_ALLOWED`.
 const DELAY_ALLOWED: Duration = Duration::from_millis(2);
 /// The usual latency is a moving average over about this many appends.
 const USUAL_APPENDS: u32 = 64;
@@ -49,10 +49,10 @@ impl CopyPace {
 #[derive(Default)]
 struct Pace {
     usual: Option<Duration>,
-    /// The sum of the latencies of the appends since the last piece, and their number.
+    /// The total latency and the number of the appends since the last piece.
     recent: (Duration, u32),
     factor: u32,
-    /// The end of the last pause. The pauses of concurrent copies follow each other.
+    /// The end of the last pause. The pauses of concurrent copies run one after another and do not overlap.
     free_at: Option<Instant>,
 }
 
@@ -67,7 +67,7 @@ impl Pace {
         (self.recent, self.factor) = Default::default();
     }
 
-    /// Returns when the copy may continue.
+    /// Returns the time at which the copy may continue.
     fn copied(&mut self, now: Instant, took: Duration) -> Instant {
         let (sum, count) = std::mem::take(&mut self.recent);
         let latencies = sum.checked_div(count).zip(self.usual);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_latency_follows_the_load_between_copies() {
+    fn the_usual_latency_adapts_while_no_copy_runs() {
         let (mut pace, start) = (Pace::default(), Instant::now());
         pace.appended(start, MS);
         pace.copied(start, 100 * MS);

@@ -1,5 +1,5 @@
-//! Copies sealed volumes to this node. The bytes come from the other replicas of this datacenter. If none of those can
-//! provide them, they come from mirrors in other datacenters.
+//! Copies sealed volumes to this node. The bytes come from the other replicas of this datacenter. If no replica can
+//! provide the bytes, they are read from mirrors in other datacenters.
 //!
 //! Higher layers decide which node gets a copy. Invariants: the deletes of a volume are copied before its bytes, and
 //! once more after the bytes have arrived (`deletes-travel-first`); only whole, verified needles are kept; an
@@ -24,8 +24,8 @@ const PIECE_SIZE_MAX: usize = 2 * NEEDLE_SPAN_MAX as usize;
 /// The request for a piece may take this much longer than the usual timeout of a call (`call_max`).
 const PIECE_GRACE: Duration = Duration::from_secs(20);
 
-/// Reads the mirrors that other datacenters hold of this datacenter's volumes. Errors are strings, because they are
-/// only displayed.
+/// Reads this datacenter's volumes from their mirrors in other datacenters. Errors are strings, because they are only
+/// displayed.
 #[async_trait]
 pub trait MirrorReader: Send + Sync + 'static {
     /// Returns at most `size_max` bytes of a mirror's file, starting at `offset`. At the end of the file the result is
@@ -38,8 +38,8 @@ pub trait MirrorReader: Send + Sync + 'static {
         size_max: usize,
     ) -> Result<Bytes, String>;
 
-    /// Returns the deletes of a mirror, without the first `skip` ones. Use `meridian_volume::decode_deletes` to decode
-    /// the result.
+    /// Returns the deletes of a mirror, omitting the first `skip` deletes. Use `meridian_volume::decode_deletes` to
+    /// decode the result.
     async fn deletes(&self, volume: VolumeId, generation: FileGeneration, skip: usize) -> Result<Bytes, String>;
 }
 
@@ -51,8 +51,8 @@ pub(crate) enum Source {
 }
 
 impl Replicas {
-    /// Sets the reader of mirrors. Call it only once. Until then, volumes are copied only from replicas of this
-    /// datacenter.
+    /// Sets the reader of mirrors. Call this function only once. Before that call, volumes are copied only from
+    /// replicas of this datacenter.
     pub fn attach_mirrors(&self, mirrors: Arc<dyn MirrorReader>) {
         if self.inner.mirrors.set(mirrors).is_err() {
             tracing::error!("a mirror reader is already attached");
@@ -60,7 +60,7 @@ impl Replicas {
     }
 
     /// Seals the local replica at the length that the volume registry records, and copies any missing bytes. If there
-    /// is no local replica, it copies the whole volume. This also works if the registry does not list this node as a
+    /// is no local replica, the whole volume is copied. This also works if the registry does not list this node as a
     /// holder of the volume yet. May be repeated.
     ///
     /// # Errors
@@ -130,7 +130,8 @@ impl Inner {
                 Err(reason) => {
                     reasons.push(reason);
                     sources.next();
-                    // Continue at the durable end, because a failed `fill` keeps the needles before the corrupt one.
+                    // A `fill` that fails at a corrupt needle keeps the preceding needles. So continue at the end of
+                    // the durable data.
                     offset = self.volumes.state(volume).map_or(offset, |status| status.durable);
                 }
             }
@@ -181,8 +182,8 @@ impl Inner {
         if is_known { Ok(()) } else { Err(ReplicaError::Unreadable { volume, reason: reasons.join("; ") }) }
     }
 
-    /// Fetches and applies the deletes of one source. The inner error is a failure of the source; the outer one is
-    /// local.
+    /// Fetches and applies the deletes of one source. The inner `Result` reports a failure of the source. The outer
+    /// `Result` reports a failure on this node.
     async fn take_deletes_of(&self, source: Source, placement: &Placement) -> Result<Result<(), String>, ReplicaError> {
         let mut skip = 0;
         loop {

@@ -22,7 +22,7 @@ impl Replicas {
     ///
     /// # Errors
     /// The error of the first replica that failed. Replicas that did not fail have deleted the needles. `NoSuchVolume`
-    /// unless the volume is registered here.
+    /// if the volume is not registered here.
     pub async fn delete_all(
         &self,
         volume: VolumeId,
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_travel_as_they_are() {
+    fn needle_keys_round_trip_as_little_endian_bytes() {
         let keys = vec![NeedleKey(258), NeedleKey(u64::MAX)];
         let bytes = encode_keys(&keys);
         assert_eq!(bytes[..8], [2, 1, 0, 0, 0, 0, 0, 0]);

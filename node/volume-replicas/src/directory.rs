@@ -1,4 +1,5 @@
-//! The interface through which this crate learns from the control group where the replicas of a volume are.
+//! The interface for looking up which nodes store the replicas of a volume. The control group supplies this
+//! information.
 
 use async_trait::async_trait;
 use meridian_types::{Epoch, FileGeneration, NodeId, ReplicaCode, VolumeId};
@@ -15,7 +16,7 @@ pub enum Stage {
     Sealed {
         length: u64,
     },
-    /// All of its needles were deleted, and its files have been removed.
+    /// All needles of the volume were deleted, and the volume's files have been removed.
     Dropped,
 }
 
@@ -52,7 +53,7 @@ pub struct NodeAddress {
     pub server_name: String,
 }
 
-/// This node's view of the volume registry. Lookups must be served from memory, because every append makes one.
+/// This node's view of the volume registry. Lookups must be served from memory, because every append needs a lookup.
 #[async_trait]
 pub trait ReplicaDirectory: Send + Sync + 'static {
     /// Looks up a volume of this datacenter.

@@ -1,12 +1,13 @@
-//! Seals a volume on all replicas, and brings replicas that missed the seal up to date.
+//! Seals a volume on all replicas, and updates the replicas that missed the seal.
 //!
-//! The control group runs three steps, each of which may be repeated after a crash. First, `seal` fences the replicas
-//! and returns the volume's final length. Then the control group commits that length to the volume registry. Finally,
-//! `end` sends the length to the replicas. A replica that was unreachable catches up with `reconcile`: it truncates any
-//! bytes beyond the final length (committed-bytes-only), or copies the bytes that it is missing (see `copying`).
+//! The control group runs three steps, each of which may be repeated after a crash. First, `seal` fences the replicas,
+//! so that they accept no more appends, and returns the volume's final length. Then the control group commits that
+//! length to the volume registry. Finally, `end` sends the length to the replicas. A replica that was unreachable
+//! catches up with `reconcile`: it truncates any bytes beyond the final length (committed-bytes-only), or copies the
+//! bytes that it is missing (see `copying`).
 //!
-//! Invariants: the final length includes every acknowledged append (seal-keeps-acknowledged), which `protocol::sealing`
-//! ensures; no replica is truncated before the final length is committed to the registry.
+//! Invariants: the final length includes every acknowledged append (seal-keeps-acknowledged). `protocol::sealing`
+//! ensures this. No replica is truncated before the final length is committed to the registry.
 
 use futures::future::join_all;
 use meridian_types::{Epoch, NodeId, VolumeId};
@@ -64,7 +65,7 @@ impl Replicas {
 
     /// If the volume is sealed in the registry, seals this node's replica at the final length and copies any missing
     /// bytes from the other replicas. Returns true when the replica is complete. Returns false if the volume is not
-    /// sealed, or if this node is not one of its holders. May be repeated.
+    /// sealed, or if this node has no replica of the volume in the registry. May be repeated.
     ///
     /// # Errors
     /// `Unreadable` when no other replica has the bytes; `Volume`.
@@ -79,8 +80,8 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Calls `reconcile` for every volume with a replica on this node. Failures are logged, and the next call retries
-    /// those volumes.
+    /// Calls `reconcile` for every volume with a replica on this node. If a volume fails, the failure is logged, and
+    /// the next call retries that volume.
     pub async fn reconcile_all(&self) {
         let Some(directory) = self.inner.peers.directory().cloned() else { return };
         for placement in directory.volumes_on(self.inner.config.local.node) {
@@ -94,8 +95,8 @@ impl Replicas {
 impl Inner {
     async fn fence_at(&self, placement: &Placement, node: NodeId) -> FenceResponse {
         let is_live = self.peers.directory().is_none_or(|directory| directory.is_live(node));
-        // A node that gossip considers dead gets a shorter deadline, because the data watermark (W_data) can't advance
-        // until the volume is sealed (closed-before-watermark).
+        // A node that gossip considers dead gets a shorter deadline. Waiting for that node delays the seal, and the
+        // data watermark (W_data) can't advance until the volume is sealed (closed-before-watermark).
         let deadline = if is_live { self.config.timings.fence_max } else { self.config.timings.fence_silent_max };
         let report = if node == self.config.local.node {
             match tokio::time::timeout(deadline, self.fence_here(placement.volume, placement.epoch)).await {
@@ -115,7 +116,8 @@ impl Inner {
         }
     }
 
-    /// Makes `epoch` durable on the local replica, and stops its primary or secondary.
+    /// Makes `epoch` durable on the local replica, and stops that replica from acting as the volume's primary or
+    /// secondary.
     pub(crate) async fn fence_here(&self, volume: VolumeId, epoch: Epoch) -> Result<FenceReport, VolumeError> {
         let report = self.volumes.fence_report(volume, epoch).await?;
         self.fenced(volume, epoch);

@@ -18,7 +18,7 @@ pub enum ReplicaError {
     TakeAnother { volume: VolumeId, reason: String },
     #[error("append to volume {volume}: {reason}")]
     Append { volume: VolumeId, reason: String },
-    /// The needle certainly does not exist, because a complete replica has reported that.
+    /// The needle certainly does not exist, because a complete replica does not have it.
     #[error("no needle {0:?}")]
     NoSuchNeedle(Fid),
     #[error("no replica of volume {volume} could be read: {reason}")]

@@ -1,8 +1,8 @@
 //! A queue that is processed on a blocking thread; the thread runs only while there are items.
 //!
 //! Invariants: only one thread, the *owner*, processes items at a time, so the state that it works on needs no further
-//! synchronization. Every item is processed. The queue itself has no limit: each kind of item is bounded by its
-//! producer.
+//! synchronization. Every item is processed. The queue itself has no size limit. Instead, each producer limits how many
+//! items it queues.
 
 use std::collections::VecDeque;
 
@@ -29,8 +29,8 @@ impl<T> Inbox<T> {
         !std::mem::replace(&mut state.owned, true)
     }
 
-    /// Takes all queued items. `idle` means that the caller has no other work. If it is set and the queue is empty, the
-    /// result is `None`, and the calling thread stops being the owner.
+    /// Takes all queued items. `idle` means that the caller has no other work. If `idle` is true and the queue is
+    /// empty, the result is `None`, and the calling thread stops being the owner.
     pub(crate) fn take(&self, idle: bool) -> Option<VecDeque<T>> {
         let mut state = self.state.lock();
         if state.queue.is_empty() && idle {

@@ -3,10 +3,10 @@
 //! do so (horizon-before-sweep). It can skip the volumes that are tracked here, because they contain no such needles.
 //!
 //! The tracked volumes form a set. A volume is added to the set when this process creates it, and again when a sweep of
-//! the volume begins. Every write whose outcome this process does not know removes the volume from the set.
+//! the volume begins. If this process does not know the outcome of a write, the volume is removed from the set.
 //!
-//! Invariant: when in doubt, a volume is not in the set. Data is therefore always swept if it was written before this
-//! process started, if the write came from another node, or if it was copied here from another replica.
+//! Invariant: when in doubt, a volume is not in the set. The sweep therefore always covers data that was written before
+//! this process started, data that another node wrote, and data that was copied here from another replica.
 
 use std::collections::BTreeSet;
 
@@ -65,9 +65,9 @@ impl Replicas {
         self.inner.known_writes.forget(volume);
     }
 
-    /// Returns the volumes among `led` that may contain needles of failed writes. Call it before searching for such
-    /// needles, and pass as `led` all volumes whose primary is on this node. The next call reports only writes that
-    /// fail after this call.
+    /// Returns the volumes that may contain needles of failed writes. Call it before searching for such needles. `led`
+    /// must contain all volumes whose primary is on this node. The result is a subset of `led`. The next call reports
+    /// only writes that fail after this call.
     pub fn with_unknown_writes(&self, led: &[VolumeId]) -> Vec<VolumeId> {
         let led: BTreeSet<VolumeId> = led.iter().copied().collect();
         let mut known = self.inner.known_writes.0.lock();
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_append_whose_result_is_lost_removes_its_volume() {
+    fn a_volume_leaves_the_set_only_if_the_outcome_of_an_append_is_unknown() {
         let volume = VolumeId::new(1, DatacenterId::new(1).unwrap()).unwrap();
         let writes = KnownWrites::default();
         let is_known = || writes.0.lock().contains(&volume);

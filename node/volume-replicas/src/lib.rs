@@ -3,14 +3,14 @@
 //! and repaired by copying ranges.
 //!
 //! The module `protocol` makes the decisions and performs no I/O. The other modules are a thin shell around it: they
-//! access the files through `meridian-volume`, and call other nodes at their bulk port. A `ReplicaDirectory`, which the
-//! control group implements, says where replicas are. Mirrors in other datacenters are maintained by the replication
-//! driver, not by this crate. See docs/architecture.md and docs/formats/replica-calls.md.
+//! access the files through `meridian-volume`, and call other nodes at their bulk port. A `ReplicaDirectory` provides
+//! the locations of the replicas; the control group implements it. Mirrors in other datacenters are maintained by the
+//! replication driver, not by this crate. See docs/architecture.md and docs/formats/replica-calls.md.
 //!
 //! The numbered promises below are listed in docs/rules.md.
 //!
 //! Invariants:
-//! - An append is acknowledged when it is durable on every replica, in order (promise 1, seal-keeps-acknowledged).
+//! - Appends are acknowledged in order, each when it is durable on every replica (promise 1, seal-keeps-acknowledged).
 //! - Within an epoch, no offset is written with two different contents. A primary acknowledges no append after it has
 //!   been fenced.
 //! - A needle that fails its checksum is read from another replica and repaired, never served (promise 8).

@@ -23,8 +23,8 @@ use crate::error::PeerError;
 /// Maximum size of a response that contains no needle data, in bytes.
 pub(crate) const SMALL_RESPONSE_SIZE_MAX: usize = 64 << 10;
 
-/// For this long after a failure, a node gets no new volumes, and reads try it last. If the failure lasts longer,
-/// gossip has detected it by then.
+/// For this long after a failure, a node gets no new volumes, and reads try it last. A failure that lasts longer is
+/// detected by gossip within this time.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -89,7 +89,7 @@ impl Peers {
         Ok(client)
     }
 
-    /// Whether a node recently did not respond or failed an append. Gossip notices such a failure later.
+    /// Whether a node recently did not respond or failed an append. This shows a failure sooner than gossip does.
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
         self.suspects.lock().get(&node).is_some_and(|at| at.elapsed() < SUSPECT_FOR)
     }

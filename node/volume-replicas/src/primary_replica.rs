@@ -1,8 +1,8 @@
-//! The I/O side (shell) of a volume's primary. It performs the effects that the state machine in `protocol::primary`
-//! (the core) returns, on the local file and over the network.
+//! The I/O side (shell) of a volume's primary. The state machine in `protocol::primary` (the core) returns effects. The
+//! shell performs these effects on the local file and over the network.
 //!
-//! Appends wait in a bounded queue. One worker thread combines all waiting appends into a batch, sends it to the
-//! secondaries, and writes and syncs it locally at the same time. One sync per replica therefore serves all these
+//! Appends wait in a bounded queue. One worker thread combines all waiting appends into a batch. It writes and syncs
+//! the batch locally while the batch is sent to the secondaries. One sync per replica therefore serves all these
 //! appends, and the next batch is sent before the previous one is acknowledged.
 //!
 //! Invariants: an append succeeds only when the core returns `Effect::Commit` for it; appends succeed in the order of
@@ -34,10 +34,10 @@ use crate::protocol::secondary::Refused;
 const QUEUE_NEEDLES_MAX: usize = 1024;
 /// Maximum size of the appends that wait for one volume, in KiB.
 const QUEUE_KIB_MAX: usize = 64 << 10;
-/// Maximum number of needles in one batch. Each needs three buffers of the vectored write, and Linux allows 1024
+/// Maximum number of needles in one batch. Each needle needs three buffers of the vectored write, and Linux allows 1024
 /// buffers.
 const BATCH_NEEDLES_MAX: usize = 256;
-/// No further needle is added to a batch once it has reached this many bytes.
+/// Once a batch has reached this many bytes, no further needle is added.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Longest delay until secondaries learn the committed length.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
@@ -310,7 +310,7 @@ impl PrimaryReplica {
         None
     }
 
-    /// Calls a secondary, and puts its response or the failure into the inbox.
+    /// Calls a secondary, and puts the response or the failure into this primary's inbox.
     fn call(
         self: &Arc<Self>,
         node: NodeId,

@@ -1,8 +1,8 @@
 //! Reads needles, from the local replica if possible, and otherwise from another node. If that node is slow, the same
 //! request is also sent to the next replica.
 //!
-//! Invariants: bytes that fail their checksum are never returned. They are read from another replica instead, and the
-//! local replica is repaired. Only a complete replica can report that a needle does not exist.
+//! Invariants: bytes that fail their checksum are never returned. The needle is read from another replica instead, and
+//! the local replica is repaired. Only a complete replica can report that a needle does not exist.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::peers::SMALL_RESPONSE_SIZE_MAX;
 use crate::replicas::{Inner, Replicas};
 
 impl Replicas {
-    /// Returns the bytes `range` of a needle's data, with their checksum verified.
+    /// Returns the given `range` of a needle's data, after verifying the checksum.
     ///
     /// # Errors
     /// `is_no_such_needle` is true if the needle certainly does not exist, and also for a wrong cookie. After other
@@ -141,7 +141,7 @@ impl Inner {
     }
 }
 
-/// Whether the replica is complete, so that a needle missing from it does not exist.
+/// Whether the replica is complete. If a needle is missing from a complete replica, the needle does not exist.
 pub(crate) fn has_all(status: &VolumeStatus) -> bool {
     match status.role {
         ReplicaRole::Sole => true,

@@ -49,7 +49,7 @@ pub struct ReplicaTimings {
     pub call_max: Duration,
     /// How long a seal waits for replicas that do not respond.
     pub fence_max: Duration,
-    /// How long a seal waits for a replica whose node gossip considers dead.
+    /// How long a seal waits for a replica if gossip reports that the replica's node is dead.
     pub fence_silent_max: Duration,
 }
 
@@ -116,7 +116,8 @@ impl Replicas {
         }
     }
 
-    /// Sets the replica directory. Call it only once. Until then, only volumes without other replicas can be used.
+    /// Sets the replica directory. Call this method only once. Before the call, only volumes without other replicas can
+    /// be used.
     pub fn attach(&self, directory: Arc<dyn ReplicaDirectory>) {
         self.inner.peers.attach(directory);
     }
@@ -187,7 +188,8 @@ impl Replicas {
         self.inner.peers.is_suspect(node)
     }
 
-    /// Whether a node was recently too slow for an append while another could take its place.
+    /// Whether a node recently exceeded `slow_after` in an append. That limit applies only if another node can replace
+    /// the slow node.
     pub fn is_slow(&self, node: NodeId) -> bool {
         self.inner.peers.is_slow(node)
     }
@@ -213,9 +215,9 @@ impl Replicas {
     }
 
     /// Starts this node's session (see `Session`) as the primary of a volume. Without this call, the session would
-    /// start only with the next append. Bytes that were in flight when the previous session ended are then committed if
-    /// all replicas have them; otherwise the volume is reported as failed. Until the session has started, the volume's
-    /// closed timestamp does not advance (closed-before-watermark). Returns at once.
+    /// start only with the next append. Some bytes may have been in flight when the previous session ended. The new
+    /// session commits these bytes if all replicas have them, and otherwise reports the volume as failed. Until the
+    /// session has started, the volume's closed timestamp does not advance (closed-before-watermark). Returns at once.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Volume`, and `TakeAnother` when this node is not the primary of an open volume.
@@ -301,7 +303,8 @@ impl Inner {
         Ok(secondary)
     }
 
-    /// Stops the primary and the secondary of a volume whose file is fenced at `epoch`.
+    /// Stops this node's `PrimaryReplica` or `SecondaryReplica` of a volume after the volume's file was fenced at
+    /// `epoch`.
     pub(crate) fn fenced(&self, volume: VolumeId, epoch: Epoch) {
         if let Some(primary) = self.primaries.lock().remove(&volume) {
             primary.fenced();

@@ -1,7 +1,7 @@
 //! Serves the calls under `/v1/replica/` at the bulk port. Only nodes of this datacenter may call.
 //!
-//! Invariants: a call is not processed before its certificate, cluster, datacenter and destination node are checked;
-//! the size of each body and of all bodies together is bounded.
+//! Invariants: a call is processed only after its certificate, cluster, datacenter and destination node are checked.
+//! The size of each body is bounded, and so is the total size of all bodies.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,8 @@ use crate::secondary_replica::SecondaryCall;
 /// Largest range of a volume in one response.
 const RANGE_SIZE_MAX: u64 = 2 * meridian_volume::NEEDLE_SPAN_MAX;
 
-/// An append waits at most `OPENED_WAIT` for this node to apply the registry entry that opens its volume. It checks
-/// every `OPENED_PAUSE`.
+/// An append can arrive before this node has applied the registry entry that opens the volume. The append then waits at
+/// most `OPENED_WAIT`, and checks the registry every `OPENED_PAUSE`.
 const OPENED_WAIT: Duration = Duration::from_secs(1);
 const OPENED_PAUSE: Duration = Duration::from_millis(10);
 
@@ -163,7 +163,8 @@ impl Inner {
         Err(Refusal::OtherCertificate(call.from))
     }
 
-    /// Whether a certificate, which the handshake has verified, belongs to `node` of this datacenter.
+    /// Whether a certificate belongs to `node` of this datacenter. The TLS handshake has already verified the
+    /// certificate.
     fn is_of(&self, certificate: &CertificateDer<'_>, node: NodeId) -> bool {
         let Some(address) = self.peers.directory().and_then(|directory| directory.node(node)) else { return false };
         let (Ok(parsed), Ok(name)) =
@@ -245,7 +246,7 @@ impl Inner {
         }
     }
 
-    /// Reads the whole body. The returned permit counts the body against the memory limit until it is dropped.
+    /// Reads the whole body. The body counts against the memory limit until the returned permit is dropped.
     async fn body(&self, mut body: Incoming) -> Result<(Bytes, tokio::sync::OwnedSemaphorePermit), Refusal> {
         let size = body.size_hint().exact().ok_or_else(|| Refusal::Call("Content-Length is missing".to_owned()))?;
         if size > BATCH_SIZE_MAX as u64 {

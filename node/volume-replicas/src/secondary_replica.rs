@@ -1,5 +1,5 @@
-//! The I/O side (shell) of a volume's secondary. It performs on the local file the effects that the state machine in
-//! `protocol::secondary` returns.
+//! The I/O side (shell) of a volume's secondary. The state machine in `protocol::secondary` returns effects, and this
+//! module performs them on the local file.
 //!
 //! Invariants: every needle is verified before a byte is written; at most `WINDOW_BATCHES_MAX` batches are held, and
 //! one is written at a time; a batch is acknowledged only when it is durable.

@@ -35,7 +35,7 @@ fn main() {
     let directory = directory.join(format!("index-memory-{}", std::process::id()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(measure(&directory, needles));
-    std::fs::remove_dir_all(&directory).expect("remove what was made here");
+    std::fs::remove_dir_all(&directory).expect("remove the temporary directory");
 }
 
 async fn measure(directory: &Path, needles: u64) {

@@ -1,22 +1,23 @@
 //! Preallocates space in an open volume by writing zeros after its last needle. The next needles overwrite them.
 //!
-//! On ext4, a sync of a few KiB needs only two thirds of the CPU and of the time if the file system does not have to
-//! record a new length and new extents. A small batch that reaches the end of the previous zeros therefore writes more
-//! zeros after itself. The cost is that this part of the file is written twice: first with zeros, then with needles.
-//! Large batches write no zeros, because the extra writes would cost more than they save.
+//! When a write only overwrites zeros, the file system does not have to record a new file length and new extents. On
+//! ext4, a sync of a few KiB then needs only two thirds of the CPU time and of the elapsed time. So when a small batch
+//! of needles extends past the existing zeros, more zeros are written after the batch. The cost is that this part of
+//! the file is written twice: first with zeros, then with needles. No zeros are written after a large batch, because
+//! the extra writes would cost more than they save.
 //!
-//! Invariants: the file has nothing but zeros after the last batch; code that truncates a file that will be appended to
-//! again calls `cut`. The zeros are removed at a clean stop, at a seal, and at the next start after a crash, which
-//! truncates them like the remains of a torn write.
+//! Invariants: the file has nothing but zeros after the last batch. Code that truncates the file must call `cut` if
+//! more needles will be appended. The zeros are removed when the node stops cleanly and when the volume is sealed.
+//! After a crash, recovery truncates the zeros like the remains of a torn write.
 
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_env::{DiskError, DiskFile};
 
-/// Zeros written at once.
+/// The number of zero bytes that are written at a time.
 const AHEAD_BYTES: u64 = 256 << 10;
-/// Larger batches write no zeros.
+/// No zeros are written after a batch that is larger than this.
 const BATCH_BYTES_MAX: u64 = 64 << 10;
 
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
@@ -35,7 +36,7 @@ impl Ahead {
         vec![IoSlice::new(&ZEROS); AHEAD_BYTES as usize / ZEROS.len()]
     }
 
-    /// Records that a batch that ends at `end` was written with `zeros` after it.
+    /// Records that a batch was written up to the offset `end`, followed by `zeros`.
     pub(crate) fn wrote(&self, end: u64, zeros: &[IoSlice<'_>]) {
         if !zeros.is_empty() {
             self.0.store(end + AHEAD_BYTES, Ordering::Relaxed);

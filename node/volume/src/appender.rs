@@ -1,9 +1,9 @@
-//! The thread that appends to a volume without other replicas in this datacenter.
+//! The thread that appends to a volume. It is used for volumes that have only one replica in this datacenter.
 //!
 //! The thread takes all appends that wait in its queue as one batch. `ReplicaFile` stamps the batch, writes it, syncs
 //! it once and commits it, in the same way as for a replicated volume. Then the thread responds to the appends in the
 //! order of the queue (seal-keeps-acknowledged). The queue limits both the number of needles and their total size. When
-//! it is full, callers wait.
+//! the queue is full, callers wait.
 //!
 //! Invariants:
 //! - A batch is written only when the previous one is durable. A flag in its first needle marks the start of the batch,
@@ -31,8 +31,8 @@ use crate::{Appended, VolumeError};
 const QUEUE_NEEDLES_MAX: usize = 1024;
 /// Maximum size of the appends that wait for one volume, in KiB.
 const QUEUE_KIB_MAX: u32 = 64 << 10;
-/// Maximum number of needles in one group commit. Each needs three buffers of the vectored write, and Linux allows 1024
-/// buffers.
+/// Maximum number of needles in one group commit. Each needle needs three buffers of the vectored write, and Linux
+/// allows 1024 buffers.
 const BATCH_NEEDLES_MAX: usize = 256;
 /// No further needle is added to a group commit once it has reached this many bytes.
 const BATCH_BYTES_MAX: u64 = 16 << 20;
@@ -146,8 +146,8 @@ fn run(file: &ReplicaFile, mut queue: mpsc::Receiver<Command>) {
         stopping |= !commit(file, batch);
     }
     queue.close();
-    // Drains the closed queue: a send that races with the close would otherwise leave its caller waiting. Dropping the
-    // command refuses it.
+    // Drain the closed queue. Otherwise a send that races with the close would leave its caller waiting. When a command
+    // is dropped here, its caller gets an error.
     while queue.blocking_recv().is_some() {}
 }
 

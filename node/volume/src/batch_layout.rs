@@ -1,8 +1,8 @@
 //! Assigns offsets and stamps to the needles of one group commit.
 //!
-//! This module only encodes the needle headers. The caller writes them to the file. Invariants: offsets and stamps rise
-//! together, each stamp is greater than everything that the clock has observed (closed-before-watermark); a flag marks
-//! the first needle of a commit.
+//! This module only encodes the needle headers. The caller writes them to the file. Invariants: a needle at a greater
+//! offset has a greater stamp; each stamp is greater than every timestamp that the clock has observed
+//! (closed-before-watermark); a flag marks the first needle of a commit.
 
 use std::collections::HashSet;
 
@@ -36,9 +36,9 @@ impl<'a> BatchLayout<'a> {
         Self { volume, clock, size_max, offset: start, keys: HashSet::new() }
     }
 
-    /// Assigns the next needle's offset and stamp. `table` is the block table of `data`, which has one checksum per
-    /// block. May block, because the clock keeps an upper bound of its stamps on disk, and sometimes has to raise and
-    /// sync this bound.
+    /// Assigns the next needle's offset and stamp. `table` contains one checksum for each block of `data`. The call may
+    /// wait for the disk: the clock stores an upper bound of its stamps there, and sometimes has to raise and sync this
+    /// bound.
     ///
     /// # Errors
     /// `Full`, `KeyUsed`, `Clock`: the other needles of the commit are not affected.

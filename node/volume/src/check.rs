@@ -1,4 +1,4 @@
-//! Scrubs a volume: reads it again, to find bytes that its disk has changed or lost.
+//! Scrubs a volume: reads it again, to find bytes that were corrupted or lost on disk.
 //!
 //! The index journal lists the needles. Each live needle is read from the device and verified. Deleted needles are
 //! skipped: their bytes may be gone (deletes-travel-first). Damaged headers, state files and journals are rewritten at
@@ -27,8 +27,8 @@ use crate::volume::Volume;
 use crate::window::Window;
 use crate::{DamagedRange, VolumeError, VolumeSet, repair};
 
-/// Maximum number of index journal entries in one step. It limits the duration of a step that finds mostly deleted
-/// needles, which don't count towards the step's byte limit.
+/// Maximum number of index journal entries in one step. Deleted needles don't count towards the byte limit of a step.
+/// Without a limit on entries, a step that finds mostly deleted needles could take a long time.
 const ENTRIES_IN_STEP_MAX: usize = 1 << 20;
 
 /// Checks one volume, step by step. Dropping it stops the check. To resume, pass the last `CheckedPart::offset` to
@@ -55,8 +55,8 @@ pub struct CheckedPart {
 }
 
 impl VolumeSet {
-    /// Begins to check a volume from `offset` on. Its headers, state file and journals are checked at once. The first
-    /// step may follow at any time.
+    /// Begins to check a volume from `offset` on. This call checks the volume's headers, state file and journals. The
+    /// needles are checked by `VolumeCheck::step`, which may be called at any later time.
     ///
     /// # Errors
     /// `FileMissing`: see `restore_file`; `NoSuchVolume`; `Disk`.
@@ -77,7 +77,8 @@ impl VolumeSet {
         self.summaries().iter().filter(|it| it.was_damaged).map(|it| it.volume).filter(is_damaged).collect()
     }
 
-    /// Reads the damaged ranges of a volume again, and removes the intact ones from the list.
+    /// Reads the damaged ranges of a volume again, and removes those that are now intact from the list of damaged
+    /// ranges.
     ///
     /// # Errors
     /// `NoSuchVolume`.
@@ -253,8 +254,8 @@ fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleL
     }
 }
 
-/// Rewrites a damaged header or state file. If the data file is shorter than its committed length, extends it to that
-/// length. The needles in the lost part then fail their check. Returns how many files were damaged.
+/// Rewrites a damaged header or state file. Also extends the data file to its committed length if the file is shorter.
+/// The needles in the lost part then fail their check. Returns how many files were damaged.
 fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     match volume.disk.open(&volume.files.data) {
         Err(error) if error.is_not_found() => return Err(VolumeError::FileMissing(volume.id())),
@@ -303,8 +304,9 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     Ok(restored)
 }
 
-/// Rewrites the deletes that a damaged journal has lost. A delete was lost if the index journal lists a needle that is
-/// neither live in the index nor listed in the delete journal. Returns 1 if the journal was damaged.
+/// Restores the entries that a damaged delete journal has lost. A needle that is in the index journal but is not live
+/// in the index must have been deleted. If the delete journal has no entry for such a needle, the entry was lost.
+/// Returns 1 if the delete journal was damaged.
 fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
     let header = header_of(volume);
     let count = volume.deletes.count();

@@ -9,8 +9,9 @@
 //!   24  zeros
 //! ```
 //!
-//! An entry includes the needle's offset, so that it deletes only the needle that was at this offset when the entry was
-//! written. All entries have the same size, so that a reader can skip a damaged entry and continue with the next.
+//! An entry includes the offset of the needle. The entry therefore deletes only the needle that was at this offset when
+//! the entry was written. All entries have the same size, so that a reader can skip a damaged entry and continue with
+//! the next.
 //!
 //! Invariants: a delete is durable before it succeeds; one sync serves all waiting deletes (group commit); the first
 //! delete creates the file.
@@ -48,7 +49,7 @@ pub(crate) struct DeleteJournal {
     path: PathBuf,
     header: FileHeader,
     waiting: Mutex<Vec<Waiting>>,
-    /// Held during I/O by the one caller of `flush` that writes all queued deletes.
+    /// A caller of `flush` holds this lock while it writes all queued deletes to the disk.
     end: Mutex<End>,
     /// A copy of `end.point.count` as of the last `flush`. It can be read without the lock.
     written_count: AtomicU64,
@@ -101,16 +102,16 @@ pub(crate) struct LoadedDeletes {
     pub(crate) journal: DeleteJournal,
     /// The deletes after the position `from` that was passed to `load`.
     pub(crate) deletes: Vec<Delete>,
-    /// Entries that fail their checksum and are followed by valid ones.
+    /// The number of entries that have a wrong checksum and are followed by valid entries.
     pub(crate) damaged: u64,
 }
 
 impl DeleteJournal {
     /// Reads the entries after `from`. The journal file need not exist yet. If a crash left a torn write at the end of
-    /// the file, the next delete overwrites it.
+    /// the file, the next delete overwrites the torn bytes.
     ///
     /// # Errors
-    /// `Disk`, also if the journal ends before `from`.
+    /// A `DiskError` if the file cannot be read, or if the journal ends before `from`.
     pub(crate) fn load(
         disk: Arc<dyn Disk>,
         path: PathBuf,
@@ -199,8 +200,9 @@ impl DeleteJournal {
     }
 
     /// Repairs the journal by overwriting its damaged entries with the `lost` deletes. If there are more damaged
-    /// entries than lost deletes, the rest are overwritten with a duplicate of a valid entry, so that no damage is
-    /// left. Returns the lost deletes that did not fit. If the file is missing, the next delete creates it.
+    /// entries than lost deletes, the remaining damaged entries are overwritten with a duplicate of a valid entry, so
+    /// that no damage is left. Returns the lost deletes that did not fit. If the file is missing, the next delete
+    /// creates it.
     pub(crate) fn restore(&self, mut lost: Vec<Delete>) -> Result<Vec<Delete>, DiskError> {
         let mut end = self.end.lock();
         let file = match self.disk.open(&self.path) {
@@ -234,7 +236,7 @@ impl DeleteJournal {
         Ok(lost)
     }
 
-    /// Queues a delete; `flush` performs it and responds. Dropping the receiver does not cancel it.
+    /// Queues a delete; `flush` performs it and responds. Dropping the receiver does not cancel the delete.
     pub(crate) fn enqueue(&self, delete: Delete) -> oneshot::Receiver<Result<(), Arc<DiskError>>> {
         let (response, receiver) = oneshot::channel();
         self.waiting.lock().push(Waiting { delete, response });
@@ -243,8 +245,8 @@ impl DeleteJournal {
 
     /// Makes all queued deletes durable, passes them to `apply`, and responds. Blocks on the disk.
     ///
-    /// Every caller of `enqueue` must call this function. The first caller writes the deletes of all of them, and the
-    /// others find an empty queue.
+    /// Every caller of `enqueue` must call this function. The first caller writes all queued deletes, and the other
+    /// callers find an empty queue.
     pub(crate) fn flush(&self, apply: impl FnOnce(&[Delete])) {
         let mut end = self.end.lock();
         let waiting = std::mem::take(&mut *self.waiting.lock());
@@ -388,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_travel_as_they_are() {
+    fn deletes_round_trip_through_the_wire_format() {
         let deletes = vec![(NeedleKey(258), 4096), (NeedleKey(u64::MAX), 64)];
         let bytes = encode_deletes(&deletes);
         assert_eq!(bytes[..16], [2, 1, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 0, 0, 0, 0]);
@@ -413,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_between_entries_is_counted_and_the_others_are_kept() {
+    fn damaged_entries_are_counted_and_valid_entries_are_kept() {
         let disk = SimulatedDisk::new();
         let journal = load(&disk).journal;
         (1..=5).for_each(|key| delete(&journal, key).unwrap());

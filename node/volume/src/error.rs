@@ -17,7 +17,7 @@ pub enum VolumeError {
     Exists(VolumeId),
     #[error("volume {0} is full")]
     Full(VolumeId),
-    /// Sealed, or fenced by a seal: the volume will never accept appends again.
+    /// The volume is sealed, or is fenced because it is being sealed. It will never accept appends again.
     #[error("volume {0} is sealed")]
     Sealed(VolumeId),
     #[error("volume {0} is a mirror: only its source appends to it")]
@@ -48,7 +48,7 @@ pub enum VolumeError {
     CorruptNeedle { volume: VolumeId, offset: u64 },
     #[error("volume {volume}: offset {offset} is beyond {committed}, the end of the local data")]
     Gap { volume: VolumeId, offset: u64, committed: u64 },
-    #[error("volume {volume} is at epoch {current}; {requested} is not above it")]
+    #[error("volume {volume} is at epoch {current}; the requested epoch {requested} is not higher")]
     StaleEpoch { volume: VolumeId, current: Epoch, requested: Epoch },
     #[error("volume {volume} has only {committed} bytes, but was sealed at {sealed}")]
     Incomplete { volume: VolumeId, committed: u64, sealed: u64 },
@@ -61,7 +61,7 @@ pub enum VolumeError {
     /// Appends must go through the volume's primary, which waits for the other replicas.
     #[error("volume {0} has other replicas: appends must go through its primary")]
     Replicated(VolumeId),
-    /// Only sealed volumes and mirrors return the space of deleted needles.
+    /// Only sealed volumes and mirrors free the disk space of deleted needles.
     #[error("volume {0} is not sealed")]
     Unsealed(VolumeId),
     #[error("the file system of volume {0} can't free a part of a file")]

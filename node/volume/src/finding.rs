@@ -1,4 +1,5 @@
-//! Finds the needles of a volume by key, in memory or in its sorted index. Also visits all needles in file order.
+//! Finds the needles of a volume by key, either in the in-memory index or in the volume's sorted index file. Also
+//! visits all needles in file order.
 //!
 //! Locks are taken in this order: the delete journal, the index journal, the index, the tail.
 //!
@@ -31,8 +32,8 @@ impl Volume {
     /// The location of a needle. Blocks.
     ///
     /// # Errors
-    /// `NoSuchNeedle`; `MaybeDamaged` if the needle is not in the index, but the volume has a damaged range whose
-    /// needles are unknown; `Disk`.
+    /// `NoSuchNeedle`; `MaybeDamaged` if the needle is not in the index, but may be in a damaged range whose needles
+    /// are unknown; `Disk`.
     pub(crate) fn find(&self, fid: Fid) -> Result<NeedleLocation, VolumeError> {
         self.locate(fid.key)?.ok_or_else(|| self.missing(fid))
     }
@@ -111,7 +112,7 @@ impl Volume {
         let mut index = self.index.write();
         let mut tail = self.tail.lock();
         index.delete(deletes, in_file, tail.committed);
-        // Remove deleted needles from the damaged ranges, because they need no repair.
+        // A deleted needle needs no repair, so remove it from the list of damaged ranges.
         if !tail.damaged.is_empty() {
             let deletes: HashSet<&Delete> = deletes.iter().collect();
             let is_deleted = |range: &DamagedRange| range.key.is_some_and(|key| deletes.contains(&(key, range.offset)));

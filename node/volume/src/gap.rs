@@ -43,7 +43,7 @@ pub(crate) fn is_claimed(bytes: &[u8]) -> bool {
 }
 
 /// Returns the end offset of the gap that starts at `offset`. `bytes` is the content of the file from `offset` on.
-/// Returns `None` if it does not start with a valid gap header.
+/// Returns `None` if `bytes` does not start with a valid gap header.
 pub(crate) fn decode(identity: FileIdentity, offset: u64, bytes: &[u8]) -> Option<u64> {
     if !is_claimed(bytes) {
         return None;

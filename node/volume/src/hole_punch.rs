@@ -2,12 +2,13 @@
 //! on its own disk, without network traffic.
 //!
 //! Deleted needles that follow each other form a run. The first bytes of the run are overwritten with a gap header (see
-//! `gap`), and the whole file-system blocks after that header become a hole. So small needles free space too, once
-//! their neighbours are deleted. Offsets, the journals and all live needles stay as they are (offsets-never-move).
+//! `gap`), and every file-system block that lies completely within the rest of the run becomes part of a hole. So small
+//! needles free space too, once their neighbours are deleted. Offsets, the journals and all live needles stay as they
+//! are (offsets-never-move).
 //!
 //! Invariants:
-//! - A needle is part of a run only if the delete journal names it, and the index does not have it any more. A run can
-//!   also include gaps that were copied from another replica. The index journal lists those.
+//! - A needle is part of a run only if it is in the delete journal and is no longer in the index. A run can also
+//!   include gaps that were copied from another replica. The index journal lists these gaps.
 //! - The headers of gaps are durable before a hole is made. Until then the old needles can be read, so a crash at any
 //!   moment leaves a file that can be read from start to end.
 //! - Only sealed volumes and mirrors have gaps. Other volumes must keep their needles intact, because crash recovery
@@ -30,14 +31,14 @@ use crate::state::Phase;
 use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, gap};
 
-/// Longest hole that is made in one call, in bytes. Reads of the file's raw bytes wait while a hole is made, so this
-/// limits their delay.
+/// Longest hole that is made in one call, in bytes. While a hole is made, reads of the file's raw bytes must wait. This
+/// limit keeps the wait short.
 const HOLE_SIZE_MAX: u64 = 4 << 20;
 /// Maximum number of holes in one step.
 const HOLES_IN_STEP_MAX: usize = 1024;
 
-/// Returns the space of one volume's deleted needles, step by step. Dropping it stops the work. A new `HolePunch` for
-/// the same volume frees the rest.
+/// Returns the space of one volume's deleted needles, step by step. Dropping the `HolePunch` stops the work. A new
+/// `HolePunch` for the same volume frees the rest.
 pub struct HolePunch {
     volume: Arc<Volume>,
     holes: VecDeque<Hole>,
@@ -57,7 +58,7 @@ impl HolePunch {
     /// Finds the runs of deleted needles. Reads both journals of the volume; blocks.
     ///
     /// # Errors
-    /// `Disk`; `Failed` and `Unsealed` when the volume's file must not be changed.
+    /// `Failed` or `Unsealed` when the volume's file must not be changed; `Disk`.
     pub(crate) fn plan(volume: Arc<Volume>) -> Result<Self, VolumeError> {
         check_takes_holes(&volume)?;
         // Skip the part of the volume that was moved to a packed file (see `packing`). The space of deleted needles
@@ -144,7 +145,7 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
     Ok(())
 }
 
-/// Syncs the file and measures its holes. Blocks. Without the sync, `OnDemandDisk` could not close the file when it is
+/// Syncs the file and measures its holes. Blocks. The sync allows `OnDemandDisk` to close the file once the file is
 /// idle.
 fn finish(volume: &Volume) -> Result<(), VolumeError> {
     volume.data.sync_data().map_err(|error| volume.fail(&error))?;

@@ -20,8 +20,8 @@ use crate::sorted_index::SortedIndex;
 
 /// A volume that has stopped growing gets a new sorted file if it has more needles than this in memory.
 const IN_MEMORY_MAX: u64 = 1024;
-/// A growing mirror gets a new sorted file if its needles in memory exceed both this number and half the number of
-/// needles in its current sorted file.
+/// A growing mirror gets a new sorted file if it has more needles than this in memory. The needles in memory must also
+/// number more than half of those in the current sorted file.
 const GROWING_IN_MEMORY_MAX: u64 = 64 << 10;
 
 /// The offset of a needle, and the length of its data.
@@ -212,8 +212,9 @@ impl Index {
         before.map(|(key, place)| (NeedleKey(*key), *place)).collect()
     }
 
-    /// Switches to a new sorted file. `deleted` is the count and size of its needles that were deleted after the file
-    /// was written; it is subtracted from the total. Returns the replaced index, which takes a while to drop.
+    /// Switches to a new sorted file. Some needles in that file may have been deleted after the file was written.
+    /// `deleted` is their count and size, and is subtracted from the total. Returns the old index. Dropping it takes a
+    /// while.
     pub(crate) fn replace_sorted(&mut self, sorted: SortedIndex, deleted: Total, committed: u64) -> Self {
         let through = sorted.covered().journal.through;
         let mut index = Self::with_sorted(sorted);
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_growing_mirror_is_sorted_rarely_and_a_finished_one_soon() {
+    fn a_finished_mirror_gets_a_sorted_file_sooner_than_a_growing_mirror() {
         let mut index = Index::default();
         for n in 0..=IN_MEMORY_MAX {
             assert!(!index.wants_sorting(false) && !index.wants_sorting(true));

@@ -19,9 +19,9 @@
 //! `GAP_KEY` and its size/8 as the length.
 //!
 //! A block is written after its needles are durable and before they are acknowledged. The journal of a mirror is synced
-//! after each block, but the journal of this datacenter's own volumes is not. If a power cut loses a block, the next
-//! start rebuilds it by scanning the data. If only the process is killed, the block survives and proves that its
-//! needles were committed. `load` reports this committed length as `Loaded::recorded`.
+//! after each block, but the journals of this datacenter's own volumes are not. If a block is lost in a power cut, the
+//! node rebuilds the block at its next start by scanning the volume file. If only the process is killed, the block
+//! survives and proves that its needles were committed. `load` reports this committed length as `Loaded::recorded`.
 //!
 //! Invariants: blocks form a chain, in which the `from` of each block equals the `to` of the previous block; a block
 //! never covers bytes that are not durable.
@@ -57,7 +57,7 @@ pub(crate) type Entry = (NeedleKey, NeedleLocation);
 /// The key of a gap. It is never issued for a needle.
 const GAP_KEY: NeedleKey = NeedleKey(u64::MAX);
 
-/// The journal entry for a gap that a scan found or that was copied from another replica. The entry records both the
+/// The journal entry for a gap. The gap was found by a scan, or copied from another replica. The entry records both the
 /// start and the size of the gap. The size can't be taken from the gap header in the volume file later, because that
 /// header changes when the gap grows.
 pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
@@ -100,7 +100,8 @@ pub(crate) struct IndexJournal {
 pub(crate) struct Loaded {
     pub(crate) journal: IndexJournal,
     pub(crate) damaged: Vec<DamagedRange>,
-    /// The greatest `to` of any valid block, including those after a damaged one: at least this length was committed.
+    /// The greatest `to` of any valid block, including valid blocks after a damaged block. The volume was committed at
+    /// least up to this length.
     pub(crate) recorded: u64,
     /// Whether the journal has existed since the volume was created. If not, it proves nothing about what was
     /// committed.
@@ -108,14 +109,15 @@ pub(crate) struct Loaded {
 }
 
 impl IndexJournal {
-    /// Creates a journal; durable under its name on return.
+    /// Creates a journal. The file and its name are durable when the call returns.
     pub(crate) fn create(disk: &dyn Disk, path: &Path, header: &FileHeader) -> Result<Self, DiskError> {
         replace_file(disk, path, &file_header::encode(FileKind::Index, header))?;
         Ok(Self { file: disk.open(path)?, identity: header.identity, end: JournalPoint::START, pending: Vec::new() })
     }
 
-    /// Reads the journal after `from` up to its first invalid block, truncates it there, and visits the needles in
-    /// their order. If the journal is missing or belongs to another volume, creates a new one.
+    /// Reads the journal from the point `from` up to the first invalid block, and visits the needles in their order.
+    /// Truncates the journal at that block. If the journal is missing or belongs to another volume, creates a new
+    /// journal.
     ///
     /// # Errors
     /// `Disk`, also if the journal ends before `from`.
@@ -167,7 +169,7 @@ impl IndexJournal {
     }
 
     /// Visits the needles in their order, up to the first invalid block. Returns the offset up to which the journal
-    /// covers the volume file, and the damaged ranges that it lists. Changes nothing.
+    /// covers the volume file, and the damaged ranges that the journal lists. Changes nothing.
     pub(crate) fn visit(
         disk: &dyn Disk,
         path: &Path,
@@ -232,8 +234,8 @@ impl IndexJournal {
         Ok(true)
     }
 
-    /// Discards the entries that a failed `append` left in memory. Call it when their needles are truncated from the
-    /// volume file.
+    /// Discards the entries that a failed `append` left in memory. Call this function when the needles of these entries
+    /// are truncated from the volume file.
     pub(crate) fn forget(&mut self) {
         self.pending.clear();
     }
@@ -254,8 +256,8 @@ impl IndexJournal {
         self.file.sync_data()
     }
 
-    /// Replaces the journal `before` with this one, by renaming this journal's file from `draft` to `path`. Entries
-    /// that `before` could not write because the disk was full are carried over.
+    /// Replaces the journal `before` with this one, by renaming this journal's file from `draft` to `path`. The pending
+    /// entries of `before` are carried over. These are the entries that could not be written because the disk was full.
     pub(crate) fn replace(
         mut self,
         before: &mut Self,
@@ -296,7 +298,7 @@ impl IndexJournal {
     }
 }
 
-/// Reads a journal block by block, while it may grow. Changes nothing.
+/// Reads a journal block by block. The journal may grow meanwhile. The reader changes nothing.
 pub(crate) struct JournalReader {
     file: Arc<dyn DiskFile>,
     window: Window,

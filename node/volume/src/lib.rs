@@ -1,18 +1,18 @@
 //! Append-only volumes: files of needles, with an index, group commit, mirrors, seals and deletes.
 //!
 //! This crate handles bytes and stamps, not objects: higher layers decide which object a needle belongs to, where
-//! volumes are placed, which datacenters mirror them and when they are sealed. The formats are in
+//! volumes are placed, which datacenters mirror a volume, and when a volume is sealed. The formats are in
 //! docs/formats/volume.md and docs/formats/volume-index.md.
 //!
 //! Invariants:
 //! - An append succeeds only when it and all earlier appends are durable. No append succeeds after a failed sync
 //!   (seal-keeps-acknowledged, failed-sync-is-final).
-//! - Readers and mirrors see only committed bytes (committed-bytes-only), addressed by volume, generation and offset
-//!   (mirror-by-generation).
+//! - Readers and mirrors see only committed bytes (committed-bytes-only). Bytes are addressed by volume, generation and
+//!   offset (mirror-by-generation).
 //! - Up to its committed length, a mirror has the same live needles as its source volume, with the same bytes at the
 //!   same offsets (offsets-never-move). The bytes of deleted needles may be gone.
 //! - Bytes are verified before they are returned. Bytes that fail their checksum are reported as damaged and stay in
-//!   the file. The only exception is a torn write that a crash left at the end of the file, which is truncated.
+//!   the file. The only exception is a torn write that a crash left at the end of the file. Such a write is cut off.
 
 mod ahead;
 mod appender;

@@ -1,13 +1,13 @@
-//! Fingerprints and lists of the live needles in parts of a volume, so that the copies of a volume can be compared.
+//! Fingerprints and lists of the live needles in parts of a volume. They are used to compare the copies of the volume.
 //!
 //! A needle is identified by its key, its offset and its length, which are the same in every copy (offsets-never-move).
 //! This module does not read the bytes of needles. A needle's checksum covers the volume, the generation and the offset
-//! as well as the data, so a needle that was written to the wrong place is not intact. Two copies that both have an
-//! intact needle at the same place therefore have the same bytes there. Verification (`check`) finds the needles that
-//! are not intact.
+//! as well as the data, so a needle that was written to the wrong place fails its checksum and is not intact. Two
+//! copies that both have an intact needle at the same place therefore have the same bytes there. Verification (`check`)
+//! finds the needles that are not intact.
 //!
-//! Invariants: deleted needles never count, whether their space was returned or not; a sum does not depend on the order
-//! of the needles.
+//! Invariants: deleted needles never count, whether or not their space was returned to the disk; a fingerprint
+//! (`NeedleSum`) does not depend on the order of the needles.
 
 use std::ops::Range;
 

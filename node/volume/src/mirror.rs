@@ -1,12 +1,12 @@
-//! Appends to a mirror the bytes that its source has committed.
+//! Appends the committed bytes of a source volume to its mirror.
 //!
 //! The source's bytes are written unchanged, at the same offsets; every needle is verified first. The caller may split
-//! the bytes anywhere: only complete needles are kept, and the caller continues from the returned end. Where the source
-//! has a gap (a run of deleted needles, see `gap`), only the gap header is written, and the rest of the gap is a hole
-//! in this file.
+//! the bytes anywhere: only complete needles are kept, and `append` returns the offset where they end. The caller
+//! continues from that offset. Where the source has a gap (a run of deleted needles, see `gap`), only the gap header is
+//! written, and the rest of the gap is a hole in this file.
 //!
-//! Invariants: the returned end is durable, in the data and in the index journal, so that recovery knows what was
-//! acknowledged; no byte that fails its checksum is written.
+//! Invariants: the data file and the index journal are both durable up to the returned offset, so that recovery knows
+//! what was acknowledged. No byte that fails its checksum is written.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -37,8 +37,8 @@ struct Verified {
     full: bool,
 }
 
-/// Appends the source's bytes from `offset` on; bytes that are already here are skipped. Returns the durable end.
-/// Blocks.
+/// Appends the source's bytes from `offset` on; bytes that are already here are skipped. Returns the offset up to which
+/// the mirror is durable. Blocks.
 pub(crate) fn append(volume: &Volume, offset: u64, data: &Bytes) -> Result<u64, VolumeError> {
     let mut journal = volume.journal.lock(); // one append at a time
     volume.check_takes_copies()?;

@@ -1,7 +1,7 @@
-//! Restores the data file of a volume after something other than Meridian has deleted it.
+//! Restores a volume's data file that was deleted from outside Meridian.
 //!
-//! If this process still has the deleted file open, it copies the bytes to a new file. Otherwise it closes the volume
-//! on this node. The volume then counts as a missing copy, and is recreated from other nodes.
+//! If this process still has the deleted file open, it copies the bytes to a new file. Otherwise the process closes the
+//! volume on this node. The volume then counts as a missing copy, and is recreated from other nodes.
 //!
 //! Invariants: only sealed volumes and mirrors are changed; the new file is durable before it is used.
 
@@ -21,7 +21,7 @@ const PART_SIZE: usize = 4 << 20;
 
 impl VolumeSet {
     /// Restores the data file of a volume for which `check` has returned `FileMissing`. Returns false if the bytes are
-    /// lost. This node then no longer has the volume, and may copy it again from another node.
+    /// lost. In that case this node no longer has the volume, and may copy it again from another node.
     ///
     /// # Errors
     /// `Unsealed`: the volume has to be sealed first; `DiskFull`, `Disk`.
@@ -38,7 +38,7 @@ impl VolumeSet {
             }
             volume.check_room(volume.space().occupied_bytes)?;
             volume.stop();
-            drop(volume.journal.lock()); // waits for a mirror's append in flight
+            drop(volume.journal.lock()); // waits until a running append to the mirror has finished
             match copy_data(&volume) {
                 Ok(()) => {
                     tracing::warn!(volume = %volume.id(), "the deleted file of a volume was written again");

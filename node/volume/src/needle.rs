@@ -1,4 +1,4 @@
-//! The codec of needles: the bytes of one blob in a volume file.
+//! Encodes and verifies needles. A needle is the record that stores one blob in a volume file.
 //!
 //! ```text
 //! header, 32 bytes, little-endian
@@ -15,11 +15,12 @@
 //! padding              zeros up to a multiple of 8
 //! ```
 //!
-//! The checksum covers the needle's position (volume, generation, offset: 16 bytes that are not stored), the header
-//! from byte 4 on, and then either the block table or, without one, the data. Verification therefore rejects a needle
-//! that was written to the wrong place, and a needle inside the data of another needle (a volume file stored as an
-//! object). To read a range of a large needle, only the blocks that overlap the range have to be verified. The checksum
-//! is the first field because it is computed last and read first. See docs/formats/volume.md.
+//! The checksum covers three parts: the needle's position, the header from byte 4 on, and the block table. If there is
+//! no block table, the third part is the data. The position consists of the volume, the generation and the offset;
+//! these 16 bytes are not stored. Because the position is covered, verification rejects a needle that was written to
+//! the wrong place. It also rejects a needle inside the data of another needle, which occurs when a volume file is
+//! stored as an object. To read a range of a large needle, only the blocks that overlap the range have to be verified.
+//! The needle's checksum is the first field because it is computed last and read first. See docs/formats/volume.md.
 //!
 //! Invariants: a needle passes `verify` only if it is exactly what was written at that offset: the output of
 //! `encode_front`, the data and the padding. Every bit is checked.
@@ -147,7 +148,7 @@ pub(crate) fn encode_front(
     front
 }
 
-/// Reads a header without verifying its checksum; `None` if it cannot be a needle.
+/// Reads a header without verifying its checksum; `None` if the bytes cannot be the header of a needle.
 pub(crate) fn claimed(bytes: &[u8]) -> Option<NeedleHeader> {
     let bytes: &[u8; NEEDLE_HEADER_SIZE] = bytes.get(..NEEDLE_HEADER_SIZE)?.try_into().ok()?;
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));

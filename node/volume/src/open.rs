@@ -1,9 +1,9 @@
 //! Creates a volume's files, and recovers them at startup.
 //!
 //! Recovery first reads the state file, which identifies the volume. Then it reads the index journal, which lists the
-//! needles up to some offset and gives the length that is known to be committed. It scans the data after that offset,
-//! and truncates a torn write at the end of the file. Then it syncs the remaining data, because after the process was
-//! killed that data may exist only in the page cache, and readers and mirrors may see only durable bytes
+//! needles up to some offset and gives the length that is known to be committed. Recovery scans the data after that
+//! offset, and truncates a torn write at the end of the file. Then it syncs the remaining data. If the process was
+//! killed, that data may exist only in the page cache. Readers and mirrors must not see it until it is durable
 //! (committed-bytes-only). The journals are synced last, because they only repeat what the data contains.
 //!
 //! Invariants: acknowledged bytes are never truncated; apart from a torn write at the end of the file, bytes that fail
@@ -93,8 +93,8 @@ pub(crate) fn holds_needles(disk: &dyn Disk, files: &Files) -> Result<bool, Disk
     Ok(false)
 }
 
-/// Switches to the volume's packed file, if there is one. A crash may have left a second packed file. It is not removed
-/// here, because it may hold the only intact copy of the needles. The next packing removes it.
+/// Switches to the volume's packed file, if there is one. A crash may have left a second packed file. That second file
+/// is not removed here, because it may hold the only intact copy of the needles. The next packing removes it.
 fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHeader) -> Result<(), DiskError> {
     let mut best: Option<Packed> = None;
     for names in &files.packed {
@@ -108,8 +108,8 @@ fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHe
 }
 
 /// Opens the volume's data file. A packed volume keeps its needles in a separate packed file, and its data file
-/// contains only a header. Such a data file is recreated if it was deleted. Otherwise the volume would count as
-/// missing, and a new copy of the volume would replace the packed needles.
+/// contains only a header. Such a data file is recreated if it was deleted. Without a data file, the volume would count
+/// as missing, and a new copy of the volume would replace the packed needles.
 fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskError> {
     let missing = match disk.open(&files.data) {
         Err(error) if error.is_not_found() => error,
@@ -128,7 +128,7 @@ fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskEr
     Err(missing)
 }
 
-/// Opens a volume, and repairs a torn end.
+/// Opens a volume, and truncates a torn write at the end of its data file.
 ///
 /// # Errors
 /// `BadFile` when the volume cannot be identified; `Disk`.
@@ -334,7 +334,8 @@ impl Recovery<'_> {
             // The journal shows which needles are missing. They are repaired like other damage.
             tracing::error!(volume = %self.state.volume, length, recorded, "a volume's file is truncated");
             journal.append_damaged(&missing)?;
-            // Sync before the file is extended: after that, its length no longer shows that needles are missing.
+            // Sync the journal before the data file is extended. Afterwards, the length of the data file no longer
+            // shows that needles are missing.
             journal.sync()?;
             self.data.truncate(recorded)?;
             self.data.sync_data()?;
@@ -366,8 +367,8 @@ impl Recovery<'_> {
         };
         if let Some(cut) = cut_at(&behind, length, evidence) {
             if is_ahead(&**self.data, cut, length)? {
-                // Cutting off preallocated zeros needs no sync. If a power cut brings them back, the next start cuts
-                // them off again.
+                // Truncating preallocated zeros needs no sync. If the zeros reappear after a power failure, the next
+                // recovery truncates them again.
                 must_sync = cut > journaled;
             } else {
                 tracing::warn!(
@@ -385,7 +386,8 @@ impl Recovery<'_> {
             self.data.sync_data()?;
         }
         // In a replicated volume, bytes that are not known to be committed stay pending. They become readable only when
-        // the other replicas confirm them, or when the seal includes them (committed-bytes-only).
+        // the other replicas confirm them, or when the volume is sealed at a length that includes them
+        // (committed-bytes-only).
         let waits = self.state.role.is_replicated() && sealed.is_none() && !copied;
         let mut pending = Pending::default();
         let mut committed = end;

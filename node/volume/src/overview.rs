@@ -1,7 +1,7 @@
-//! The lengths and counters of all volumes of a node, in one list. Several workers read them every second, and a node
-//! may have 10,000 volumes. Only the volumes that have changed are locked and read again.
+//! The lengths and counters of all volumes of a node, in one list. Several workers read the list every second, and a
+//! node may have 10,000 volumes. To update the list, only the volumes that have changed are locked and read again.
 //!
-//! Invariant: the list shows every change whose operation has returned.
+//! Invariant: once an operation has returned, the list shows its changes.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub(crate) struct Summary {
     pub(crate) role: ReplicaRole,
     pub(crate) committed: u64,
     pub(crate) is_sealed: bool,
-    /// Whether the volume had damaged ranges when this summary was made. It may still be true after a repair.
+    /// Whether the volume had damaged ranges when this summary was made. The flag may still be true after a repair.
     pub(crate) was_damaged: bool,
     pub(crate) deletes: u64,
 }

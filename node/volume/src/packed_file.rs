@@ -1,11 +1,11 @@
 //! Presents a volume as one file, whether its bytes are still in the volume file or were moved to a packed file.
 //!
 //! A run is a sequence of adjacent live needles. A packed volume stores its runs back to back in a separate packed
-//! file, and its volume file is truncated to the header. A table locates each run: it is a `sorted_index` whose keys
-//! are the volume offsets of the runs. Between the runs, readers see gaps (`gap`). So offsets never change for any
-//! reader (offsets-never-move).
+//! file, and its volume file is truncated to the header. A table maps the offset of each run in the volume to its
+//! position in the packed file. The table is a `sorted_index`. Readers still see each run at its original offset, with
+//! gaps (module `gap`) between the runs. So offsets never change for any reader (offsets-never-move).
 //!
-//! Without the table nothing could be read, so there are two copies of it.
+//! The table is stored twice, because the packed file can't be read without it.
 //!
 //! Invariants: the table is written only after the packed bytes are durable, and the volume file is truncated after
 //! that; a file that is being read is not removed; bytes that a mirror receives after packing are written to the volume
@@ -58,7 +58,7 @@ pub(crate) struct Packed {
     is_written: AtomicBool,
 }
 
-/// A volume file that serves reads from the packed file where there is one, and from the original file otherwise.
+/// A volume's file. Reads of the packed range go to the packed file. All other reads go to the original file.
 #[derive(Debug)]
 pub(crate) struct VolumeFile {
     file: Arc<dyn DiskFile>,
@@ -126,8 +126,8 @@ impl Packed {
         Ok(true)
     }
 
-    /// `buffer` holds the volume's bytes from `offset` on. Copies the part of the gap's header that overlaps the buffer
-    /// into it.
+    /// Writes the header of `gap` into `buffer`, which holds the volume's bytes from `offset` on. Any part of the
+    /// header that lies outside the buffer is omitted.
     fn put_gap(&self, buffer: &mut [u8], offset: u64, gap: Range<u64>) {
         let end = offset + buffer.len() as u64;
         let part = gap.start.max(offset)..(gap.start + NEEDLE_HEADER_SIZE as u64).min(end);
@@ -168,8 +168,8 @@ impl VolumeFile {
         Arc::new(Self { file, packed: RwLock::new(None), writes: AtomicU64::new(0) })
     }
 
-    /// Switches reads to the packed file. Truncates the volume file to its header, unless it has bytes after the packed
-    /// range. Returns the previous packed file.
+    /// Switches reads to the packed file. Truncates the volume file to its header, unless the volume file extends
+    /// beyond the packed range. Returns the previous packed file.
     pub(crate) fn use_packed(&self, packed: Packed) -> Result<Option<Packed>, DiskError> {
         let through = packed.through;
         let before = self.packed.write().replace(packed);

@@ -1,11 +1,11 @@
-//! Packs the live needles of a volume into another file, when punching holes frees too little space. This happens
-//! because a small live needle between deleted ones still occupies a whole file system block, and because some file
-//! systems do not support holes.
+//! Packs the live needles of a volume into another file. Packing is used when punching holes frees too little space.
+//! That has two possible causes: a small live needle between deleted needles still occupies a whole file system block,
+//! and some file systems do not support holes.
 //!
 //! A run is a sequence of adjacent live needles. The runs are copied unchanged, step by step, while the volume stays in
-//! use. Then a table that locates each run in the new file is written, in two copies. Finally, readers are switched to
-//! the packed file (`packed_file`), and the volume file is truncated. A packed file does not change: when many of its
-//! needles are deleted, the volume is packed again, into a file with another name.
+//! use. Then two copies of a table are written. The table gives the position of each run in the new file. Finally,
+//! readers are switched to the packed file (`packed_file`), and the volume file is truncated. A packed file does not
+//! change: when many of its needles are deleted, the volume is packed again, into a file with another name.
 //!
 //! Invariants: a volume is packed only if it has no damaged ranges and is either sealed or a mirror that is not
 //! growing; packing frees at least as many bytes as it writes.
@@ -31,12 +31,13 @@ use crate::sorted_index::{Covered, SortedIndex};
 use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, VolumeSet};
 
-/// A volume is packed when that frees at least this many bytes, and at least as many as it writes.
+/// A volume is packed only if packing frees at least this many bytes. Packing must also free at least as many bytes as
+/// it writes.
 const FREED_BYTES_MIN: u64 = 1 << 20;
 /// The maximum length of one run in the table, in bytes.
 const RUN_SIZE_MAX: u64 = 1 << 30;
 
-/// Packs one volume, step by step. If it is dropped before the end, nothing has changed.
+/// Packs one volume, step by step. If this value is dropped before the last step, the volume is unchanged.
 pub struct Packing {
     volume: Arc<Volume>,
     names: PackedNames,
@@ -55,7 +56,7 @@ pub struct Packing {
 impl Drop for Packing {
     fn drop(&mut self) {
         if !self.is_done {
-            let _ = self.names.remove(&*self.volume.disk); // if this fails, the next packing removes them
+            let _ = self.names.remove(&*self.volume.disk); // if this fails, the next packing removes the files
         }
     }
 }
@@ -77,8 +78,8 @@ impl Packing {
         let [first, second] = &volume.files.packed;
         let names = if volume.file.packed_names().as_ref() == Some(first) { second.clone() } else { first.clone() };
         names.remove(&*volume.disk)?; // a crash may have left files with these names
-        // Sync the removal. Otherwise a power cut could bring back an old table for the new file, which would then
-        // count as complete.
+        // Sync the removal. Otherwise an old table could reappear after a power cut. The unfinished new file would then
+        // have a table, and would count as complete.
         volume.disk.sync_directory(names.data.parent().unwrap_or(Path::new(".")))?;
         let file = volume.disk.create(&names.data)?;
         let header = FileHeader { identity: volume.identity, code: volume.code };
@@ -138,9 +139,10 @@ impl Packing {
     fn finish(&mut self) -> Result<(), VolumeError> {
         let volume = Arc::clone(&self.volume);
         {
-            // If the volume is reopened (after a crash, or by `restore_file`), any packed file that has a table is
-            // used, even if it is out of date. So the volume must not be written while the tables exist but are not in
-            // use. This lock blocks writes until the tables are in use or removed.
+            // A volume can be reopened after a crash, or by `restore_file`. It then uses any packed file that has a
+            // table, even if that file is out of date. So the volume must not be written between the creation of the
+            // tables and the switch to the packed file. This lock blocks writes until the switch is done or the tables
+            // are removed.
             let _appends = volume.journal.lock();
             if volume.file.writes() != self.writes {
                 // Give up, because the volume was written during packing and the packed file is out of date.
@@ -148,7 +150,7 @@ impl Packing {
             }
             let switched = self.switch();
             if !std::mem::replace(&mut self.is_done, true) {
-                let _ = self.names.remove(&*volume.disk); // if this fails, the next packing removes them
+                let _ = self.names.remove(&*volume.disk); // if this fails, the next packing removes the files
             }
             if !switched? {
                 return Ok(());
@@ -160,7 +162,7 @@ impl Packing {
         Ok(())
     }
 
-    /// Writes the tables, and uses the packed file. Returns false if the volume is being closed.
+    /// Writes the tables, and switches readers to the packed file. Returns false if the volume is being closed.
     fn switch(&mut self) -> Result<bool, VolumeError> {
         let volume = Arc::clone(&self.volume);
         if volume.tail.lock().stopping {

@@ -3,8 +3,8 @@
 //! A small read is first tried on the caller's thread, because it takes a microsecond if the page cache has the data.
 //! Reads that would wait for the device, and all large reads, run on a blocking thread.
 //!
-//! Invariants: bytes of a needle are returned only after their checksum passed; nothing after the committed length is
-//! read (committed-bytes-only); a wrong cookie gives the same error as a missing needle.
+//! Invariants: bytes of a needle are returned only after their checksum was verified; nothing after the committed
+//! length is read (committed-bytes-only); a wrong cookie gives the same error as a missing needle.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const INLINE_READ_SIZE_MAX: u64 = 256 << 10;
 
 const HEADER_SIZE: u64 = NEEDLE_HEADER_SIZE as u64;
 
-/// A function that takes a size and an offset, and reads these bytes. It returns `None` if the read would wait for the
+/// A function that reads a given number of bytes at a given offset. It returns `None` if the read would wait for the
 /// device, or if the file is too short.
 type Read<'a> = &'a dyn Fn(usize, u64) -> Result<Option<Vec<u8>>, DiskError>;
 
@@ -80,7 +80,7 @@ async fn read_at(
     blocking(move || read.run_blocking(&volume)).await
 }
 
-/// Returns the first bytes of a needle's data, at most `size_max` of them, and the length of all its data.
+/// Returns up to `size_max` bytes from the start of a needle's data, and the total length of the data.
 pub(crate) async fn read_prefix(volume: Arc<Volume>, fid: Fid, size_max: u32) -> Result<(Bytes, u32), VolumeError> {
     let place = find(&volume, fid).await?;
     let bytes = read_at(volume, fid, place, 0..place.length.min(size_max)).await?;
@@ -122,8 +122,8 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
         volume.data.append_at(&mut buffer, size as usize, offset)?;
         drop(unchanged);
         if !starts_whole(&volume, offset, &buffer) {
-            // The caller copied the first needles of this gap before their space was freed, and now continues in the
-            // middle of the gap. Return a gap header for the rest.
+            // The caller is copying the volume. It had copied some needles before they were replaced by a gap, so
+            // `offset` is now in the middle of that gap. Return a gap header for the rest of the gap.
             let runs = deleted_runs(&volume)?;
             if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
                 buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
@@ -134,8 +134,8 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
     .await
 }
 
-/// Returns false if the bytes from `offset` on start with a needle whose space was freed. Returns true if `bytes` is
-/// too short to decide.
+/// `bytes` was read at `offset`. Returns false if it starts with a needle whose space was freed. Returns true if
+/// `bytes` is too short to decide.
 fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
     if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
         return true;
@@ -219,7 +219,7 @@ impl NeedleRead {
     fn corrupt(&self, volume: &Volume) -> VolumeError {
         let offset = self.place.offset();
         if !volume.is_live(self.fid.key, offset) {
-            return VolumeError::NoSuchNeedle(self.fid); // it was deleted meanwhile, and its space returned
+            return VolumeError::NoSuchNeedle(self.fid); // the needle was deleted meanwhile, and its space freed
         }
         volume.note_damage(DamagedRange { offset, length: span(self.place.length), key: Some(self.fid.key) });
         VolumeError::CorruptNeedle { volume: volume.id(), offset }

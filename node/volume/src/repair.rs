@@ -99,8 +99,8 @@ pub(crate) fn repair(volume: &Volume, offset: u64, data: &Bytes) -> Result<(), V
     Ok(())
 }
 
-/// Removes an intact range from the list of damaged ranges. Needles that could not be identified while the range was
-/// damaged are added to the index. Deleted needles stay deleted.
+/// Removes a range that is intact again from the list of damaged ranges. The damage may have made some needles in the
+/// range unidentifiable. These needles are now added to the index. Deleted needles stay deleted.
 fn reveal(volume: &Volume, intact: Range<u64>, needles: Vec<(NeedleKey, NeedleLocation)>) {
     let unknown: Vec<DamagedRange> = volume.tail.lock().damaged.clone();
     for (key, place) in needles {
@@ -129,8 +129,8 @@ pub(crate) fn recheck(volume: &Volume) {
     }
 }
 
-/// Prepares a replica that is shorter than the volume's sealed length to receive the missing bytes. Returns the offset
-/// at which they start. Blocks.
+/// Prepares a replica to receive its missing bytes. Used when the replica is shorter than the volume's sealed length.
+/// Returns the offset of the first missing byte. Blocks.
 pub(crate) fn begin_filling(volume: &Volume, epoch: Epoch) -> Result<u64, VolumeError> {
     let _lifecycle = volume.lifecycle.lock();
     // This lock keeps out all other writers.

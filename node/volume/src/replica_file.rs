@@ -10,12 +10,12 @@
 //!   durable (`scan::cut_at`).
 //! - If there are other replicas, each offset is written only once. After a failed write, this replica is marked as
 //!   failed. It can't reuse the offset for another batch, because the other replicas may already have the failed batch
-//!   there. After a write that failed on a full disk, the file can still be sealed, be filled from another replica and
-//!   have its space freed.
+//!   at that offset. If the write failed because the disk was full, it is still possible to seal the file, to fill it
+//!   from another replica, and to free its space.
 //! - If the disk is found to be full before a batch is sent anywhere, only the needles of that batch are refused. The
 //!   replica does not fail.
-//! - Only durable bytes are committed, and none after the volume is fenced. The fence is the first step of a seal, and
-//!   stops new appends (seal-keeps-acknowledged).
+//! - Only durable bytes are committed. Nothing is committed after the volume is fenced. The fence is the first step of
+//!   a seal, and stops new appends (seal-keeps-acknowledged).
 
 use std::collections::{HashSet, VecDeque};
 use std::io::IoSlice;
@@ -45,7 +45,8 @@ pub struct NewNeedle {
 }
 
 impl NewNeedle {
-    /// Computes the checksums of large data; call it where that can run in parallel.
+    /// Creates a needle. For large data this computes checksums, so call it from code that can run in parallel with
+    /// other writers.
     ///
     /// # Errors
     /// `NeedleTooLarge`.
@@ -105,7 +106,7 @@ impl Pending {
         self.needles.front().map(|needle| needle.stamp)
     }
 
-    /// Removes the needles that end at or before `to`, and returns them with the last one's stamp.
+    /// Removes the needles that end at or before `to`. Returns their entries and the stamp of the last removed needle.
     fn take_through(&mut self, to: u64) -> (Vec<Entry>, Timestamp) {
         let (mut entries, mut last) = (Vec::new(), Timestamp::ZERO);
         while let Some(needle) = self.needles.pop_front_if(|needle| needle.end <= to) {
@@ -117,7 +118,7 @@ impl Pending {
     }
 }
 
-/// One group commit: the bytes of complete needles for one offset in the file.
+/// One group commit: consecutive complete needles that are written together, starting at one offset in the file.
 #[derive(Debug, Clone)]
 pub struct Batch {
     offset: u64,
@@ -216,7 +217,7 @@ impl ReplicaFile {
     /// needles.
     ///
     /// # Errors
-    /// `CorruptNeedle` with the offset of the first invalid one.
+    /// `CorruptNeedle` with the offset of the first invalid needle.
     pub fn verify(&self, offset: u64, data: Bytes) -> Result<Batch, VolumeError> {
         let mut batch = Batch { offset, end: offset, pieces: vec![data.clone()], needles: Vec::new() };
         let mut rest = &data[..];
@@ -237,7 +238,7 @@ impl ReplicaFile {
     ///
     /// # Errors
     /// `Gap` when the batch is for another offset; `Sealed` once the volume is fenced; `Failed` or `DiskFull` when the
-    /// replica has failed. The contents after its durable end are then unknown.
+    /// replica has failed. After such a failure, the contents of the file beyond the durable end are unknown.
     pub fn write(&self, batch: &Batch) -> Result<u64, VolumeError> {
         let volume = &self.volume;
         let _journal = volume.journal.lock(); // a fence waits for this write
@@ -250,7 +251,8 @@ impl ReplicaFile {
         if volume.role == ReplicaRole::Secondary
             && let Err(full) = volume.check_room(batch.end - batch.offset)
         {
-            // Treat the disk reserve like a full disk: the replica fails for this epoch.
+            // The batch would use the disk's reserved space. Treat this like a full disk: the replica fails for this
+            // epoch.
             return Err(volume.fail_without_space(&full));
         }
         self.write_and_sync(batch)?;
@@ -261,7 +263,7 @@ impl ReplicaFile {
     /// because the fence waits for the queued appends.
     ///
     /// # Errors
-    /// `DiskFull`: the volume accepts the next batch. After any other error it has failed.
+    /// After `DiskFull`, the volume still accepts further batches. After any other error, the volume has failed.
     pub(crate) fn append(&self, batch: &Batch) -> Result<(), VolumeError> {
         let mut journal = self.volume.journal.lock();
         self.write_and_sync(batch)?;
@@ -296,8 +298,8 @@ impl ReplicaFile {
         refusal
     }
 
-    /// Commits the bytes up to `to`, but not past the local durable end. Every replica must have them. They become
-    /// readable, and the index journal records them.
+    /// Commits the bytes up to `to`, but not past the local durable end. Every replica must already have these bytes.
+    /// The committed needles become readable, and the index journal records them.
     ///
     /// # Errors
     /// `Sealed` once the volume is fenced, because the seal then decides the final length; `Failed`.

@@ -1,7 +1,8 @@
-//! Reads needles from a part of a volume file that no journal covers: after a crash, or to rebuild the index.
+//! Reads needles from the part of a volume file that no journal covers. This is needed after a crash, and to rebuild
+//! the index.
 //!
 //! `scan` returns the needles, the gaps (ranges of deleted needles) and the damaged ranges. `cut_at` decides whether
-//! the file ends with a torn write, and where that write begins. Neither changes the file.
+//! the file ends with a torn write, and where that write begins. Neither function changes the file.
 //!
 //! Invariants: everything in the examined range is either a valid needle, or in a gap or a damaged range; only bytes
 //! that were never acknowledged are truncated; everything else that fails its checksum is reported as damage.
@@ -164,8 +165,8 @@ fn next_whole(window: &mut Window, identity: FileIdentity, offset: u64) -> Resul
 /// What is known about the range that is examined for a torn end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// A volume of this datacenter, written in group commits. Its index journal proves that everything before the range
-    /// was acknowledged.
+    /// A volume of this datacenter, written in group commits. The volume's index journal proves that everything before
+    /// the range was acknowledged.
     Own,
     /// A mirror whose index journal is synced with each append: nothing in the range was acknowledged.
     Mirror,
@@ -176,14 +177,15 @@ pub(crate) enum Evidence {
 /// Returns the offset at which to truncate the file if its end is torn. `scan` covers the range after everything that
 /// is known to be committed; `end` is the end of that range.
 ///
-/// A group commit is one write, and is acknowledged only when all of it is durable, so a power cut may damage its first
-/// needles and leave its last needles intact. Such damage counts as a torn commit, unless a later needle starts another
-/// commit. That needle would prove that the damaged commit was durable.
+/// A group commit is one write, and is acknowledged only when all of it is durable. A power cut during that write may
+/// damage the first needles and leave the last needles intact. So damage counts as a torn commit even if intact needles
+/// follow. The exception is a later intact needle that starts another commit. Such a needle proves that the damaged
+/// commit had become durable.
 pub(crate) fn cut_at(scan: &Scan, end: u64, evidence: Evidence) -> Option<u64> {
     let proven = match evidence {
         Evidence::Own => scan.needles.iter().rfind(|found| found.whole && found.batch_first).map(|found| found.offset),
         Evidence::Mirror => None,
-        // Valid needles are never truncated, only what follows the last of them.
+        // Valid needles are always kept. Only bytes after the last valid needle may be truncated.
         Evidence::None => scan.needles.iter().rfind(|found| found.whole).map(|found| found.offset),
     };
     let torn = scan.damaged.iter().find(|range| proven.is_none_or(|proven| range.offset > proven))?;
@@ -217,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_commit_is_truncated_at_its_first_gap() {
+    fn a_torn_commit_is_truncated_at_its_first_damaged_range() {
         let scan = Scan {
             needles: vec![found(64, true), found(104, true), found(184, false)],
             damaged: vec![damage(144), damage(224)],

@@ -1,10 +1,10 @@
 //! The interface of this crate: all volumes on a node's disk, both this datacenter's own volumes and mirrors.
 //!
 //! `VolumeSet` looks up a volume and forwards the call to it. Callers decide which volume to write to, which
-//! datacenters mirror it, and when it is sealed.
+//! datacenters mirror a volume, and when a volume is sealed.
 //!
-//! Invariants: each volume that accepts appends and has the role `Sole` (the only replica in its datacenter) has one
-//! appender thread; a volume is in the set only when its files are durable.
+//! Invariants: A volume has one appender thread if it accepts appends and is the only replica in its datacenter (role
+//! `Sole`). A volume is in the set only when its files are durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -171,8 +171,8 @@ impl VolumeSet {
     /// succeeds. Blocks on the disk.
     ///
     /// # Errors
-    /// `Exists` when the volume exists with another code, generation or role; `BadFile` when files with its names exist
-    /// but could not be opened as a volume; `Disk`.
+    /// `Exists` when the volume exists with another code, generation or role; `BadFile` when the volume's files already
+    /// exist but could not be opened; `Disk`.
     pub fn create(&self, header: VolumeHeader) -> Result<(), VolumeError> {
         let others = header.code.other_racks() + header.code.same_rack();
         let role = if others > 0 { ReplicaRole::Primary } else { ReplicaRole::Sole };
@@ -223,7 +223,7 @@ impl VolumeSet {
     /// If the caller cancels while it waits, the needle may still be appended.
     ///
     /// # Errors
-    /// If the error's `take_another` is true, the caller may append to another volume at once. Further errors are
+    /// If `VolumeError::take_another` returns true, the caller may append to another volume at once. Further errors are
     /// `DiskFull`, `Clock`, `KeyUsed`, `NeedleTooLarge`, `ShuttingDown`. After `Failed` it is unknown whether the
     /// needle is in the volume.
     pub async fn append(
@@ -264,7 +264,8 @@ impl VolumeSet {
         reader::read_prefix(self.slot(fid.volume)?.volume.clone(), fid, size_max).await
     }
 
-    /// The size of a needle's data in bytes, after checking its cookie. May wait for the device, for one small read.
+    /// Checks the cookie of a needle, and returns the size of the needle's data in bytes. May block for one small read
+    /// from the disk.
     ///
     /// # Errors
     /// As `read`.
@@ -305,8 +306,9 @@ impl VolumeSet {
         self.mirror_append(volume, generation, offset, data).await
     }
 
-    /// Writes another replica's bytes over a damaged range of this one. They must be complete needles that start at
-    /// `offset`; they are verified before the write and read back after it. Durable on return.
+    /// Overwrites a damaged range of the local file with `data` from another replica. `data` must consist of complete
+    /// needles, and is written at `offset`. The needles are verified before the write, and read back afterwards.
+    /// Durable on return.
     ///
     /// # Errors
     /// `CorruptNeedle` when the new bytes are invalid too; `Gap` beyond the committed length; `WrongGeneration`,
@@ -363,9 +365,9 @@ impl VolumeSet {
         &self.unopened
     }
 
-    /// Ensures that no later append to any volume of this datacenter gets a stamp up to `t` (closed-before-watermark).
-    /// A volume's closed timestamp (`VolumeStatus::closed`) reaches `t` when its needles in flight are committed. For a
-    /// failed volume, this happens only when it is sealed.
+    /// Ensures that every later append to a volume of this datacenter gets a stamp above `t` (closed-before-watermark).
+    /// A volume's closed timestamp (`VolumeStatus::closed`) reaches `t` when its needles in flight are committed. The
+    /// closed timestamp of a failed volume reaches `t` only when the volume is sealed.
     pub fn close_through(&self, t: Timestamp) {
         // Advance the clock first, so that every later stamp is above `t`.
         self.clock.observe(t);
@@ -381,8 +383,8 @@ impl VolumeSet {
         self.changes.subscribe()
     }
 
-    /// Returns at most `size_max` bytes of the volume file, up to its committed length. They are not verified, and may
-    /// start or end inside a needle. Empty at the committed length.
+    /// Returns at most `size_max` bytes of the volume file, up to its committed length. The bytes are not verified, and
+    /// may start or end inside a needle. The result is empty if `offset` equals the committed length.
     ///
     /// # Errors
     /// `WrongGeneration` (mirror-by-generation), `Gap` beyond the committed length, `Disk`.
@@ -420,7 +422,7 @@ impl VolumeSet {
         blocking(move || mirror::append(&volume, offset, &data)).await
     }
 
-    /// Deletes a needle; durable on return. Its space is returned later (`punch_holes`).
+    /// Deletes a needle; durable on return. The needle's space is returned to the file system later (`punch_holes`).
     ///
     /// # Errors
     /// As `read`; `DiskFull`; `Failed` when the journal cannot be written; `Gap` when a secondary does not learn in
@@ -439,8 +441,8 @@ impl VolumeSet {
         if !matches!(deleted, Err(VolumeError::NoSuchNeedle(_))) || volume.committed() >= durable {
             return deleted;
         }
-        // The needle may be durable on this secondary but not yet known to be committed. Wait and retry, or the needle
-        // would become readable after its delete.
+        // The needle may be durable on this secondary but not yet known to be committed. Wait and retry. Otherwise the
+        // delete would miss the needle, and the needle would become readable afterwards.
         self.await_committed(&volume, durable).await?;
         delete().await
     }
@@ -487,7 +489,7 @@ impl VolumeSet {
     }
 
     /// Finds the space of deleted needles in a sealed volume or a mirror. Each `step` of the returned `HolePunch` gives
-    /// some of it back to the file system. Reads both journals of the volume.
+    /// some of this space back to the file system. Reads both journals of the volume.
     ///
     /// # Errors
     /// `Unsealed`, `Failed`, `Disk`.
@@ -525,7 +527,7 @@ impl VolumeSet {
     /// the first half of a seal (seal-keeps-acknowledged). May be repeated with the same epoch.
     ///
     /// # Errors
-    /// `StaleEpoch` when `epoch` is not above the volume's; `Disk`.
+    /// `StaleEpoch` when `epoch` is not above the volume's epoch; `Disk`.
     pub async fn fence(&self, volume: VolumeId, epoch: Epoch) -> Result<u64, VolumeError> {
         Ok(self.fence_report(volume, epoch).await?.length)
     }
@@ -557,7 +559,7 @@ impl VolumeSet {
         blocking(move || slot.volume.seal_at(epoch, length)).await
     }
 
-    /// Fences a volume that has only this replica, and seals it at its committed length. Returns that length.
+    /// Fences a volume that has no other replica, and seals the volume at its committed length. Returns that length.
     ///
     /// # Errors
     /// As `fence`. `Disk` when the disk has failed, so that the fence can't be recorded. The volume then accepts no

@@ -15,11 +15,11 @@
 //! directory: checksum u32 as above, zero u32, then the first key of each page, u64 each
 //! ```
 //!
-//! The directory is kept in memory, with one bit per needle that records whether it was deleted after the file was
+//! The directory and one bit per needle are kept in memory. The bit is set if the needle was deleted after the file was
 //! written. A needle is found with one read of a page. See docs/formats/volume-index.md.
 //!
 //! Invariants: keys are in ascending order; the first page is written only after everything else is durable, so that an
-//! unfinished file is recognized; a file never changes after that.
+//! unfinished file is recognized; a finished file never changes.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -46,7 +46,8 @@ const MAGIC: [u8; 4] = *b"Ms\x01\0";
 const SUMMARY_START: usize = VOLUME_HEADER_SIZE as usize;
 /// Finished pages are buffered until they fill this many bytes, and then written together.
 const WRITE_SIZE: usize = 1 << 20;
-/// A new file is synced each time this much was written, so that other syncs of the disk do not wait for all of it.
+/// A new file is synced each time this many bytes have been written. Other syncs on the same disk then do not have to
+/// wait for the whole file.
 const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 const DAMAGED: &str = "a page fails its checksum";
@@ -144,10 +145,10 @@ impl SortedIndex {
         is_whole.then(|| self.search(number, &page, key).map(|(_, place)| place))
     }
 
-    /// Used only for the table of a packed file (see `packed_file`). Each entry of that table is a run, a sequence of
-    /// adjacent live needles, and its key is the run's offset in the volume. Returns the runs that overlap `range`. If
-    /// the range starts in a gap between runs, the run before the gap is included. If it ends in a gap, the run after
-    /// the gap is included. Returns `None` if `read` would have to wait for the device.
+    /// Used only for the table of a packed file (see `packed_file`). Each entry of that table describes a run, which is
+    /// a sequence of adjacent live needles. The key of the entry is the run's offset in the volume. Returns the runs
+    /// that overlap `range`. If the range starts in a gap between runs, the run before the gap is included. If it ends
+    /// in a gap, the run after the gap is included. Returns `None` if `read` would have to wait for the device.
     pub(crate) fn around(&self, range: Range<u64>, read: &Read) -> Result<Option<Vec<Entry>>, DiskError> {
         let mut found = Vec::new();
         for number in self.page_of(NeedleKey(range.start)).unwrap_or(0)..self.firsts.len() {
@@ -207,8 +208,9 @@ impl SortedIndex {
         Ok(removed)
     }
 
-    /// Merges the live needles of the old index `before` with the needles of `more` into a new file; durable on return.
-    /// `more` must be sorted by key. If both contain a key, the needle of `more` is kept.
+    /// Merges the live needles of the old index `before` with the needles of `more` into a new file. The file is
+    /// durable when this function returns. `more` must be sorted by key. If both contain a key, the needle of `more` is
+    /// kept.
     pub(crate) fn write(
         disk: &dyn Disk,
         path: &Path,
@@ -276,8 +278,8 @@ impl SortedIndex {
     }
 }
 
-/// The file offset of a page of needles. The directory follows the last page, so its offset is that of the page number
-/// after the last.
+/// The file offset of a page of needles. The directory follows the last page, so `position_of(page_count)` is the
+/// offset of the directory.
 fn position_of(number: usize) -> u64 {
     ((number + 1) * PAGE_SIZE) as u64
 }
@@ -318,7 +320,7 @@ struct Writer {
     identity: FileIdentity,
     /// The page that is being filled.
     page: Vec<u8>,
-    /// Finished pages that are not written yet, and, in `position`, the file offset at which they will be written.
+    /// Finished pages that are not written yet. They will be written at the file offset `position`.
     waiting: Vec<u8>,
     position: u64,
     synced: u64,

@@ -1,12 +1,12 @@
 //! Moves the indexes of sealed volumes and mirrors from memory to sorted files (`sorted_index`).
 //!
-//! A sorted file alternates between two names, so the new file is written beside the old one while the volume stays in
-//! use. Deletes that arrive meanwhile are recorded and then applied to the new file. A sorted file records how much of
-//! the volume's index journal and delete journal it covers. After a crash, the node uses a sorted file that was written
-//! completely, and reads only the rest of both journals.
+//! A volume uses two names for its sorted file in turn. The new file can therefore be written beside the old file while
+//! the volume stays in use. Deletes that arrive meanwhile are recorded and then applied to the new file. A sorted file
+//! records how much of the volume's index journal and delete journal it covers. After a crash, the node uses a sorted
+//! file that was written completely, and reads only the journal entries that this file does not cover.
 //!
-//! Invariants: a volume that accepts appends is never sorted; a sorted file must list all needles in the part of the
-//! volume that it covers, so no sorted file is written while damaged ranges wait for repair.
+//! Invariants: a volume that accepts appends is never sorted; no sorted file is written while damaged ranges wait for
+//! repair, because the file must list every needle in the covered part of the volume.
 
 use std::sync::atomic::Ordering;
 
@@ -23,7 +23,8 @@ use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, VolumeSet};
 
 impl Volume {
-    /// Whether its index should be sorted now. A mirror that has not grown since the last call counts as finished.
+    /// Whether the volume's index should be sorted now. A mirror that has not grown since the last call counts as
+    /// finished.
     pub(crate) fn wants_sorting(&self) -> bool {
         let (committed, is_sealed) = {
             let tail = self.tail.lock();
@@ -42,16 +43,16 @@ impl Volume {
         is_usable && (matches!(tail.phase, Phase::Sealed { .. }) || self.role == ReplicaRole::Mirror)
     }
 
-    /// Removes the sorted file, because it records positions in both journals that become invalid when a journal is
-    /// rewritten. Call this before the rewrite, and hold the returned guard until the rewrite is done. The next start
-    /// then reads both journals in full.
+    /// Removes the sorted file. The file records a position in each journal, and rewriting a journal invalidates that
+    /// position. Call this before the rewrite, and hold the returned guard until the rewrite is done. At its next
+    /// start, the node then reads both journals in full.
     pub(crate) fn forget_positions(&self) -> Result<MutexGuard<'_, ()>, DiskError> {
         let sorting = self.sorting.lock();
         self.files.sorted.iter().try_for_each(|path| self.disk.remove(path))?;
         Ok(sorting)
     }
 
-    /// Writes the index to a new sorted file, and switches to that file. Blocks.
+    /// Writes the index to a new sorted file, and switches to that file. This call blocks.
     ///
     /// # Errors
     /// `Unsealed`; `DiskFull`, `Disk`: the index stays as it is.
@@ -76,8 +77,8 @@ impl Volume {
             let journal = appends.blocks.end();
             self.index.write().note_deletes();
             let index = self.index.read(); // no writer waits for the lock, so reads continue
-            // The next start must read the whole delete journal again if it has deletes of needles that have not
-            // arrived yet, or if it is damaged and will be repaired.
+            // At its next start, the node must read the whole delete journal again in two cases: the journal has
+            // deletes of needles that have not arrived yet, or the journal is damaged and will be repaired.
             let is_known = !index.has_early() && deletes.damaged == 0;
             let deletes = if is_known { deletes } else { Covered::NOTHING.deletes };
             (index.sorted().cloned(), index.in_memory_before(journal.through), Covered { journal, deletes })
@@ -98,7 +99,7 @@ impl Volume {
             let _journal = self.journal.lock();
             let committed = self.committed();
             if committed < covered.journal.through {
-                return Ok(None); // it was sealed at a smaller length meanwhile
+                return Ok(None); // the volume was sealed at a smaller length meanwhile
             }
             Ok::<_, VolumeError>(Some(self.index.write().replace_sorted(sorted, deleted, committed)))
         })?;
@@ -110,8 +111,8 @@ impl Volume {
 }
 
 impl VolumeSet {
-    /// Returns the volumes whose indexes take more memory than they should. Call it periodically, and pass each volume
-    /// to `sort_index`, which moves its index to the disk.
+    /// Returns the volumes whose indexes take more memory than they should. Call this function periodically, and pass
+    /// each returned volume to `sort_index`, which moves the volume's index to the disk.
     pub fn unsorted_indexes(&self) -> Vec<VolumeId> {
         self.all_opened().iter().filter(|volume| volume.wants_sorting()).map(|volume| volume.id()).collect()
     }

@@ -1,7 +1,7 @@
 //! The state file of a volume. It stores the state that must survive a restart and can't be derived from the needles.
 //!
-//! The file contains one record (`RecordKind::VolumeState`, version 1). It is written as a whole at creation, when the
-//! volume is fenced, when it is sealed, and at a clean shutdown. See docs/formats/volume.md.
+//! The file contains one record (`RecordKind::VolumeState`, version 1). The whole file is written when the volume is
+//! created, fenced or sealed, and at a clean shutdown. See docs/formats/volume.md.
 
 use std::path::Path;
 
@@ -23,10 +23,10 @@ pub(crate) enum Phase {
     Open,
     /// Accepts no more appends; its sealed length is not decided yet (seal-keeps-acknowledged).
     Fenced,
-    /// Ends permanently at this length.
+    /// The volume has its final length and never grows again.
     Sealed { length: u64 },
-    /// An unfinished copy of a sealed volume from another replica; it does not count as a replica until it is sealed
-    /// too.
+    /// A sealed volume is being copied from another replica into this file. The copy does not count as a replica until
+    /// the copy itself is sealed.
     Filling,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct VolumeState {
     pub(crate) code: ReplicaCode,
     pub(crate) role: ReplicaRole,
     pub(crate) phase: Phase,
-    /// Length known to be committed when this was written; the actual one may be greater.
+    /// The committed length that was known when the state file was written. The actual committed length may be greater.
     pub(crate) committed: u64,
 }
 
@@ -51,7 +51,7 @@ impl VolumeState {
         decode_record(RecordKind::VolumeState, VERSION, bytes)
     }
 
-    /// Durable on return.
+    /// Writes the state file. The file is durable when the call returns.
     pub(crate) fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
         replace_file(disk, path, &self.encode())
     }

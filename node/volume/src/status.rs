@@ -13,7 +13,8 @@ pub struct VolumeHeader {
     pub code: ReplicaCode,
 }
 
-/// The role of a file for its volume. The state file stores the variant's index, so never reorder or reuse one.
+/// The role of a file among the copies of its volume. The state file stores the index of the variant, so never reorder
+/// the variants or reuse an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaRole {
     /// The volume's only replica in its datacenter. Bytes are committed as soon as they are durable.
@@ -33,8 +34,8 @@ impl ReplicaRole {
     }
 }
 
-/// What a replica reports once it is fenced, that is, once it refuses further appends so that the volume can be sealed
-/// (seal-keeps-acknowledged).
+/// What a replica reports after it has been fenced. A fenced replica refuses further appends, so that the volume can be
+/// sealed (seal-keeps-acknowledged).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceReport {
     pub epoch: Epoch,
@@ -67,7 +68,7 @@ pub struct DamagedRange {
 pub struct VolumeSpace {
     /// Live needles, with their headers.
     pub live_bytes: u64,
-    /// Deleted needles, whether or not their space was returned.
+    /// Deleted needles, whether or not their disk space has been freed.
     pub deleted_bytes: u64,
     /// What the file occupies on the disk.
     pub occupied_bytes: u64,
@@ -77,11 +78,11 @@ pub struct VolumeSpace {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeStatus {
     pub header: VolumeHeader,
-    /// Bytes of the file, including its header, that are durable and acknowledged: the limit for readers and mirrors
-    /// (committed-bytes-only).
+    /// The number of bytes of the file that are durable and acknowledged, including the header. Readers and mirrors get
+    /// no bytes beyond this offset (committed-bytes-only).
     pub committed: u64,
-    /// The closed timestamp: every needle with a stamp up to this one lies before the offset `committed`
-    /// (closed-before-watermark). For a mirror, this is the stamp of its last needle.
+    /// The closed timestamp: if a needle's stamp is at or below this timestamp, the needle lies before the offset
+    /// `committed` (closed-before-watermark). For a mirror, this is the stamp of its last needle.
     pub closed: Timestamp,
     /// The volume ends permanently at `committed`.
     pub sealed: bool,
@@ -104,8 +105,8 @@ pub struct VolumeStatus {
     pub space: VolumeSpace,
     /// Damaged ranges that were found at startup, by a scan or by a read.
     pub damaged: Vec<DamagedRange>,
-    /// The number of damaged entries in the delete journal. The needles that they deleted may be readable again. Their
-    /// objects' rows stay deleted.
+    /// The number of damaged entries in the delete journal. The needles that these entries deleted may be readable
+    /// again. The metadata rows of the deleted objects stay deleted.
     pub deletes_damaged: u64,
     /// Why the volume is read-only, if it failed.
     pub failed: Option<String>,

@@ -1,5 +1,5 @@
-//! Lists the live needles of a volume that the caller does not know. The caller passes the needle keys that it knows,
-//! and gets each other needle with the first bytes of its data. This is used by the sweep, which finds and deletes the
+//! Lists the unknown needles of a volume. The caller passes the needle keys that it knows, and gets all remaining live
+//! needles, each with the first bytes of its data. The listing is used by the sweep, which finds and deletes the
 //! needles that were left behind by failed writes (horizon-before-sweep).
 //!
 //! Invariants: listing changes nothing; needles are listed in offset order, which is also stamp order; a needle that
@@ -16,7 +16,7 @@ use crate::reader::blocking;
 use crate::volume::Volume;
 use crate::{VolumeError, VolumeSet};
 
-/// The maximum number of needles that one step reads. It reads at most 64 KiB of each needle's data.
+/// The maximum number of needles that one step reads. A step reads at most 64 KiB of each needle's data.
 const NEEDLES_IN_STEP: usize = 256;
 
 /// A needle and the start of its data.
@@ -39,9 +39,9 @@ pub struct UnknownNeedles {
 }
 
 impl VolumeSet {
-    /// Lists the live needles at or after the offset `from` whose keys are not in `known`. `known` must be sorted. The
-    /// first `first_size` bytes of each needle's data are returned, at most `BLOCK_SIZE`. Reads the volume's index
-    /// journal.
+    /// Lists the live needles whose keys are not in `known`, starting at the offset `from`. `known` must be sorted.
+    /// Returns the first `first_size` bytes of each needle's data, but no more than `BLOCK_SIZE` bytes. Reads the
+    /// volume's index journal.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Disk`.

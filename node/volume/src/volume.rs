@@ -1,13 +1,14 @@
 //! One volume in memory: its files, its index, and its committed length.
 //!
-//! The appender thread (volumes of this datacenter) or `mirror` (mirrors) writes the data file and calls `commit`;
-//! `fence` and `seal_at` end the volume; readers change nothing. Locks are held briefly, except `journal` and
-//! `lifecycle`, which the only writer holds during its I/O.
+//! A volume has one writer, which writes the data file and calls `commit`. The writer is the appender thread for a
+//! volume of this datacenter, and the `mirror` module for a mirror. `fence` and `seal_at` close the volume for appends.
+//! Readers change nothing. Locks are held briefly, except that the writer holds `journal` and `lifecycle` during its
+//! I/O.
 //!
 //! Invariants:
 //! - `committed` counts durable bytes only, is the end of a needle, and never decreases while the volume is open;
 //!   readers and mirrors see nothing after it (committed-bytes-only).
-//! - Every needle with a stamp up to `closed` is before `committed`, and no later append gets such a stamp
+//! - Every needle with a stamp up to `closed` lies before the offset `committed`, and no later append gets such a stamp
 //!   (closed-before-watermark).
 //! - A failed volume stays failed: it acknowledges nothing more (failed-sync-is-final). Only a volume that failed on a
 //!   full disk can be sealed and used again.
@@ -35,8 +36,8 @@ use crate::{DamagedRange, FenceReport, ReplicaRole, VolumeError, VolumeHeader, V
 
 /// The maximum number of damaged ranges that are listed for one volume.
 const DAMAGED_RANGES_MAX: usize = 65_536;
-/// The index journal of a volume of this datacenter is synced after this many bytes of needles, which limits what
-/// recovery scans after a power cut.
+/// In a volume of this datacenter, the index journal is synced each time this many bytes of needles have been written.
+/// This limits how much recovery has to scan after a power cut.
 const JOURNAL_SYNC_EVERY_BYTES: u64 = 64 << 20;
 /// Disk space that needles must leave free, in bytes, so that rows, deletes, raft logs and cursors can still be written
 /// when the disk is nearly full (full-disk-keeps-metadata). A delete frees space only a minute or two later. Until
@@ -50,7 +51,7 @@ pub(crate) struct Files {
     pub(crate) state: PathBuf,
     pub(crate) data: PathBuf,
     pub(crate) index: PathBuf,
-    /// The two paths of the sorted index. A new sorted index is written to the path that the current one does not use.
+    /// The two paths of the sorted index. A new sorted index is written to the path that is not in use.
     pub(crate) sorted: [PathBuf; 2],
     /// Two alternative sets of files for a packed volume (see `packed_file`). Either set may be the current one.
     pub(crate) packed: [PackedNames; 2],
@@ -91,7 +92,7 @@ pub(crate) struct Tail {
     /// The timestamp that `closed` should reach. New appends are stamped above it. A needle in flight (stamped but not
     /// committed yet) may still have a stamp at or below it.
     pub(crate) close_wanted: Timestamp,
-    /// The greatest committed length that was recorded on disk before this start. It exceeds `committed` when
+    /// The greatest committed length that was recorded on disk before the node started. It exceeds `committed` when
     /// acknowledged bytes are missing.
     pub(crate) acknowledged: u64,
     /// The durable length at startup. A power cut can lose the record of a commit. So while `committed` is below this
@@ -127,7 +128,7 @@ pub(crate) struct Volume {
     pub(crate) role: ReplicaRole,
     pub(crate) files: Files,
     pub(crate) disk: Arc<dyn Disk>,
-    /// The volume file. `data` is the same file, for code that only reads and writes it.
+    /// The volume file. `data` refers to the same file, and is used by code that needs only plain reads and writes.
     pub(crate) file: Arc<VolumeFile>,
     pub(crate) data: Arc<dyn DiskFile>,
     pub(crate) ahead: Ahead,
@@ -139,7 +140,7 @@ pub(crate) struct Volume {
     pub(crate) journal: Mutex<Journal>,
     /// Held while a new sorted index is written.
     pub(crate) sorting: Mutex<()>,
-    /// The committed length when it was last decided whether to sort the index.
+    /// The committed length at the last call of `wants_sorting`. It shows whether the volume has grown since then.
     pub(crate) committed_before: AtomicU64,
     /// Held while the state file is written.
     pub(crate) lifecycle: Mutex<()>,
@@ -224,7 +225,7 @@ impl Volume {
         Err(self.refusal_of(&tail))
     }
 
-    /// Refuses copied bytes unless the file is a mirror or being filled.
+    /// Refuses copied bytes unless the volume is a mirror or is being filled (`Phase::Filling`).
     pub(crate) fn check_takes_copies(&self) -> Result<(), VolumeError> {
         let tail = self.tail.lock();
         let takes = match tail.phase {
@@ -273,8 +274,8 @@ impl Volume {
         VolumeError::Failed { volume: self.id(), reason }
     }
 
-    /// Fails a replica whose disk is full. It can't reuse the offsets of the failed write, because other replicas may
-    /// have written them. The failure is cleared in the next epoch.
+    /// Fails a replica whose disk is full. The replica can't reuse the offsets of the failed write, because other
+    /// replicas may have stored needles at these offsets. The failure is cleared in the next epoch.
     pub(crate) fn fail_without_space(&self, error: &dyn std::fmt::Display) -> VolumeError {
         {
             let mut tail = self.tail.lock();
@@ -309,8 +310,8 @@ impl Volume {
     }
 
     /// Publishes durable needles up to `to`. The journal is written first, so that recovery finds the commit if the
-    /// process is killed. The index is updated before the length, so that a reader that sees the new length can read
-    /// everything before it.
+    /// process is killed. The index is updated before the length, so that a reader that sees the new length can find
+    /// every needle within that length.
     pub(crate) fn commit(
         &self,
         journal: &mut Journal,
@@ -361,9 +362,9 @@ impl Volume {
         }
     }
 
-    /// Advances `closed` while needles are still in flight, so that it also advances in a volume that is never idle.
-    /// `first` is the stamp of the first uncommitted needle, if there is one. Stamps increase with the offset, so all
-    /// needles with a lower stamp are committed.
+    /// Advances `closed` while needles are still in flight, so that `closed` also advances in a volume that is never
+    /// idle. `first` is the stamp of the first uncommitted needle, if there is one. Stamps increase with the offset, so
+    /// all needles with a lower stamp are committed.
     pub(crate) fn end_flight_before(&self, first: Option<Timestamp>) {
         let Some(first) = first else { return self.end_flight() };
         let mut tail = self.tail.lock();
@@ -379,7 +380,7 @@ impl Volume {
     /// Ensures that no later append gets a stamp up to `t`. The caller must have advanced the clock to `t`. Returns
     /// true when `closed` advanced.
     ///
-    /// The closed timestamp of a failed volume does not advance until the volume is sealed, because its needles in
+    /// The closed timestamp of a failed volume does not advance until the volume is sealed, because the needles in
     /// flight may still turn out to be durable (closed-before-watermark).
     pub(crate) fn close_through(&self, t: Timestamp) -> bool {
         let mut tail = self.tail.lock();
@@ -437,8 +438,9 @@ impl Volume {
         Ok(FenceReport { epoch: tail.epoch, length: tail.durable, committed: tail.committed })
     }
 
-    /// Seals a fenced volume at `length`. The state file is written first, and then a longer file is truncated. If the
-    /// process stops in between, the next start truncates the file before it serves reads (committed-bytes-only).
+    /// Seals a fenced volume at `length`. The state file is written first, and then the data file is truncated if it is
+    /// longer than `length`. If the process stops in between, the restarted node truncates the data file before serving
+    /// reads (committed-bytes-only).
     pub(crate) fn seal_at(&self, epoch: Epoch, length: u64) -> Result<(), VolumeError> {
         let volume = self.id();
         let _lifecycle = self.lifecycle.lock();
@@ -479,7 +481,8 @@ impl Volume {
         Ok(())
     }
 
-    /// Adds deletes, including those of needles that have not arrived yet. Repeated ones change nothing. Blocks.
+    /// Adds deletes, including those of needles that have not arrived yet. Repeated deletes change nothing. Blocks the
+    /// calling thread.
     pub(crate) fn delete_all(&self, deletes: Vec<Delete>) -> Result<(), VolumeError> {
         let (committed, damaged) = {
             let tail = self.tail.lock();
@@ -487,8 +490,8 @@ impl Volume {
         };
         let mut new = Vec::new();
         for (key, at) in deletes {
-            // A needle in a damaged range may be missing from the index, and a repair would bring it back. So its
-            // delete is always recorded.
+            // A needle in a damaged range may be missing from the index, and a repair would add the needle to the index
+            // again. So the delete of such a needle is always recorded.
             let is_hidden = damaged.iter().any(|range| (range.offset..range.offset + range.length).contains(&at));
             let is_new = if at < committed { self.is_live(key, at) } else { !self.index.read().is_early(key, at) };
             if is_new || is_hidden {
@@ -498,7 +501,7 @@ impl Volume {
         if new.is_empty() { Ok(()) } else { self.delete(new) }
     }
 
-    /// Makes deletes durable and applies them. Blocks.
+    /// Makes deletes durable and applies them. Blocks the calling thread.
     pub(crate) fn delete(&self, deletes: Vec<Delete>) -> Result<(), VolumeError> {
         let responses: Vec<_> = deletes.into_iter().map(|delete| self.deletes.enqueue(delete)).collect();
         self.deletes.flush(|deletes| self.apply_deletes(deletes));
@@ -519,8 +522,8 @@ impl Volume {
         self.tail.lock().stopping = true;
     }
 
-    /// Records the committed length in the state file, in case the next start finds its index journal damaged. Also
-    /// cuts off the preallocated zeros.
+    /// Records the committed length in the state file, in case the index journal is found damaged at the next start.
+    /// Also cuts off the preallocated zeros.
     pub(crate) fn settle(&self) -> Result<(), DiskError> {
         let _lifecycle = self.lifecycle.lock();
         let journal = self.journal.lock();
@@ -564,8 +567,8 @@ impl Volume {
         true
     }
 
-    /// Whether a live or pending needle has this key. Use it only for a volume that accepts appends, because it does
-    /// not search the sorted index.
+    /// Whether a live or pending needle has this key. This function does not search the sorted index, so use it only
+    /// for a volume that accepts appends.
     pub(crate) fn has_key(&self, key: NeedleKey) -> bool {
         self.index.read().in_memory(key).is_some() || self.pending.lock().has(key)
     }

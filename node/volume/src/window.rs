@@ -7,9 +7,9 @@ use meridian_env::{DiskError, DiskFile};
 /// Minimum size of one read.
 const READ_SIZE: usize = 1 << 20;
 
-/// Minimum size of one read that bypasses the page cache. After each read, the kernel reads a little further into the
-/// page cache. The next read drops these cached bytes and reads them from the device again. Large reads keep this
-/// overhead small.
+/// Minimum size of one read that bypasses the page cache. After each read, the kernel prefetches some of the following
+/// bytes into the page cache. The next read drops these cached bytes and fetches them from the device again. Large
+/// reads keep this overhead small.
 const DEVICE_READ_SIZE: usize = 4 << 20;
 
 /// A view of a file up to the offset `end`. The range that was read last is buffered in memory.

@@ -2,8 +2,9 @@
 //! Clients carry it between regions as an opaque text (`x-meridian-token`, `x-meridian-after`;
 //! session-waits-for-token).
 //!
-//! It is neither a secret nor a permission: a forged token can only delay its own request. The text is the hex form of
-//! a record (kind `CausalToken`), so it has a version and a checksum; see docs/formats/causal-token.md.
+//! The token is neither a secret nor a permission: a forged token can only delay the request that carries it. The text
+//! is the hex form of a record (kind `CausalToken`), so it has a version and a checksum; see
+//! docs/formats/causal-token.md.
 //!
 //! Invariants: one entry per datacenter, ordered by id; no entry has the timestamp zero. So the text has at most
 //! `TEXT_LENGTH_MAX` bytes.
@@ -15,7 +16,8 @@ use crate::{
 const VERSION: u8 = 1;
 /// The maximum number of datacenters in a cluster.
 const ORIGINS_MAX: usize = 254;
-/// A longer text is refused before it is decoded: 12 bytes per origin and the record's frame, in hex.
+/// A longer text is refused before it is decoded. The limit allows 12 bytes per datacenter and 8 bytes for the record's
+/// frame. Each byte takes two hex digits.
 const TEXT_LENGTH_MAX: usize = 2 * (12 * ORIGINS_MAX + 8);
 
 /// For each datacenter, the greatest of its stamps that the client may have seen.

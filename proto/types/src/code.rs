@@ -1,6 +1,6 @@
 //! Replica codes. A code `xyz` counts the copies in addition to the first: x in other datacenters, y in other racks, z
-//! on other nodes of the rack. `topology` decides which codes a given layout of datacenters, racks and nodes can
-//! satisfy.
+//! on other nodes of the rack. `topology` decides whether a code can be satisfied with the available datacenters, racks
+//! and nodes.
 
 use std::fmt;
 use std::str::FromStr;

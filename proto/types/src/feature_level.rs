@@ -1,8 +1,10 @@
-//! Which versions of commands and rows may be written while nodes of several releases run.
+//! Feature levels determine which format versions of commands and rows may be written while the nodes run different
+//! releases.
 //!
-//! A release that introduces a new version of a durable format raises [`FeatureLevel::NEWEST`]. It can read the new
-//! version from the start, but writes it only when all members understand that level. So nodes can be upgraded one at a
-//! time, and rolled back until the last one has been upgraded. docs/formats/README.md lists the levels.
+//! A release that introduces a new version of a durable format raises [`FeatureLevel::NEWEST`]. That release can always
+//! read the new version, but writes the new version only when all members understand the new level. So nodes can be
+//! upgraded one at a time. An upgraded node can be rolled back as long as at least one node has not been upgraded.
+//! docs/formats/README.md lists the levels.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_member_that_understands_least_decides() {
+    fn the_level_in_force_is_the_lowest_level_of_any_member() {
         let in_force =
             |levels: &[Option<u16>]| FeatureLevel::in_force(levels.iter().map(|level| level.map(FeatureLevel))).0;
         assert_eq!(in_force(&[Some(3), Some(2), Some(5)]), 2);

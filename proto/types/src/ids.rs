@@ -88,12 +88,12 @@ number_id!(
     Epoch(u32)
 );
 number_id!(
-    /// Identifies the file that holds a volume's bytes: incremented by each compaction, so that offsets stay
-    /// unambiguous (mirror-by-generation).
+    /// Identifies the file that holds a volume's bytes. Each compaction increments the generation, so that offsets in
+    /// the old file are not confused with offsets in the new file (mirror-by-generation).
     FileGeneration(u32)
 );
 number_id!(
-    /// The key of a needle in its volume. Ranges of keys are leased and never issued twice.
+    /// The key of a needle in its volume. Nodes lease keys in ranges, and no key is issued twice.
     NeedleKey(u64)
 );
 
@@ -118,7 +118,7 @@ impl fmt::Debug for DatacenterId {
     }
 }
 
-/// A volume: counter × 256 + the `DatacenterId` that created it (ids-issued-once).
+/// The id of a volume: counter × 256 + the id of the datacenter that created the volume (ids-issued-once).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct VolumeId(u32);
 
@@ -216,8 +216,8 @@ bytes_id!(
     "cluster id"
 );
 bytes_id!(
-    /// The id of a bucket, derived from its name and from how often that name has been deleted. So two disconnected
-    /// datacenters that create the same name create the same bucket (bucket-id-from-name).
+    /// The id of a bucket, derived from its name and from how often that name has been deleted. So if two disconnected
+    /// datacenters each create a bucket with the same name, both get the same id (bucket-id-from-name).
     BucketId,
     "bucket id"
 );
@@ -240,8 +240,8 @@ impl BucketId {
     }
 }
 
-/// A multipart upload. Its first byte is the datacenter that stores the upload (upload-has-one-datacenter); the rest is
-/// unique.
+/// The id of a multipart upload. The first byte identifies the datacenter that stores the upload
+/// (upload-has-one-datacenter). The other bytes are unique.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UploadId([u8; 16]);
 
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn bucket_id_is_stable_and_depends_on_the_incarnation() {
+    fn bucket_id_is_stable_and_depends_on_the_number_of_deletions() {
         let name = "photos".parse().unwrap();
         assert_eq!(BucketId::derive(&name, 0).to_string(), "fe4bcd3cb83aa45575446b61a83bb6da");
         assert_ne!(BucketId::derive(&name, 0), BucketId::derive(&name, 1));

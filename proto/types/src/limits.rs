@@ -1,4 +1,4 @@
-//! Shared limits with their names and units. A limit that only one crate needs is defined there.
+//! Shared limits with their names and units. A limit that only one crate needs is defined in that crate.
 
 /// Longest object key, in bytes of UTF-8 (S3).
 pub const OBJECT_KEY_LENGTH_MAX: usize = 1024;
@@ -32,11 +32,12 @@ pub const LOG_BATCH_ENTRIES_MAX: usize = 2048;
 /// A download may continue for this long after its object was replaced or deleted. While the object exists, a download
 /// has no time limit.
 pub const READ_AFTER_REPLACEMENT_MS_MAX: u64 = 60_000;
-/// The default limit on clock skew. If a stamp from another datacenter is further ahead of the local clock than this,
-/// it is not merged, and the replication stream that carries it is held.
+/// The default limit on clock skew. A stamp from another datacenter may be ahead of the local clock by at most this
+/// much. A later stamp is not merged, and its replication stream is held (stopped).
 pub const CLOCK_SKEW_MS_MAX_DEFAULT: u64 = 500;
 /// Maximum number of partitions in a cluster. Higher partition ids are reserved; the catalog uses one of them.
 pub const PARTITIONS_MAX: u16 = 4096;
-/// Maximum number of entries in one partition's log that are retained only because a webhook has not received their
-/// events. Beyond this limit the webhook misses events, and the missed events are counted.
+/// A partition's log retains entries until the webhooks have received their events. This is the maximum number of
+/// entries that are retained only for this reason. Beyond this limit the webhook misses events, and the missed events
+/// are counted.
 pub const EVENT_LOG_ENTRIES_MAX: u64 = 1 << 18;

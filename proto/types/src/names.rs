@@ -1,8 +1,8 @@
 //! Names that are validated when they are parsed: buckets, keys, datacenters, nodes.
 //!
-//! Bucket names follow the S3 rules (docs.aws.amazon.com, "Bucket naming rules"). Keys are UTF-8 of 1 to 1024 bytes,
-//! taken literally (`../x`, `//` and `a/./b` are three different keys) and without NUL, because NUL terminates a key in
-//! the object index's rows.
+//! Bucket names follow the S3 rules (docs.aws.amazon.com, "Bucket naming rules"). Keys are 1 to 1024 bytes of UTF-8.
+//! They are taken literally: keys such as `../x`, `//` and `a/./b` are not normalized. A key must not contain NUL,
+//! because NUL terminates a key in the rows of the object index.
 
 use std::fmt;
 use std::str::FromStr;

@@ -2,10 +2,12 @@
 //! (docs/adr/0015). The code that enforces a rule calls its [`Plant`] to decide whether to break that rule.
 //!
 //! Shipped binaries use [`Sound`], an empty type that always returns false: the compiler drops the other branch. The
-//! only other implementation is in `chaos`, which no binary depends on; a tidy test checks both.
+//! only other implementation is in `chaos`, and no binary depends on `chaos`. A test in tests/tests/tidy.rs checks both
+//! facts.
 //!
-//! Invariants: the active bugs are chosen by the `Plant` type with which a value is constructed, and never by
-//! configuration, the environment or a build flag; code outside the pure crates and `chaos` names no planted bug.
+//! Invariants: only the `Plant` that is passed to the code determines which bugs are active. Configuration, the
+//! environment and build flags have no influence. Only `chaos` and the pure crates, which perform no I/O, refer to
+//! planted bugs.
 
 /// One bug, at one line of the shipped code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,7 +19,8 @@ pub enum Planted {
     WallClockStamped,
     /// Stamps of other datacenters are compared, but not merged into the clock or the partition (stamps-only-rise).
     RemoteStampNotMerged,
-    /// A local mutation is applied without checking that its stamp is above those applied before (stamps-only-rise).
+    /// A local mutation is applied without checking that its stamp is above the stamps of the mutations that were
+    /// applied before (stamps-only-rise).
     StampOrderNotChecked,
     /// Tombstones are dropped as soon as this datacenter's own closed timestamp has passed them, although other members
     /// may not have them yet (reclaim-after-all-members).
@@ -37,7 +40,8 @@ pub enum Planted {
     /// The parts of a completed upload are queued for reclaim although the object refers to their chunks
     /// (reclaim-after-all-members).
     CompletedPartsReclaimed,
-    /// A row may refer to needles that the sweep for unreferenced needles has already passed (horizon-before-sweep).
+    /// A row may refer to a needle even after the sweep for unreferenced needles has passed that needle
+    /// (horizon-before-sweep).
     HorizonIgnored,
     /// A member that has not reported yet is left out of the minimum instead of counting as zero
     /// (silent-member-counts-zero).
@@ -54,17 +58,18 @@ pub enum Planted {
     FencedReplicaAppends,
     /// A secondary acknowledges a batch before it is synced.
     AcknowledgedBeforeSync,
-    /// The response's token omits datacenters that the request's token names, if the response contains no write from
-    /// those datacenters (session-waits-for-token).
+    /// A datacenter in the request's token is omitted from the response's token if the response contains no write from
+    /// that datacenter (session-waits-for-token).
     SessionForgetsOrigin,
     /// A bucket that is frozen for its deletion still accepts mutations (freeze-bucket-everywhere).
     WriteFreezeIgnored,
     /// A partition accepts mutations of a bucket whose home is another datacenter (home-takes-all-writes).
     HomeIgnored,
-    /// A booting node votes in raft before enough nodes with intact disks have reported which of its earlier boots they
-    /// remember.
+    /// A booting node votes in raft before its boot is confirmed. Confirmation requires that enough nodes with intact
+    /// disks have reported what they remember of the node's earlier boots.
     UnconfirmedDiskVotes,
-    /// A node with an unused disk (one on which it has never voted) counts towards the majority that confirms a boot.
+    /// A node with an unused disk counts towards the majority that confirms a boot. A disk is unused if the node has
+    /// never voted with that disk.
     UnusedDiskConfirms,
     /// The lag of a silent destination is taken from its last report, and does not grow (loss-within-budget).
     OldReportBelieved,
@@ -75,8 +80,8 @@ pub enum Planted {
     SilentDiskTakenForLost,
     /// The data that a datacenter held before its disks were lost is still counted as stored (lost-disks-hold-nothing).
     LostDisksCounted,
-    /// A write is not shown as being at risk if it is newer than the last report of the datacenter that accepted it,
-    /// even when another datacenter reports that it has the write's row but not its bytes.
+    /// The count of writes at risk omits writes that are newer than the last report of their origin datacenter. Such a
+    /// write is omitted even if another datacenter has reported receiving the row without the bytes.
     RowsAfterReportIgnored,
     /// A full copy from another datacenter leaves out the tombstones (absence-is-merged).
     CopyWithoutTombstones,
@@ -85,12 +90,12 @@ pub enum Planted {
     /// When a tombstone's log entry is truncated, no marker is stored to release the tombstone later
     /// (trim-the-released).
     CutTombstonesForgotten,
-    /// A new datacenter starts its full copy before all members have included it in their watermarks, at zero
-    /// (silent-member-counts-zero).
+    /// A new datacenter starts its full copy before all members count the new datacenter in their watermarks, with the
+    /// value zero (silent-member-counts-zero).
     CopiedBeforeCounted,
     /// A relay reports its own closed timestamp for the logs that it passes on (any-member-relays).
     RelayClosesLog,
-    /// The survivors of a lost datacenter agree on the end of its logs although one of them has not reported
+    /// The survivors of a lost datacenter agree on the end of its logs although one survivor has not reported
     /// (one-adopter).
     SilentSurvivorIgnored,
     /// A comparison of two datacenters reports writes in transit as differences.
@@ -101,8 +106,8 @@ pub enum Planted {
     EventLogTrimmed,
     /// An import overwrites keys that clients have written or deleted since it began (import-yields).
     ImportOverwritesWrites,
-    /// A partition accepts the chunks of a late rename although it has already reported that it did not take them
-    /// (one-owner-after-a-move).
+    /// A partition reports that it has not taken over the chunks of a renamed object, but still accepts them when the
+    /// delayed request arrives (one-owner-after-a-move).
     LateMoveAccepted,
     /// The bytes of an object that was renamed are reclaimed with its old name (one-owner-after-a-move).
     MovedBytesReclaimed,
@@ -110,7 +115,8 @@ pub enum Planted {
     OldNamesNotNoted,
     /// An object that is renamed twice records only the most recent of its old names (one-owner-after-a-move).
     EarlierNamesForgotten,
-    /// An old name stays removed although the new one was lost with its datacenter (one-owner-after-a-move).
+    /// The old name of a renamed object is not restored when the new name is lost with its datacenter
+    /// (one-owner-after-a-move).
     OldNameNotRestored,
 }
 

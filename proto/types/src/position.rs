@@ -1,6 +1,6 @@
-//! Positions in the replication log (rollback-detected). A position consists of the origin datacenter, its incarnation,
-//! a sequence number, and the hash of the entry. The hash also covers all earlier entries. A cursor is the position up
-//! to which a datacenter has applied a log.
+//! Positions in the replication log (rollback-detected). A position consists of the origin datacenter, the incarnation
+//! of that datacenter, a sequence number, and the hash of the entry. The hash also covers all earlier entries. A cursor
+//! is the position up to which a datacenter has applied a log.
 
 use std::fmt;
 
@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DatacenterId, Incarnation};
 
-/// The number of an entry in its origin's log of one partition. Entries are numbered from 1 without gaps. Zero means
-/// "before the first entry".
+/// The number of an entry in a log. Each origin datacenter has one log for each partition. Entries are numbered from 1
+/// without gaps. Zero means "before the first entry".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Sequence(pub u64);
 
@@ -33,7 +33,7 @@ impl fmt::Debug for Sequence {
     }
 }
 
-/// The hash of an entry chained over all before it: blake3(previous hash ‖ entry), truncated to 16 bytes.
+/// The hash of an entry and of all earlier entries: blake3(previous hash ‖ entry), truncated to 16 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct EntryHash(pub [u8; 16]);
 
@@ -41,8 +41,8 @@ impl EntryHash {
     /// Before the first entry.
     pub const START: EntryHash = EntryHash([0; 16]);
 
-    /// Returns the hash of the next entry. `self` is the hash of the previous entry, and `entry` is the encoded next
-    /// one.
+    /// Returns the hash of the next entry. `self` is the hash of the previous entry, and `entry` is the next entry in
+    /// encoded form.
     pub fn chain(self, entry: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.0);
@@ -59,7 +59,7 @@ impl fmt::Debug for EntryHash {
     }
 }
 
-/// A position in one partition's log of one origin.
+/// A position in the log that one origin datacenter writes for one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct LogPosition {
     pub origin: DatacenterId,

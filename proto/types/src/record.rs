@@ -4,8 +4,9 @@
 //! kind u8 | version u8 | postcard body | crc32c u32 LE over all before it
 //! ```
 //!
-//! The checksum is last, so that a record is framed in one pass. The kind is first, so that a record read from the
-//! wrong place is refused with its kind in the error. Kinds are explicit and never reused. See docs/formats/record.md.
+//! The checksum is last, so that a record is framed in one pass. The kind is first: if a record is read from the wrong
+//! place, it is refused, and the error names its actual kind. Each kind has an explicit number, which is never reused.
+//! See docs/formats/record.md.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_of_a_record_is_readable_only_if_the_record_is_complete() {
+    fn the_first_fields_are_decoded_only_if_the_whole_record_is_intact() {
         let mut bytes = encode_record(RecordKind::Cursor, 1, &(7u32, "abc", 9u8));
         assert_eq!(decode_front::<(u32, &str)>(RecordKind::Cursor, 1, &bytes).unwrap(), (7, "abc"));
         assert!(matches!(decode_record::<(u32, String)>(RecordKind::Cursor, 1, &bytes), Err(RecordError::Body { .. })));

@@ -1,8 +1,9 @@
 //! Stamps: the total order of all mutations in the cluster.
 //!
 //! A `Timestamp` is a hybrid logical clock reading: 42 bits of milliseconds since 2024-01-01T00:00:00Z and 22 logical
-//! bits. A `Stamp` adds the datacenter that issued it and is totally ordered: by timestamp, then by datacenter id, in
-//! every datacenter alike. Byte forms are big-endian, so that they sort like the values.
+//! bits. A `Stamp` is a timestamp together with the id of the datacenter that issued the timestamp. All datacenters
+//! order stamps in the same way: by timestamp, then by datacenter id. Byte forms are big-endian, so that they sort like
+//! the values.
 
 use std::fmt;
 
@@ -42,7 +43,7 @@ impl Timestamp {
         (self.0 & ((1 << Self::LOGICAL_BITS) - 1)) as u32
     }
 
-    /// The successor of this timestamp; carries from the logical bits into the milliseconds.
+    /// The successor of this timestamp. If the logical counter overflows, the milliseconds increase by one.
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -51,7 +52,7 @@ impl Timestamp {
         Self(self.0.saturating_add(ms << Self::LOGICAL_BITS))
     }
 
-    /// Milliseconds from `earlier` to `self`, or zero if `earlier` is later.
+    /// Milliseconds from `earlier` to `self`, or zero if the difference is negative.
     pub const fn ms_since(self, earlier: Timestamp) -> u64 {
         (self.0 >> Self::LOGICAL_BITS).saturating_sub(earlier.0 >> Self::LOGICAL_BITS)
     }

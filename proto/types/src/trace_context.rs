@@ -1,4 +1,4 @@
-//! The position of a span in a distributed trace, and its text in the header `traceparent`.
+//! The position of a span in a distributed trace, and the text form of that position in the header `traceparent`.
 //!
 //! Source: <https://www.w3.org/TR/trace-context/>, version 00. Invariant: an all-zero id is invalid.
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const LENGTH: usize = 55;
 const SAMPLED: u8 = 1;
 
-/// A span of a trace that is sampled. Log entries contain it in this form.
+/// Identifies a span of a sampled trace. Log entries store this struct.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TraceContext {
     pub trace: [u8; 16],
@@ -29,11 +29,11 @@ impl TraceContext {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceParent {
     pub context: TraceContext,
-    /// The sender records its spans.
+    /// Whether the sender records its spans.
     pub is_sampled: bool,
 }
 
-/// The text is not a valid `traceparent`. It is then ignored, as the specification requires.
+/// The text is not a valid `traceparent`. Such a header is ignored, as the specification requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a traceparent")]
 pub struct TraceParentError;
@@ -89,7 +89,7 @@ mod tests {
     const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     #[test]
-    fn a_traceparent_comes_back_as_it_was() {
+    fn a_traceparent_is_unchanged_by_parsing_and_formatting() {
         let parsed: TraceParent = TEXT.parse().unwrap();
         assert!(parsed.is_sampled);
         assert_eq!(parsed.to_string(), TEXT);
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_valid_texts_are_taken() {
+    fn only_valid_traceparents_are_accepted() {
         let later = format!("01{}-extra", &TEXT[2..]);
         assert!(later.parse::<TraceParent>().is_ok(), "extra fields of a later version must be accepted");
         for wrong in [

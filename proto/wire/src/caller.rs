@@ -1,13 +1,13 @@
 //! The identity of a request's sender: each request carries a `Caller`, which the server checks before it reads any
 //! other field.
 //!
-//! The certificate proves that a peer was certified by this cluster's certificate authority, and names its node. The
-//! `Caller` states a node and a protocol version. `Members` requires that the certificate and the `Caller` name the
-//! same node (identity-by-certificate). Nothing beyond that is authorised here.
+//! A peer's TLS certificate is issued by this cluster's certificate authority, and names the peer's node. The `Caller`
+//! states a node and a protocol version. `Members` requires that the certificate and the `Caller` name the same node
+//! (identity-by-certificate). This module makes no further authorisation checks.
 //!
-//! Both internal ports refuse a certificate that does not name a member before any route or service sees a request:
-//! `MembersOnly` at the gRPC port, `tls::Identity::rustls_server` at the bulk port. Neither port can be constructed
-//! without a `Members` value.
+//! Both internal ports refuse a certificate that does not name a member. They do so before any route or service sees a
+//! request. `MembersOnly` makes this check at the gRPC port, and `tls::Identity::rustls_server` makes it at the bulk
+//! port. Neither port can be constructed without a `Members` value.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -23,7 +23,7 @@ use crate::common::Caller;
 use crate::fields::{self, FieldError};
 use crate::link_gate::LinkGate;
 
-/// The newest protocol version that this program supports, and the one it sends.
+/// The newest protocol version that this program supports, and the version that it sends.
 pub const PROTOCOL_VERSION: u32 = 1;
 /// The oldest protocol version that this program supports.
 pub const PROTOCOL_VERSION_MIN: u32 = 1;
@@ -38,8 +38,8 @@ pub fn is_forgotten(status: &tonic::Status) -> bool {
 
 /// Why a request is refused because of its sender. As a `tonic::Status`, a wrong cluster, protocol, datacenter or
 /// target node is FAILED_PRECONDITION. A caller that does not decode is INVALID_ARGUMENT. A certificate that names
-/// another node or no member is PERMISSION_DENIED. UNAUTHENTICATED is used only for a removed node and for a node of a
-/// forgotten datacenter.
+/// another node, or that names no member at all, is PERMISSION_DENIED. UNAUTHENTICATED is used only for a removed node
+/// and for a node of a forgotten datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallerError {
     #[error("the request comes from cluster {theirs}, but this node belongs to cluster {ours}")]
@@ -51,7 +51,7 @@ pub enum CallerError {
     Protocol { theirs: u32 },
     #[error("the request is for node {wanted}, this is node {ours}")]
     OtherNode { ours: NodeId, wanted: u32 },
-    #[error("the request comes from datacenter {theirs}, and only datacenter {ours}'s own nodes may call this")]
+    #[error("the request comes from datacenter {theirs}, but only nodes of datacenter {ours} may call this")]
     OtherDatacenter { ours: DatacenterId, theirs: DatacenterId },
     #[error(
         "the request says that it comes from node {node} of datacenter {datacenter}; its certificate names another node"
@@ -89,7 +89,8 @@ pub struct Peer {
     pub node: NodeId,
 }
 
-/// The certificates that a request's connection presented, verified by the handshake; none without TLS.
+/// The certificates that the sender of a request presented. The TLS handshake has verified them. Without TLS there are
+/// no certificates.
 #[derive(Debug, Clone)]
 pub struct PeerCertificates(Option<Arc<Vec<CertificateDer<'static>>>>);
 
@@ -103,8 +104,8 @@ impl PeerCertificates {
     }
 }
 
-/// The nodes of the cluster, by the names in their certificates (`tls::server_name`). Clones share the list, so that a
-/// node that is added or removed is known to all ports at once.
+/// The nodes of the cluster, by the names in their certificates (`tls::server_name`). Clones share the list, so that
+/// all ports learn at once when a node is added or removed.
 #[derive(Debug, Clone)]
 pub struct Members(Arc<RwLock<Known>>, LinkGate);
 
@@ -240,7 +241,8 @@ impl LocalNode {
     /// Checks the `caller` field of a request to this node.
     ///
     /// # Errors
-    /// `OtherCluster`, `Protocol`, or the field that does not decode; `?` in a service turns it into the right status.
+    /// `OtherCluster`, `Protocol`, or `Field` for a field that does not decode. In a service, the `?` operator converts
+    /// the error into the right gRPC status.
     pub fn check(&self, caller: Option<&Caller>) -> Result<Peer, CallerError> {
         let caller = fields::required("caller", caller)?;
         let theirs = fields::cluster("caller.cluster", &caller.cluster)?;
@@ -254,9 +256,9 @@ impl LocalNode {
         Ok(Peer { datacenter, node: NodeId(caller.node) })
     }
 
-    /// Like `check`, for requests that only a node of the same datacenter may make. Also checks that `to` is this node,
-    /// because a wiped node returns under a new id, perhaps at its old address. It must not accept requests that are
-    /// meant for its old id.
+    /// Like `check`, for requests that only a node of the same datacenter may make. Also checks that the recipient `to`
+    /// is this node. A node whose disk was wiped rejoins under a new id, perhaps at its old address. Such a node must
+    /// not accept requests that are meant for its old id.
     ///
     /// # Errors
     /// Those of `check`, `OtherDatacenter`, `OtherNode`.

@@ -1,8 +1,9 @@
-//! Channels to other nodes. The address to dial is separate from the name that the peer's certificate must have, so
-//! that a proxy can be in between.
+//! Channels to other nodes. The address to dial can differ from the name in the peer's certificate, so that a
+//! connection can go through a proxy.
 //!
-//! A channel is lazy: it connects at the first call and reconnects after each failure by itself. It does not retry
-//! calls. Without the HTTP/2 keep-alive below, a channel never recovers from a partition that drops packets silently.
+//! A channel is lazy: it connects at the first call. After a failure it reconnects automatically. It does not retry
+//! calls. Without the HTTP/2 keep-alive below, a channel never recovers from a network partition that drops packets
+//! silently.
 
 use std::future::Future;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::tls::Identity;
 pub struct LinkTimings {
     /// The time limit for name resolution, the TCP connection and the TLS handshake together.
     pub connect_timeout: Duration,
-    /// A ping is sent after this long without a frame, also while no request is open.
+    /// A ping is sent when no frame has arrived for this long, even if no request is in progress.
     pub keep_alive_interval: Duration,
     /// The connection is closed when a ping gets no response for this long.
     pub keep_alive_timeout: Duration,
@@ -38,7 +39,8 @@ impl Default for LinkTimings {
     fn default() -> Self {
         Self {
             connect_timeout: Duration::from_secs(3),
-            // An unreachable peer is detected within 6 s; requests after the partition heals use a new connection.
+            // An unreachable peer is detected within 6 s. Once the peer is reachable again, requests use a new
+            // connection.
             keep_alive_interval: Duration::from_secs(3),
             keep_alive_timeout: Duration::from_secs(3),
             call_timeout_max: Duration::from_secs(120),
@@ -46,7 +48,8 @@ impl Default for LinkTimings {
     }
 }
 
-/// Why a channel can't be set up. Channels connect lazily, so an unreachable peer fails a later call and not the setup.
+/// Why a channel can't be set up. Channels connect lazily, so the setup succeeds even if the peer is unreachable. A
+/// later call then fails.
 #[derive(Debug, thiserror::Error)]
 pub enum ChannelError {
     #[error("{address:?} is not HOST:PORT: {source}")]
@@ -69,8 +72,9 @@ pub fn channel(
     Dialer::default().channel(address, identity, server_name, timings)
 }
 
-/// The endpoint of a channel. Its connector adds TLS, so that each connection uses the current certificate; tonic's own
-/// TLS would keep the first one. The scheme is `http`, because tonic accepts `https` only with its own TLS.
+/// The endpoint of a channel. The channel's connector adds TLS, so that each connection uses the current certificate.
+/// The TLS built into tonic would keep using the initial certificate. The scheme is `http`, because tonic accepts
+/// `https` only with its own TLS.
 pub(crate) fn endpoint(address: &str, timings: &LinkTimings) -> Result<Endpoint, ChannelError> {
     let bad_address = |source| ChannelError::Address { address: address.to_owned(), source };
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
@@ -102,8 +106,8 @@ pub fn comparison_client(channel: Channel) -> ComparisonClient<Channel> {
     ComparisonClient::new(channel).max_decoding_message_size(REPLICATION_MESSAGE_SIZE_MAX)
 }
 
-/// Makes one unary call with a deadline that is sent to the peer and also enforced here: a peer may send headers and
-/// then never finish its response.
+/// Makes one unary call with a deadline. The deadline is sent to the peer. It is also enforced here, because a peer may
+/// send headers and then never finish its response.
 ///
 /// ```text
 /// let reply = call(deadline, message, async move |request| client.status(request).await).await?;

@@ -1,5 +1,5 @@
-//! The codec of the generated services: protobuf, with one difference from tonic's own. A message that does not decode
-//! is reported as INVALID_ARGUMENT and not as INTERNAL, which would mean that this node is broken.
+//! The codec of the generated services: protobuf, with one difference from tonic's codec. A message that can't be
+//! decoded is reported as INVALID_ARGUMENT. tonic's codec reports INTERNAL, which would mean that this node is broken.
 
 use std::marker::PhantomData;
 

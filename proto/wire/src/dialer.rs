@@ -1,8 +1,8 @@
 //! Connections to other nodes: over TCP, or over a simulated network in tests. Both gRPC and bulk connections are made
 //! by `Dialer`, so that injected faults affect both.
 //!
-//! This module adds TLS and a connect timeout only to gRPC channels. For other connections the caller adds them, in the
-//! same way on both networks.
+//! For gRPC channels, this module adds TLS and a connect timeout. For other connections, the caller must add both. The
+//! caller uses the same code for TCP and for the simulated network.
 
 use std::fmt;
 use std::future::Future;
@@ -57,8 +57,8 @@ impl Dialer {
         Ok(Box::new(stream))
     }
 
-    /// Returns a dialer for connections to other datacenters. They use the same network, but fail while `gate` is
-    /// closed.
+    /// Returns a dialer for connections to other datacenters. Its connections use the same network as `self`, but fail
+    /// while `gate` is closed.
     #[must_use]
     pub fn gated(&self, gate: &LinkGate) -> Self {
         let (dialer, gate) = (self.clone(), gate.clone());

@@ -1,8 +1,8 @@
 //! The encoding of the log entries in one partition's batch: an `EntryBlock`, plain or in one zstd frame.
 //!
 //! Layout (docs/formats/wire.md): the block is a protobuf message and not a framing of our own, so that decoding it
-//! yields slices of the received buffer. The count and the size before compression are sent separately: the receiver
-//! knows how much memory it needs before it allocates any.
+//! yields slices of the received buffer. The count and the size before compression are sent outside the block, so the
+//! receiver knows how much memory it needs before it allocates any.
 //!
 //! Invariants: no more than the announced size is ever decompressed, and the announced size has a limit.
 
@@ -55,8 +55,8 @@ impl PackedEntries {
     }
 }
 
-/// Packs `entries` in order, compressed if the peer accepts it and it saves space. Takes up to some milliseconds of CPU
-/// for a full batch.
+/// Packs `entries` in order. The block is compressed if the peer accepts zstd and the compressed block is smaller. A
+/// full batch takes up to a few milliseconds of CPU time.
 ///
 /// # Errors
 /// `TooLarge` above `ENTRIES_SIZE_MAX`: pass fewer entries.
@@ -175,8 +175,8 @@ mod tests {
             prop_assert_eq!(unpack_entries(&batch(entries.clone(), zstd)).unwrap(), entries);
         }
 
-        /// A damaged block must not cause a panic. It may decode to wrong entries, because each entry has its own
-        /// checksum, which is verified later.
+        /// A damaged block must not cause a panic. It may decode to wrong entries. That is acceptable, because each
+        /// entry has its own checksum, which is verified later.
         #[test]
         fn damaged_blocks_never_panic(at in any::<Index>(), flip in 1u8.., cut in any::<Index>()) {
             let good = batch(compressible(), true);

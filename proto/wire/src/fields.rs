@@ -1,7 +1,8 @@
 //! Conversion between the fields of a message and the program's types. A field is parsed here or refused; no number is
 //! truncated.
 //!
-//! Each function takes the field's name for the error, which describes the problem without repeating a long value.
+//! Each function takes the field's name, for use in the error message. The message describes the problem without
+//! repeating a long value.
 
 use bytes::Bytes;
 use meridian_types::limits::PARTITIONS_MAX;
@@ -65,7 +66,7 @@ pub fn datacenter(field: &'static str, value: u32) -> Result<DatacenterId, Field
     DatacenterId::new(id).map_err(|error| range(field, error))
 }
 
-/// A partition below `PARTITIONS_MAX`, or the catalog. The caller checks whether the cluster has it.
+/// A partition below `PARTITIONS_MAX`, or the catalog. The caller checks whether the partition exists in the cluster.
 ///
 /// # Errors
 /// `Range`.
@@ -91,7 +92,7 @@ pub fn code(field: &'static str, text: &str) -> Result<ReplicaCode, FieldError> 
 /// The log position in a message field.
 ///
 /// # Errors
-/// `Missing`, `Length` or `Range`. `Range` is also returned if only one of the sequence and the hash is zero.
+/// `Missing`, `Length` or `Range`. `Range` is also returned if the sequence is zero and the hash is not, or vice versa.
 pub fn position(field: &'static str, value: Option<&Position>) -> Result<LogPosition, FieldError> {
     let value = required(field, value)?;
     let position = LogPosition {

@@ -1,8 +1,8 @@
 //! Accepts the connections of the gRPC port, at most `CONNECTIONS_MAX` at once. This module sets TCP_NODELAY on each
 //! connection, because tonic does so only for listeners that it binds itself.
 //!
-//! Invariants: a connection above the limit is closed before any byte of it is read, TLS included; a failing `accept`
-//! (no file descriptors) causes a pause and never closes the port.
+//! Invariants: a connection above the limit is closed before any byte is read, even before the TLS handshake. If
+//! `accept` fails, for example because no file descriptor is free, the listener pauses but never closes the port.
 
 use std::future::Future;
 use std::io;
@@ -20,7 +20,7 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 use crate::limits::CONNECTIONS_MAX;
 
-/// The pause after a failed `accept`, in which descriptors may be freed.
+/// The pause after a failed `accept`. File descriptors may become free in this time.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The connections of a bound listener.

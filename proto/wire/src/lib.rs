@@ -1,7 +1,8 @@
 //! The internal protocol between nodes: the gRPC services generated from `proto/*.proto`, the checks that convert
 //! messages to the program's types, and mutual TLS. Both gRPC and the HTTP/1.1 port for bulk data use this TLS layer.
 //!
-//! It makes no decisions: no retry, no routing, no state. Bulk data is not sent over gRPC.
+//! This crate makes no decisions: it does not retry or route requests, and it keeps no state. Bulk data is not sent
+//! over gRPC.
 //!
 //! Invariants:
 //! - A message of another cluster or of an unknown protocol version is refused (FAILED_PRECONDITION) before any other

@@ -1,5 +1,5 @@
-//! Limits of the internal protocol, in bytes unless the name says otherwise. The receiver refuses a message above its
-//! limit with RESOURCE_EXHAUSTED before it reads it.
+//! Limits of the internal protocol, in bytes unless the name says otherwise. If a message exceeds its limit, the
+//! receiver responds with RESOURCE_EXHAUSTED without reading the message.
 
 use meridian_types::limits::{LOG_BATCH_SIZE_MAX, MUTATION_SIZE_MAX, PARTITIONS_MAX};
 
@@ -12,8 +12,8 @@ pub const REPLICATION_MESSAGE_SIZE_MAX: usize = 32 << 20;
 pub const PULL_SIZE_MAX: usize = 16 << 20;
 /// Maximum number of cursors in one pull: one for each partition, and one for the catalog.
 pub const PULL_CURSORS_MAX: usize = PARTITIONS_MAX as usize + 1;
-/// Largest entries block of one partition's batch before compression: a full batch, one entry that is sent whole
-/// although it exceeds the limit, and their framing.
+/// Maximum size of the `EntryBlock` in one partition's batch, before compression. It has room for a full batch, one
+/// further entry, and the framing. An entry is always sent whole, even if it exceeds the size limit of a batch.
 pub const ENTRIES_SIZE_MAX: usize = LOG_BATCH_SIZE_MAX + MUTATION_SIZE_MAX + (1 << 20);
 /// Longest text for an operator (a refusal, a reason) that is accepted from a peer.
 pub const DETAIL_LENGTH_MAX: usize = 512;

@@ -1,6 +1,6 @@
-//! Closes the links of a datacenter to all others, for a drill (`meridian drill`): a node ends its connections to and
-//! from nodes of other datacenters, and makes and accepts none, until the gate opens again. Connections within the
-//! datacenter, and those of clients, are not affected.
+//! A gate that disconnects a datacenter from all other datacenters during a drill (`meridian drill`). When the gate
+//! closes, a node ends all its connections with nodes of other datacenters. It neither makes nor accepts such
+//! connections until the gate opens again. Client connections and connections within the datacenter are not affected.
 //!
 //! Invariant: once `close` has returned, only bytes that were already written to a connection can pass.
 
@@ -49,7 +49,7 @@ impl fmt::Debug for LinkGate {
 }
 
 impl LinkGate {
-    /// Closes all links between `own`, the datacenter of this node, and others.
+    /// Closes all links to other datacenters. `own` is the datacenter of this node.
     pub fn close(&self, own: DatacenterId) {
         self.0.is_closed.store(true, Ordering::SeqCst);
         self.0.closed_for.send_replace(Some(own));
@@ -64,7 +64,7 @@ impl LinkGate {
         self.0.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Returns this node's datacenter as soon as the gate is closed.
+    /// Waits until the gate is closed, and then returns the id of this node's datacenter.
     async fn closed(self) -> DatacenterId {
         let mut state = self.0.closed_for.subscribe();
         match state.wait_for(Option::is_some).await.map(|state| *state) {
@@ -80,7 +80,7 @@ impl LinkGate {
         if self.is_closed() { Err(io::Error::new(io::ErrorKind::ConnectionRefused, CLOSED)) } else { Ok(()) }
     }
 
-    /// A connection to another datacenter, which breaks when the gate closes.
+    /// Wraps a connection to another datacenter, so that the connection breaks when the gate closes.
     pub(crate) fn through<S>(&self, stream: S) -> GatedStream<S> {
         let gate = self.clone();
         let closed = async move {
@@ -91,8 +91,8 @@ impl LinkGate {
 }
 
 impl Members {
-    /// An accepted connection. It breaks when the gate closes, if its certificate belongs to a node of another
-    /// datacenter.
+    /// Wraps an accepted connection. If the peer's certificate belongs to a node of another datacenter, the connection
+    /// breaks when the gate closes.
     pub fn admit<IO>(&self, stream: TlsStream<IO>) -> GatedStream<TlsStream<IO>> {
         let chain = stream.get_ref().1.peer_certificates();
         let certificate = chain.and_then(|chain| chain.first()).map(|leaf| leaf.clone().into_owned());
@@ -101,7 +101,8 @@ impl Members {
         GatedStream { stream, gate: self.gate().clone(), cut: Some(Box::pin(cut)) }
     }
 
-    /// Completes when the gate closes. Never completes if the certificate belongs to a node of this datacenter.
+    /// If the certificate belongs to a node of this datacenter, this future never completes. Otherwise it completes
+    /// when the gate closes.
     async fn cut_off(&self, certificate: Option<CertificateDer<'static>>) {
         let own = self.gate().clone().closed().await;
         if certificate.is_some_and(|certificate| self.is_of(&certificate, own)) {

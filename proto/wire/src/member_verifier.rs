@@ -1,7 +1,7 @@
-//! Checks the client certificates at the bulk port: a certificate is accepted only if the cluster's certificate
-//! authority has issued it and it names a member of the cluster.
+//! Checks the client certificates at the bulk port. A certificate must be issued by the cluster's certificate
+//! authority, and must name a member of the cluster.
 //!
-//! The check is part of the handshake, so that no route of the port can be reached without it.
+//! The check is part of the TLS handshake, so no route of the port can bypass the check.
 
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 //! started with. With this module, each new connection uses the node's current certificate, so the certificate can be
 //! renewed while the port is open.
 //!
-//! Invariants: a handshake ends within `HANDSHAKE_TIMEOUT` and never delays another; a connection without a
-//! certificate of the cluster's authority is never served.
+//! Invariants: a handshake ends within `HANDSHAKE_TIMEOUT` and never delays another handshake; a connection is served
+//! only if the client has a certificate that the cluster's CA has signed.
 
 use std::io;
 use std::pin::Pin;

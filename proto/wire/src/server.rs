@@ -29,8 +29,8 @@ type Renaming = MapResponseLayer<fn(Response<Body>) -> Response<Body>>;
 type Layers = Stack<Renaming, Stack<InterceptorLayer<MembersOnly>, NoLayer>>;
 
 /// A gRPC server that serves only callers whose certificate names a member of the cluster. It closes connections that
-/// do not respond to keep-alive pings. Add the services, then serve it on `secured(incoming(listener), identity)`.
-/// Without `secured`, connections have no certificate, and every request is refused.
+/// do not respond to keep-alive pings. Add the services, then run the server on `secured(incoming(listener),
+/// identity)`. Without `secured`, connections have no certificate, and every request is refused.
 pub fn server(members: Members, timings: &LinkTimings) -> Server<Layers> {
     Server::builder()
         .timeout(timings.call_timeout_max)
@@ -40,8 +40,8 @@ pub fn server(members: Members, timings: &LinkTimings) -> Server<Layers> {
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         // Over a slow link, the deadlines of many requests can expire in transit. The client resets their streams, and
-        // the requests arrive together with these resets. By default, the server closes the connection when more than
-        // 20 streams were reset before it accepted them.
+        // the requests arrive together with these resets. By default, the server closes the connection if more than 20
+        // streams are reset before they are accepted. The next line raises that limit.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))
         .http2_max_header_list_size(HEADER_LIST_SIZE_MAX)
         .layer(InterceptorLayer::new(MembersOnly(members)))

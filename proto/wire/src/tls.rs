@@ -1,14 +1,15 @@
 //! The identity of a node and the mutual TLS based on it, for gRPC (HTTP/2) and for the bulk port (HTTP/1.1).
 //!
-//! Each side presents a certificate of the cluster's own authority and refuses a peer that does not. A server also
-//! requires that the certificate names a member: the authority may also have issued certificates for other purposes,
-//! such as for the client ports. A client requires that the server's certificate names the intended node,
-//! `NODE.DC.meridian`. The address that the client dials is not checked, because it may belong to a proxy or be
-//! translated. This module does not issue certificates; `meridian init` does.
+//! Each side presents a certificate that was issued by the cluster's own certificate authority (CA), and refuses a peer
+//! without such a certificate. A server also requires that the certificate names a member: the authority may also have
+//! issued certificates for other purposes, such as for the client ports. A client requires that the server's
+//! certificate names the intended node, `NODE.DC.meridian`. The address that the client dials is not checked, because
+//! it may belong to a proxy or be changed by network address translation. This module does not issue certificates;
+//! `meridian init` does.
 //!
-//! Invariants: aws-lc-rs is the only crypto provider; every server configuration requires client certificates, and the
-//! configuration of the bulk port also checks that they name a member; a private key is never printed; a key file that
-//! other users can read is refused.
+//! Invariants: aws-lc-rs is the only crypto provider; every server configuration requires a client certificate, and the
+//! configuration of the bulk port also checks that this certificate names a member; a private key is never printed; a
+//! key file that other users can read is refused.
 
 use std::fmt;
 use std::fs;
@@ -72,7 +73,7 @@ pub fn install_provider() {
 }
 
 /// A node's certificate and key, and the authority that it trusts. All clones share this state. After `replace`, new
-/// connections use the new certificate, key and authority, and open connections continue.
+/// connections use the new certificate, key and authority. Connections that are already open continue.
 #[derive(Clone)]
 pub struct Identity(Arc<RwLock<Arc<Loaded>>>);
 

@@ -73,7 +73,7 @@ async fn a_bulk_client_without_a_certificate_is_refused() {
 }
 
 #[tokio::test]
-async fn bulk_peers_of_another_authority_or_name_are_refused() {
+async fn bulk_peers_with_a_foreign_ca_or_a_wrong_name_are_refused() {
     let (authority, foreign) = (Authority::new(), Authority::new());
     let ours = authority.node(NAME);
     let stranger = foreign.node_trusting("n2.dc-a.meridian", &authority.ca_pem());

@@ -96,7 +96,7 @@ async fn a_peer_without_tls_is_refused() {
 async fn a_client_of_another_authority_is_refused() {
     let (authority, foreign) = (Authority::new(), Authority::new());
     let served = serve(&authority.node(NAME)).await;
-    // The client trusts the server's authority, but its own certificate was issued by another authority.
+    // The client trusts the server's authority, but the client's certificate was issued by another authority.
     let stranger = foreign.node_trusting("n2.dc-a.meridian", &authority.ca_pem());
     assert!(exchange(&client(&served, &stranger, NAME), message(b"append")).await.is_err());
     assert_eq!(served.calls.load(Ordering::Relaxed), 0);
@@ -105,7 +105,7 @@ async fn a_client_of_another_authority_is_refused() {
 #[tokio::test]
 async fn a_server_of_another_authority_is_refused() {
     let (authority, foreign) = (Authority::new(), Authority::new());
-    // The server accepts our client's certificate, but its own was issued by another authority.
+    // The server accepts our client's certificate, but the server's certificate was issued by another authority.
     let served = serve(&foreign.node_trusting(NAME, &authority.ca_pem())).await;
     let client = client(&served, &authority.node("n2.dc-a.meridian"), NAME);
     assert!(exchange(&client, message(b"append")).await.is_err());
@@ -122,7 +122,7 @@ async fn connections_to_an_unexpected_node_are_refused() {
 }
 
 #[tokio::test]
-async fn another_cluster_protocol_or_node_is_a_failed_precondition() {
+async fn a_wrong_cluster_or_protocol_version_or_target_node_is_refused() {
     let authority = Authority::new();
     let served = serve(&authority.node(NAME)).await;
     let client = client(&served, &authority.node("n2.dc-a.meridian"), NAME);
@@ -224,7 +224,8 @@ async fn a_channel_recovers_from_a_black_holed_connection() {
     let lost = call(short, message(b"lost"), async move |request| cut.exchange(request).await).await;
     assert!(lost.is_err());
 
-    // Connections made during the partition stay dead: only keep-alive makes the channel replace them.
+    // Connections that were opened while the proxy dropped all traffic stay unusable. The channel replaces them only
+    // when a keep-alive fails.
     proxy.swallow(false);
     let healed = async {
         loop {
@@ -269,7 +270,7 @@ async fn one_identity_serves_many_channels_at_once() {
 }
 
 #[tokio::test]
-async fn connections_over_the_limit_are_closed_and_accepted_later() {
+async fn connections_over_the_limit_are_closed_until_a_slot_is_free() {
     let authority = Authority::new();
     let identity = authority.node(NAME);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -65,7 +65,7 @@ fn empty_batches_advance_the_closed_timestamp_and_never_lower_it() {
 }
 
 #[test]
-fn late_duplicate_and_early_batches_do_not_follow_the_cursor() {
+fn batches_that_do_not_start_at_the_cursor_are_rejected() {
     let cursor = cursor_at(3);
     for count in [0, 2, 4] {
         let after = if count == 0 { start().position } else { cursor_at(count).position };
@@ -85,7 +85,7 @@ fn batches_of_another_history_are_rejected() {
 }
 
 #[test]
-fn another_origin_is_rejected_in_batches_and_stamps() {
+fn batches_and_stamps_with_the_wrong_origin_are_rejected() {
     let foreign = LogPosition { origin: dc(2), ..start().position };
     let error = check_batch(&start(), &batch(foreign, &entries(1), 0)).unwrap_err();
     assert!(matches!(error, BatchError::WrongOrigin { .. }), "{error}");
@@ -169,7 +169,7 @@ fn batches_above_the_limits_are_rejected_unless_they_have_one_entry() {
 }
 
 #[test]
-fn closed_timestamps_are_valid_only_at_the_head_of_the_log() {
+fn a_batch_carries_the_closed_timestamp_of_the_log_only_if_it_reaches_the_head() {
     let head = LogHead { position: cursor_at(5).position, closed: Timestamp::from_raw(900) };
     let encoded = |count: usize| entries(5)[..count].iter().map(|entry| Bytes::from(entry.encode())).collect();
     let closed = |count| Batch::new(dc(ORIGIN), start().position, encoded(count), &head).unwrap().closed.raw();
@@ -187,8 +187,8 @@ fn a_batch_and_a_cursor_round_trip_as_bytes() {
 }
 
 proptest! {
-    /// The final cursor is the same however a log is split into batches. A batch that does not start at the cursor is
-    /// rejected.
+    /// The final cursor does not depend on how a log is split into batches. A batch that does not start at the cursor
+    /// is rejected.
     #[test]
     fn cursors_do_not_depend_on_batch_boundaries(
         cuts in prop::collection::vec(0u64..20, 0..6),

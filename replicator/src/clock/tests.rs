@@ -18,7 +18,7 @@ fn persist(guard: &mut ClockGuard, now: Timestamp) {
     }
 }
 
-/// Issues a stamp, persisting the bound when it is wanted.
+/// Issues a stamp, after persisting a new bound if the guard requests it.
 fn stamp(guard: &mut ClockGuard, now: Timestamp) -> Timestamp {
     persist(guard, now);
     guard.next(now).unwrap()
@@ -77,7 +77,7 @@ fn the_bound_is_renewed_in_advance_and_not_for_each_stamp() {
 }
 
 #[test]
-fn an_idle_hour_costs_one_renewal() {
+fn one_renewal_of_the_bound_is_enough_after_an_idle_hour() {
     let mut guard = ClockGuard::new(CONFIG, None);
     stamp(&mut guard, wall(0));
     let later = wall(3_600_000);
@@ -86,7 +86,7 @@ fn an_idle_hour_costs_one_renewal() {
 }
 
 #[test]
-fn a_restart_waits_until_stamps_of_the_earlier_run_have_passed() {
+fn after_a_restart_stamps_wait_until_the_wall_clock_passes_the_durable_bound() {
     let mut guard = ClockGuard::new(CONFIG, None);
     persist(&mut guard, wall(0));
     guard.next(wall(0)).unwrap();
@@ -137,7 +137,7 @@ fn a_remote_stamp_within_the_skew_is_merged() {
 }
 
 #[test]
-fn remote_stamps_far_in_the_future_are_neither_merged_nor_block() {
+fn remote_stamps_far_in_the_future_are_not_merged_and_do_not_block_the_clock() {
     let mut guard = ClockGuard::new(CONFIG, None);
     stamp(&mut guard, wall(0));
     let before = guard.last();
@@ -151,7 +151,7 @@ fn remote_stamps_far_in_the_future_are_neither_merged_nor_block() {
 }
 
 #[test]
-fn after_a_remote_stamp_at_the_skew_limit_the_next_one_waits_half_of_it() {
+fn a_remote_stamp_at_the_skew_limit_delays_the_next_local_stamp_by_half_the_limit() {
     let mut guard = ClockGuard::new(CONFIG, None);
     guard.observe_remote(wall(0), wall(SKEW_MS)).unwrap();
     let error = guard.next(wall(0)).unwrap_err();
@@ -247,9 +247,9 @@ fn a_majority_of_peers_decides_whether_the_wall_clock_is_valid() {
 }
 
 #[test]
-fn in_a_datacenter_of_two_the_faster_clock_stops() {
+fn in_a_datacenter_of_two_nodes_the_node_whose_clock_is_ahead_stops_stamping() {
     let mut guard = ClockGuard::new(CONFIG, None);
-    assert_eq!(guard.check_peers(&[], &[-700]), Ok(()), "one peer in another datacenter must not stop it");
+    assert_eq!(guard.check_peers(&[], &[-700]), Ok(()), "a single remote peer must not stop this clock");
     assert_eq!(guard.check_peers(&[700], &[]), Ok(()), "the slower clock must not stop");
     let verdict = ClockError::PeersDisagree { disagreeing: 1, peers: 1, by_ms: -700 };
     assert_eq!(guard.check_peers(&[-700], &[]), Err(verdict));
@@ -288,7 +288,7 @@ fn a_very_small_skew_limit_still_allows_stamps() {
 enum Act {
     Stamp,
     Persist,
-    /// The bound becomes durable, and the node crashes before it is notified.
+    /// The bound becomes durable, but the node crashes before `bound_persisted` is called.
     PersistAndCrash,
     Crash,
     WallForward(u64),
@@ -382,7 +382,7 @@ proptest! {
         }
     }
 
-    /// If the wall clock does not go back, a restart waits at most half of `skew_ms_max` plus one millisecond.
+    /// If the wall clock does not go back, a restart waits at most `skew_ms_max / 2 + 1` milliseconds.
     #[test]
     fn a_restart_waits_at_most_half_the_skew(idle_ms in 0..600u64, stamps in 1..50u64, down_ms in 0..400u64) {
         let mut guard = ClockGuard::new(CONFIG, None);

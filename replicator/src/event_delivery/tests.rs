@@ -40,7 +40,7 @@ fn the_cursor_moves_when_events_are_accepted() {
 }
 
 #[test]
-fn failures_are_repeated_with_growing_pauses_for_as_long_as_it_takes() {
+fn failed_requests_are_retried_indefinitely_with_growing_pauses() {
     let mut delivery = EventDelivery::new(DeliveryProgress::default());
     delivery.step(0, DeliveryEvent::Tick);
     assert_eq!(delivery.step(0, read(1, 1)), DeliveryEffect::Send);
@@ -72,7 +72,7 @@ fn resume(delivery: &mut EventDelivery, now_ms: &mut u64) -> DeliveryEffect {
 }
 
 #[test]
-fn an_event_that_is_always_refused_is_left_out_and_the_others_are_not() {
+fn only_the_event_that_is_always_refused_is_skipped() {
     let (mut delivery, mut now_ms) = (EventDelivery::new(DeliveryProgress::default()), 0);
     resume(&mut delivery, &mut now_ms);
     assert_eq!(delivery.step(now_ms, read(3, 3)), DeliveryEffect::Send);
@@ -105,7 +105,7 @@ fn entries_that_were_removed_unread_are_counted_once() {
 }
 
 #[test]
-fn a_cursor_that_only_passes_other_entries_is_committed_rarely() {
+fn the_cursor_is_committed_rarely_while_the_log_entries_have_no_events() {
     let mut delivery = EventDelivery::new(DeliveryProgress::default());
     delivery.step(0, DeliveryEvent::Tick);
     let mut commits = 0;
@@ -141,8 +141,8 @@ fn any_luck() -> impl Strategy<Value = Luck> {
 }
 
 proptest! {
-    /// Each event is accepted at least once, or counted as refused, and none arrives for the first time after a later
-    /// one.
+    /// Each event is accepted at least once, or counted as refused. Apart from duplicates, the events arrive in the
+    /// order of the log.
     #[test]
     fn every_event_arrives_at_least_once_and_in_order(
         is_event in prop::collection::vec(any::<bool>(), 1..300),

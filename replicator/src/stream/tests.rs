@@ -46,14 +46,14 @@ fn step(stream: &mut Stream, now_ms: u64, event: Event) -> Vec<Effect> {
     effects
 }
 
-/// A stream that pulls after `count` entries.
+/// A stream that has applied `count` entries and is pulling the next batch.
 fn pulling(count: u64) -> Stream {
     let mut stream = Stream::new();
     step(&mut stream, 0, Event::Started { cursor: cursor(count) });
     stream
 }
 
-/// A stream that applies entries `count + 1 ..= through` as its first proposal, and pulls after them.
+/// A stream that applies entries `count + 1 ..= through` as its first proposal, and is pulling the next batch.
 fn applying(count: u64, through: u64) -> Stream {
     let mut stream = pulling(count);
     let effects = step(&mut stream, 0, Event::Pulled(batch(count, through)));
@@ -162,7 +162,7 @@ fn after_a_rejected_batch_the_stream_returns_to_the_committed_cursor() {
 }
 
 #[test]
-fn a_failed_proposal_that_was_applied_is_not_pulled_again() {
+fn a_batch_that_was_applied_despite_a_reported_failure_is_not_pulled_again() {
     let mut stream = applying(0, 3);
     step(&mut stream, 1, Event::Pulled(batch(3, 5)));
     let effects = step(&mut stream, 2, Event::ApplyFailed { number: 0, reason: "its outcome is unknown".into() });
@@ -181,8 +181,8 @@ fn after_a_change_of_history_the_stream_pulls_from_the_committed_cursor() {
     step(&mut stream, 2, applied(0, 3));
     assert_eq!(step(&mut stream, 1 + HELD_RETRY_MS, Event::Tick), [pull(3)]);
 
-    // The source has lost entries that the stream has received but not applied yet. So it refuses the next pull, which
-    // starts after these entries.
+    // The source has lost entries that the stream has received but not applied yet. So the source refuses the next
+    // pull, which starts after these entries.
     let mut stream = applying(0, 3);
     let effects = step(&mut stream, 1, Event::Refused { reason: "beyond the head".into() });
     assert_eq!(effects[0], Effect::Retry { after_ms: HELD_RETRY_MS });
@@ -198,7 +198,7 @@ fn a_failed_pull_does_not_cancel_pending_proposals() {
 }
 
 #[test]
-fn empty_responses_are_followed_by_a_pull_and_closed_timestamps_applied() {
+fn an_empty_batch_is_proposed_only_if_it_advances_the_closed_timestamp() {
     let mut stream = pulling(3);
     assert_eq!(step(&mut stream, 5, Event::Pulled(batch(3, 3))), [pull(3)]);
     let closed = Batch { closed: Timestamp::from_raw(99), ..batch(3, 3) };
@@ -299,7 +299,7 @@ fn a_skewed_stamp_holds_the_stream_and_reports_the_difference() {
 }
 
 #[test]
-fn streams_held_by_an_extreme_clock_are_retried() {
+fn the_retry_delay_is_bounded_for_any_clock_skew() {
     let mut stream = applying(3, 5);
     let effects = step(&mut stream, 0, Event::Skewed { number: 0, ahead_ms: u64::MAX });
     assert_eq!(effects[0], Effect::Retry { after_ms: HELD_RETRY_MS });
@@ -331,7 +331,7 @@ fn late_responses_to_an_older_pull_cause_a_new_pull() {
 }
 
 #[test]
-fn a_damaged_entry_and_another_history_hold_the_stream() {
+fn a_damaged_entry_or_a_diverged_history_holds_the_stream() {
     let mut damaged = batch(3, 5);
     damaged.entries[1] = Bytes::from_static(b"\x02\x01nonsense");
     let mut other_history = batch(3, 5);
@@ -451,7 +451,7 @@ proptest! {
             };
             let effects = step(&mut stream, now_ms, event);
             if effects.iter().any(|effect| matches!(effect, Effect::Retry { .. })) {
-                // The stream has fallen back, so the shell discards the pull in flight.
+                // The stream has returned to its committed cursor, so the shell discards the pull in flight.
                 under_way.retain(|effect| !matches!(effect, Effect::Pull { .. }));
             }
             under_way.extend(effects);

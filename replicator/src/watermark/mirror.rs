@@ -2,12 +2,13 @@
 //!
 //! The source reports two values for a volume: a length, `committed`, and a timestamp, `closed`. Everything that is
 //! stamped at or below `closed` lies within that length. A report usually arrives before the bytes that it describes,
-//! so the two values of some reports are kept as checkpoints. When the mirror's length reaches a checkpoint's
-//! `committed`, the mirror is complete through that checkpoint's `closed` timestamp. Each `MirrorProgress` covers one
-//! volume.
+//! so its two values are kept as a checkpoint. The number of checkpoints is limited. When the mirror's length reaches a
+//! checkpoint's `committed`, the mirror is complete through that checkpoint's `closed` timestamp. Each `MirrorProgress`
+//! covers one volume.
 //!
-//! Invariants: checkpoints increase in both values; dropping a checkpoint only delays the watermark; `complete_through`
-//! decreases only when the mirror set or the file generation has changed, and then to zero (closed-before-watermark).
+//! Invariants: each checkpoint has a greater `committed` and a greater `closed` than the previous checkpoint; dropping
+//! a checkpoint only delays the watermark; `complete_through` never decreases, except that it is reset to zero when the
+//! mirror set or the file generation changes (closed-before-watermark).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -16,7 +17,8 @@ use meridian_types::{FileGeneration, Timestamp};
 
 use super::VolumeReport;
 
-/// The maximum number of checkpoints for one volume. When another one is added, every second checkpoint is dropped.
+/// The maximum number of checkpoints for one volume. When a new checkpoint would exceed this limit, every second
+/// checkpoint is dropped.
 pub(super) const CHECKPOINTS_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default)]
@@ -33,7 +35,8 @@ pub(super) struct MirrorProgress {
     /// The parked ranges (bytes that could not be fetched), as a map from start offset to end offset. They do not
     /// overlap.
     parked: BTreeMap<u64, u64>,
-    /// Set while bytes that had been counted are missing: the watermark stays at this value.
+    /// Set while bytes are missing that had already been counted as durable. Meanwhile the watermark stays at this
+    /// value.
     frozen_at: Option<Timestamp>,
 }
 
@@ -59,8 +62,8 @@ impl MirrorProgress {
             return;
         }
         if report.sealed {
-            // The length is final. It can be smaller than an earlier report, if all nodes that had the remaining bytes
-            // were lost (`lost-node-seals`).
+            // The length is final. It can be smaller than the length in an earlier report, if all nodes that had the
+            // remaining bytes were lost (`lost-node-seals`).
             self.committed = report.committed;
             self.checkpoints.retain(|checkpoint| checkpoint.committed <= report.committed);
         } else {
@@ -72,7 +75,8 @@ impl MirrorProgress {
         self.settle();
     }
 
-    /// Whether a report has named the volume and its mirror is on another node, or not in this datacenter.
+    /// Whether the last report said that this node does not mirror the volume. The mirror is then on another node, or
+    /// this datacenter has no mirror of the volume.
     pub(super) fn is_elsewhere(&self) -> bool {
         self.mirrored_here == Some(false)
     }
@@ -152,8 +156,8 @@ impl MirrorProgress {
     }
 
     /// Switches to `generation` if it is newer. Offsets in the old file are meaningless in the new one
-    /// (mirror-by-generation), so the progress restarts from zero. To avoid stalling the watermark, a source names a
-    /// new generation only once its mirrors hold it.
+    /// (mirror-by-generation), so the progress restarts from zero. To avoid stalling the watermark, a source reports a
+    /// new generation only after the volume's mirrors have the new file.
     fn enter(&mut self, generation: FileGeneration) {
         if generation > self.generation {
             *self = Self { mirrored_here: self.mirrored_here, generation, ..Self::default() };
@@ -188,8 +192,9 @@ impl MirrorProgress {
         }
     }
 
-    /// Bytes that had been counted can go missing again, for example when a scrub parks a range or a mirror is fetched
-    /// anew. The stamps of these bytes are unknown, so the watermark does not move until they are back.
+    /// Bytes that were already counted as durable can go missing again, for example when a scrub parks a range or a
+    /// mirror is fetched anew. The stamps of these bytes are unknown, so the watermark does not move until they are
+    /// back.
     fn freeze_or_thaw(&mut self, watermark: Timestamp) {
         if self.complete() >= self.settled {
             self.frozen_at = None;

@@ -111,7 +111,7 @@ fn new_volumes_limit_the_watermark_until_they_are_reported() {
 }
 
 #[test]
-fn volumes_of_a_report_are_counted_before_its_registry_timestamp() {
+fn the_registry_timestamp_cannot_advance_the_watermark_past_a_newly_reported_volume() {
     let mut watermark = DataWatermark::new(Timestamp::ZERO);
     watermark.set_meta(at(100));
     watermark.report(&report(70, &[open(1, 10, 70)]));
@@ -119,13 +119,13 @@ fn volumes_of_a_report_are_counted_before_its_registry_timestamp() {
 }
 
 #[test]
-fn empty_volumes_and_those_without_a_primary_limit_the_watermark() {
+fn an_empty_volume_limits_the_watermark_to_its_closed_timestamp() {
     let mut watermark = bounded_by(&[open(1, 0, 10)]);
-    assert_eq!(watermark.value(), at(10), "nothing at or below 10 is in it");
+    assert_eq!(watermark.value(), at(10), "the volume has no bytes stamped at or below 10");
     for _ in 0..3 {
         watermark.report(&report(1_000_000, &[open(1, 0, 10)]));
     }
-    assert_eq!(watermark.held_by(), WatermarkHold::Volume(volume(1)), "its closed timestamp has not advanced");
+    assert_eq!(watermark.held_by(), WatermarkHold::Volume(volume(1)), "the closed timestamp has not advanced");
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn volumes_without_a_mirror_here_do_not_count() {
 }
 
 #[test]
-fn new_mirrors_count_from_zero() {
+fn a_mirror_that_moves_away_and_back_counts_as_empty() {
     let elsewhere = VolumeReport { mirrored_here: false, ..open(1, 100, 10) };
     let mut watermark = bounded_by(&[open(1, 100, 10), open(2, 0, 30)]);
     watermark.have(volume(1), GENERATION, 100);
@@ -214,7 +214,7 @@ fn parked_ranges_limit_the_watermark_until_they_are_resolved() {
 }
 
 #[test]
-fn ranges_parked_after_they_were_counted_stop_the_watermark() {
+fn parking_an_already_fetched_range_stops_the_watermark() {
     let sealed = VolumeReport { sealed: true, ..open(1, 100, 10) };
     let mut watermark = bounded_by(&[sealed, open(2, 0, 30)]);
     watermark.have(volume(1), GENERATION, 100);
@@ -227,7 +227,7 @@ fn ranges_parked_after_they_were_counted_stop_the_watermark() {
 }
 
 #[test]
-fn mirrors_that_lose_counted_bytes_stop_the_watermark() {
+fn a_mirror_that_loses_fetched_bytes_stops_the_watermark() {
     let mut watermark = bounded_by(&[VolumeReport { sealed: true, ..open(1, 100, 10) }, open(2, 0, 30)]);
     watermark.have(volume(1), GENERATION, 100);
     watermark.have(volume(1), GENERATION, 0);
@@ -279,7 +279,7 @@ fn decreased_committed_lengths_are_ignored() {
 }
 
 #[test]
-fn a_volume_that_was_sealed_without_lost_bytes_does_not_wait_for_them() {
+fn the_watermark_does_not_wait_for_bytes_beyond_the_sealed_length() {
     let mut watermark = bounded_by(&[open(1, 100, 10)]);
     watermark.have(volume(1), GENERATION, 80);
     watermark.report(&report(1_000_000, &[VolumeReport { sealed: true, ..open(1, 80, 20) }, open(2, 0, 500)]));
@@ -304,7 +304,7 @@ fn a_mirror_far_behind_needs_few_checkpoints_to_catch_up() {
     assert!((2..=CHECKPOINTS_MAX).contains(&moves), "{moves} moves");
 }
 
-/// One step of the simulation, which has a source with up to six volumes, and the local mirrors of these volumes.
+/// One step of the simulation. The simulation models a source with up to six volumes, and their local mirrors.
 #[derive(Debug, Clone)]
 enum Act {
     Append { volume: usize, bytes: u64 },
@@ -342,7 +342,8 @@ struct TrueVolume {
 }
 
 proptest! {
-    /// Whatever a source does and however late a mirror is, each byte stamped at or below W_data is here.
+    /// Every byte stamped at or below the data watermark (W_data) is in the local mirrors. This holds whatever the
+    /// source does, and however far a mirror is behind.
     #[test]
     fn all_bytes_at_or_below_the_watermark_are_present(acts in prop::collection::vec(any_act(), 1..120)) {
         let mut now = 0;

@@ -14,8 +14,9 @@ const DATE: &str = "20150830T123600Z";
 /// The signature of the request's head. The signature of the first chunk is chained to it.
 const HEAD_SIGNATURE: &str = "4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9";
 
-/// Checks that the decoder gives the same result when the body arrives in pieces, and that it accepts a correctly
-/// signed body. The decoder must reject a body that was not signed, or whose data was changed after signing.
+/// Checks that the decoder gives the same result whether the body arrives whole or in pieces, and that the decoder
+/// accepts a correctly signed body. The decoder must reject a body that was not signed, or whose data was changed after
+/// signing.
 pub fn check(input: &[u8]) {
     let step = 1 + input.len() % 7;
     let decoded = decode(None, input, input.len());
@@ -80,8 +81,8 @@ fn encode(data: &[u8], trailers: &Trailers, size: usize) -> Vec<u8> {
     if !trailers.is_empty() {
         let text: String = trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
         let signature = sign("AWS4-HMAC-SHA256-TRAILER", &PayloadHash::of(text.as_bytes()).to_string());
-        // Put the signature before the other trailers. The input may contain a trailer with the same name, and the
-        // decoder uses the first one.
+        // Put the signature before the other trailers. The input may contain its own `x-amz-trailer-signature`, and the
+        // decoder uses the first trailer with that name.
         body.extend_from_slice(format!("x-amz-trailer-signature:{signature}\r\n").as_bytes());
         body.extend_from_slice(text.replace('\n', "\r\n").as_bytes());
     }

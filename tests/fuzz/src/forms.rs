@@ -11,8 +11,8 @@ use meridian_upload_bodies::{Form, PostPolicy, StreamError};
 const BUCKET: &str = "photos";
 const NOW_UNIX_MS: u64 = 1_440_938_160_000; // 20150830T123600Z
 
-/// Checks that splitting a form into pieces does not change the result, that a policy rejects a field for which it has
-/// no condition, and that an expired policy rejects every form.
+/// Checks three properties. Splitting a form into pieces does not change the result. A policy rejects a field for which
+/// it has no condition. An expired policy rejects every form.
 pub fn check(input: &[u8]) {
     let step = 1 + input.len() % 7;
     let form = read(input, input.len());

@@ -1,6 +1,6 @@
 //! Properties that must hold for any input of a client, with one check function per fuzz target.
-//! `tests/tests/fuzz_seeds.rs` runs the same functions on the files in `seeds/`. To turn a crash that the fuzzer found
-//! into a regression test, add its input there.
+//! `tests/tests/fuzz_seeds.rs` runs the same functions on the files in `seeds/`. When the fuzzer finds a crash, add the
+//! crashing input to `seeds/` as a regression test.
 //!
 //! Invariants: a check depends only on its input, and panics if a property does not hold.
 

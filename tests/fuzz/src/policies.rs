@@ -13,7 +13,7 @@ const BUCKET: &str = "b";
 const OWNER: &str = "own";
 const KEYS: [&str; 5] = ["aws:sourceip", "aws:username", "aws:currenttime", "aws:principalarn", "s3:prefix"];
 
-/// Checks that an explicit deny applies to every caller, and that a bucket policy counts as public if it allows
+/// Checks two properties. An explicit deny applies to every caller. A bucket policy counts as public if it allows
 /// anonymous requests without a condition.
 pub fn check(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };

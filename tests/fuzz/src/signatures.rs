@@ -84,8 +84,7 @@ fn request(input: &[u8]) -> Option<(Parts, &[u8])> {
         let name = HeaderName::from_bytes(line[..colon].trim_ascii()).ok()?;
         parts.headers.append(name, HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?);
     }
-    // Skip inputs that repeat one of these headers. Signing replaces them, but a request with a duplicate would remain
-    // malformed.
+    // Skip inputs that repeat one of these headers. Signing sets these headers itself.
     for name in [DATE_HEADER, PAYLOAD_HEADER] {
         if parts.headers.get_all(name).iter().count() > 1 {
             return None;

@@ -123,7 +123,7 @@ fn a_lost_node_is_replaced_by_the_new_one_and_nothing_else_moves() {
 }
 
 #[test]
-fn the_place_of_a_lost_node_waits_for_a_node_that_joins() {
+fn groups_keep_a_lost_node_while_its_replacement_is_joining() {
     let before = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Stays)]);
     let plan = GroupPlan::first(&members(&before), 16);
     let mut after = named(&[(1, 1, Stays), (2, 2, Stays), (3, 3, Lost), (4, 3, GroupStanding::Joining)]);
@@ -173,7 +173,7 @@ fn a_group_without_a_majority_is_left_to_the_operator() {
 }
 
 #[test]
-fn three_equal_racks_have_a_replica_of_each_partition() {
+fn with_three_equal_racks_each_partition_has_a_replica_in_every_rack() {
     let mut nodes: Vec<_> = (1..=6).map(|node| (node, node % 3, Stays)).collect();
     let first = named(&nodes);
     let mut plan = GroupPlan::first(&members(&first), 32);
@@ -208,7 +208,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(debug_assertions) { 2_000 } else { 20_000 }))]
 
     #[test]
-    fn every_history_ends_in_balance_without_giving_up_data((count, racks, partitions, changes) in histories()) {
+    fn any_sequence_of_node_changes_ends_in_a_balanced_plan_without_data_loss(
+        (count, racks, partitions, changes) in histories(),
+    ) {
         let mut nodes: BTreeMap<u32, GroupStanding> = (1..=count).map(|node| (node, Stays)).collect();
         let listed = |nodes: &BTreeMap<u32, GroupStanding>| {
             named(&nodes.iter().map(|(node, standing)| (*node, node % racks, *standing)).collect::<Vec<_>>())

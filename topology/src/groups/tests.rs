@@ -45,7 +45,7 @@ fn no_rack_holds_a_majority_of_a_partition_when_there_are_three_racks() {
 }
 
 #[test]
-fn two_racks_never_keep_all_replicas_in_one() {
+fn with_two_racks_every_partition_has_a_replica_in_each_rack() {
     for nodes in 2..=10 {
         for group in partition_groups(&members(nodes, 2), 32) {
             let racks: BTreeSet<_> = group.replicas.iter().map(|node| (node.0 - 1) % 2).collect();

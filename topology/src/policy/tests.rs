@@ -16,7 +16,8 @@ fn policy(code: &str) -> Policy {
     Policy::new(code.parse().unwrap(), ROOM)
 }
 
-/// Racks r0, r1, .. with nodes numbered from 1; each node is (live, free bytes).
+/// Builds one datacenter with the racks r0, r1 and so on. Each node is given as a pair: whether it is live, and its
+/// free bytes. The nodes are numbered from 1.
 fn tree(racks: &[Vec<(bool, u64)>]) -> Tree {
     let mut tree = Tree::default();
     tree.add_datacenter(datacenter(1), "dc-a".parse().unwrap());
@@ -36,7 +37,7 @@ fn refusal(code: &str, racks: &[Vec<(bool, u64)>], primary: Option<u32>) -> Stri
 }
 
 #[test]
-fn an_impossible_code_says_what_is_missing() {
+fn the_error_for_an_unsatisfiable_replica_code_says_what_is_missing() {
     let (up, down, full) = ((true, ROOM), (false, ROOM), (true, ROOM - 1));
     assert_eq!(refusal("110", &[vec![up]], None), "110 needs a second rack in dc-a; it has one");
     assert_eq!(
@@ -64,7 +65,7 @@ fn an_impossible_code_says_what_is_missing() {
 }
 
 #[test]
-fn the_emptiest_nodes_are_taken_and_ties_fall_to_the_smaller_id() {
+fn the_emptiest_nodes_are_selected_and_the_smaller_id_wins_a_tie() {
     let tree = tree(&[vec![(true, 300), (true, 500)], vec![(true, 200), (true, 400)], vec![(true, 400)]]);
     let set = policy("011").select_local(&tree, datacenter(1), None).unwrap();
     assert_eq!(set, LocalSet { primary: NodeId(2), secondaries: vec![NodeId(1), NodeId(4)] });
@@ -86,7 +87,7 @@ fn mirrors_rotate_so_that_each_member_gets_its_share() {
 }
 
 #[test]
-fn a_node_stands_once_in_its_datacenter() {
+fn a_node_cannot_be_added_twice_or_to_an_unknown_datacenter() {
     let mut tree = tree(&[vec![(true, ROOM)]]);
     let node = Node { live: true, free_bytes: 0 };
     assert!(matches!(tree.add_node(datacenter(1), "other", NodeId(1), node), Err(PlacementError::NodeKnown { .. })));
@@ -113,7 +114,7 @@ fn code() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn selects_exactly_when_some_set_of_usable_nodes_is_valid(
+    fn selection_succeeds_if_and_only_if_a_valid_set_of_usable_nodes_exists(
         racks in prop::collection::vec(prop::collection::vec((prop::bool::weighted(0.8), 90u64..110), 0..4), 0..4),
         code in code(),
         wanted in prop::option::of(1u32..6),
@@ -138,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn mirrors_are_selected_exactly_when_enough_members_are_there(
+    fn mirror_selection_succeeds_if_and_only_if_there_are_enough_members(
         count in 1u8..6,
         owner in 1u8..6,
         x in 0u8..6,

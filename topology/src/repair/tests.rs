@@ -21,7 +21,7 @@ fn node(rack: &str, standing: Standing) -> RepairNode {
     RepairNode { rack: rack.to_owned(), standing, lost: false, draining: false, leaving: false, free_bytes: 10 * SIZE }
 }
 
-/// Nodes 1, 2, .. in the given racks.
+/// A state with one live node for each entry of `racks`. The nodes are numbered from 1.
 fn live(racks: &[&str]) -> RepairState {
     let nodes = racks.iter().enumerate().map(|(place, rack)| (NodeId(place as u32 + 1), node(rack, Standing::Live)));
     RepairState { nodes: nodes.collect(), ..RepairState::default() }
@@ -41,7 +41,7 @@ fn set_standing(state: &mut RepairState, node: u32, standing: Standing) {
 }
 
 #[test]
-fn a_replica_is_copied_when_its_node_is_gone_and_at_once_when_one_copy_is_left() {
+fn a_replica_is_copied_when_its_node_is_gone_or_earlier_if_only_one_copy_is_left() {
     let mut state = live(&["a", "a", "a"]);
     state.volumes = vec![sealed(1, "101", &[1, 2]), sealed(2, "001", &[2, 1])];
     assert_eq!(plan_repair(&state, BUDGET), []);
@@ -65,7 +65,7 @@ fn a_replica_is_copied_when_its_node_is_gone_and_at_once_when_one_copy_is_left()
 }
 
 #[test]
-fn open_volumes_end_without_their_nodes_but_a_sole_replica_is_waited_for_until_it_is_lost() {
+fn open_volumes_of_an_absent_node_are_sealed_but_a_single_replica_volume_waits_until_the_node_is_lost() {
     let mut state = live(&["a", "a", "a"]);
     let open = |counter, code, replicas| RepairVolume { stage: RepairStage::Open, ..sealed(counter, code, replicas) };
     state.volumes = vec![open(1, "001", &[1, 2]), open(2, "001", &[2, 1]), open(3, "100", &[1])];
@@ -79,7 +79,7 @@ fn open_volumes_end_without_their_nodes_but_a_sole_replica_is_waited_for_until_i
 }
 
 #[test]
-fn a_reboot_moves_only_mirrors_that_still_grow_and_a_node_that_is_back_takes_whole_ones_again() {
+fn only_growing_mirrors_leave_a_silent_node_and_complete_mirrors_move_back_when_the_node_returns() {
     let mut state = live(&["a", "a"]);
     let mirror = |counter, stage| RepairMirror { volume: volume(counter, 2), node: NodeId(1), stage };
     state.mirrors = vec![mirror(1, MirrorStage::Growing { caught_up: true }), mirror(2, MirrorStage::Whole)];
@@ -99,7 +99,7 @@ fn a_reboot_moves_only_mirrors_that_still_grow_and_a_node_that_is_back_takes_who
 }
 
 #[test]
-fn a_node_that_leaves_keeps_nothing() {
+fn all_data_is_moved_off_a_leaving_or_draining_node() {
     let mut state = live(&["a", "a", "a"]);
     let leaving = state.nodes.get_mut(&NodeId(1)).unwrap();
     (leaving.draining, leaving.leaving) = (true, true);
@@ -119,7 +119,7 @@ fn a_node_that_leaves_keeps_nothing() {
 }
 
 #[test]
-fn data_moves_to_a_new_node_until_all_hold_as_much() {
+fn data_moves_to_a_new_node_until_the_nodes_are_balanced() {
     let mut state = live(&["a", "a", "a"]);
     state.volumes = (1..=8).map(|counter| sealed(counter, "000", &[1 + counter % 2])).collect();
     let mirror = |counter| RepairMirror { volume: volume(counter, 2), node: NodeId(1), stage: MirrorStage::Whole };
@@ -269,7 +269,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.max(4_000)))]
 
     #[test]
-    fn nodes_hold_as_much_within_15_percent_or_a_volume_after_some_were_added(state in grown_datacenters()) {
+    fn after_adding_nodes_each_node_is_within_15_percent_or_one_volume_of_the_mean(state in grown_datacenters()) {
         let steps_max = 40 * state.volumes.len();
         let mut datacenter = Datacenter { state, steps: 0 };
         loop {
@@ -287,7 +287,7 @@ proptest! {
     }
 
     #[test]
-    fn repair_ends_with_every_code_met_that_can_be(state in datacenters()) {
+    fn repair_terminates_and_meets_every_replica_code_that_can_be_met(state in datacenters()) {
         let steps_max = 8 * (state.volumes.len() + state.mirrors.len());
         let mut datacenter = Datacenter { state, steps: 0 };
         loop {
@@ -308,7 +308,7 @@ proptest! {
             let is_met = policy.validate_local(&tree, own(), &LocalSet { primary, secondaries }).is_ok();
             let has_source = volume.code.other_datacenters() > 0
                 || volume.replicas.iter().any(|node| planner.is_whole(*node));
-            // Nodes that are silent are expected back.
+            // Repair may wait for a silent node, because such a node is expected to return.
             let waits = volume.replicas.iter().any(|node| planner.standing(*node) == Standing::Silent);
             let can_be_met = policy.select_local(&tree, own(), None).is_ok();
             prop_assert!(is_met || !has_source || waits || !can_be_met, "{volume:?} of {:#?}", datacenter.state.nodes);

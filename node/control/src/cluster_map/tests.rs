@@ -132,7 +132,7 @@ fn a_node_is_removed_only_when_nothing_needs_it() {
 }
 
 #[test]
-fn groups_are_set_only_as_planned_on_the_present_map() {
+fn a_group_change_based_on_an_outdated_map_is_refused() {
     let mut group = Group::new();
     let before = group.map();
     group.apply(Command::AddNode(addresses("a-4")));
@@ -143,7 +143,7 @@ fn groups_are_set_only_as_planned_on_the_present_map() {
 }
 
 #[test]
-fn maps_of_other_datacenters_only_get_newer() {
+fn the_map_of_another_datacenter_is_replaced_only_by_a_newer_version() {
     let mut group = Group::new();
     let of = |version| DatacenterMap { datacenter: datacenter(1), version, ..first(2) };
     for (version, known) in [(4, 4), (3, 4), (5, 5)] {
@@ -152,7 +152,7 @@ fn maps_of_other_datacenters_only_get_newer() {
     }
     let own = group.map();
     group.apply(Command::LearnMap(DatacenterMap { version: 99, ..first(1) }));
-    assert_eq!(group.map(), own, "a received map must not replace this datacenter's own");
+    assert_eq!(group.map(), own, "a received map must not replace the map of this datacenter");
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn configured_nodes_are_expected_before_they_register() {
 }
 
 #[test]
-fn a_map_is_sent_as_a_row_with_a_checksum() {
+fn an_encoded_map_round_trips_and_corruption_is_detected() {
     let mut bytes = first(3).encode();
     assert_eq!(DatacenterMap::decode(&bytes).unwrap(), first(3));
     let middle = bytes.len() / 2;

@@ -94,7 +94,7 @@ fn a_boot_counter_that_did_not_rise_is_refused() {
 }
 
 #[test]
-fn a_peer_that_went_back_is_refused_until_it_has_a_new_incarnation() {
+fn a_rolled_back_peer_is_refused_until_it_has_a_new_incarnation() {
     let mut group = Group::new();
     let start = |boot_counter, incarnation, session| {
         let (datacenter, node, session) = (datacenter(1), NodeId(1), RequestId([session; 16]));
@@ -115,7 +115,7 @@ fn a_peer_that_went_back_is_refused_until_it_has_a_new_incarnation() {
 }
 
 #[test]
-fn key_leases_never_overlap_and_end_before_the_keys_do() {
+fn key_leases_never_overlap_and_are_refused_when_keys_run_out() {
     let mut group = Group::new();
     let lease = |count| Command::LeaseKeys { node: NodeId(1), count };
     assert_eq!(group.apply(lease(10)), Response::Keys { first: NeedleKey(1), count: 10 });
@@ -142,7 +142,7 @@ fn volume_ids_carry_the_datacenter_and_are_never_issued_twice() {
 }
 
 #[test]
-fn copies_must_be_as_many_as_the_code_says_and_all_different() {
+fn copies_must_match_the_replica_code_and_be_in_distinct_places() {
     let mut group = Group::new();
     group.apply(register(2, 1, 2));
     assert_eq!(group.refused(create("200", &[], &[1], 5)), Refusal::WrongCopies);
@@ -193,7 +193,7 @@ fn a_volume_is_fenced_by_its_epoch_and_sealed_once() {
 }
 
 #[test]
-fn a_volume_that_was_never_opened_is_given_up_at_its_header() {
+fn abandoning_an_unopened_volume_seals_it_at_the_header_length() {
     let mut group = Group::new();
     let volume = group.volume(create("000", &[], &[], 5)).id;
     for _ in 0..2 {
@@ -243,13 +243,13 @@ fn a_partition_without_a_report_holds_the_watermark_at_zero() {
     };
     assert_eq!(reported(&mut group, 1, of(PartitionId(0), 30)), (0, 0));
     assert_eq!(reported(&mut group, 2, of(PartitionId::CATALOG, 20)), (0, 0));
-    // A partition keeps what its last leader reported, whichever node that was.
+    // The reported progress of a partition is kept, regardless of which node reported it.
     assert_eq!(reported(&mut group, 1, of(PartitionId(1), 10)), (10, 10));
     assert_eq!(reported(&mut group, 2, of(PartitionId(1), 40)), (20, 20));
 }
 
 #[test]
-fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_blocks_nothing() {
+fn a_node_holds_back_the_data_watermark_only_once_it_is_assigned_mirrors() {
     let mut group = Group::new();
     group.apply(register(2, 1, 2));
     group.apply(register(4, 1, 4));
@@ -258,7 +258,7 @@ fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_blocks_not
         group.apply(reports(node, vec![node_report(1, 100, data, 1, None)]));
         group.registry().watermarks[0].data.raw()
     };
-    // Node 4 reports once, holds nothing, and never reports again.
+    // Node 4 has no mirrors. It reports once and never again.
     assert_eq!(data(&mut group, 4, 10), 10);
     assert_eq!(data(&mut group, 1, 20), 20);
     let given = Command::AssignMirrors { volumes: vec![mirror(1), mirror(2)], node: NodeId(2) };
@@ -275,7 +275,7 @@ fn a_node_that_was_given_mirrors_counts_from_zero_and_one_without_any_blocks_not
 }
 
 #[test]
-fn a_moved_mirror_counts_from_the_first_report_that_knows_of_it() {
+fn reports_computed_before_a_mirror_move_do_not_advance_the_data_watermark() {
     let mut group = Group::new();
     for node in [2, 4] {
         group.apply(register(node, 1, node as u8));
@@ -315,7 +315,7 @@ fn a_moved_mirror_counts_from_the_first_report_that_knows_of_it() {
 }
 
 #[test]
-fn mirrors_go_to_registered_nodes_and_are_of_other_datacenters() {
+fn assigning_mirrors_requires_a_registered_node_and_volumes_of_another_datacenter() {
     let mut group = Group::new();
     let assign = |datacenter_id, node, count| Command::AssignMirrors {
         volumes: (1..=count).map(|counter| VolumeId::new(counter, datacenter(datacenter_id)).unwrap()).collect(),
@@ -327,7 +327,7 @@ fn mirrors_go_to_registered_nodes_and_are_of_other_datacenters() {
 }
 
 #[test]
-fn a_drain_outlives_the_next_registration() {
+fn a_node_keeps_draining_after_it_registers_again() {
     let mut group = Group::new();
     let drain = |draining| Command::DrainNode { node: NodeId(1), draining };
     assert!(matches!(group.apply(drain(true)), Response::Node(node) if node.draining));
@@ -340,7 +340,7 @@ fn a_drain_outlives_the_next_registration() {
 }
 
 #[test]
-fn the_registry_version_moves_with_volumes_and_closes_alone() {
+fn the_registry_version_rises_when_a_volume_or_the_closed_timestamp_changes() {
     let mut group = Group::new();
     let mut versions = vec![group.registry().state.registry_version];
     let volume = VolumeId::new(1, datacenter(3)).unwrap();
@@ -370,7 +370,7 @@ fn a_damaged_row_stops_the_group() {
 }
 
 #[test]
-fn a_renewal_gives_up_open_volumes_and_skips_what_may_have_been_issued() {
+fn a_renewal_fences_open_volumes_and_skips_ids_that_may_have_been_issued() {
     let mut group = Group::new();
     let open = group.volume(create("000", &[], &[], 5)).id;
     group.apply(Command::OpenVolume { volume: open });

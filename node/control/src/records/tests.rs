@@ -199,7 +199,8 @@ fn commands() -> Vec<Command> {
     ]
 }
 
-/// These encodings are stored on disk permanently. Changing one needs a new version and a reader for the old one.
+/// These encodings are stored on disk permanently. A change of an encoding requires a new format version, and code that
+/// still reads the old version.
 #[test]
 fn golden_bytes() {
     let hexed: Vec<_> = rows().iter().map(|row| hex(&row.encode())).collect();
@@ -310,7 +311,7 @@ fn rows_and_commands_round_trip() {
 }
 
 #[test]
-fn a_row_under_the_key_of_another_is_refused() {
+fn a_row_stored_under_the_wrong_key_is_refused() {
     let mut kv = MemoryKv::new();
     let (peer, watermark) = (rows()[4].clone(), rows()[3].clone());
     kv.apply([(watermark.key(), Some(peer.encode().into()))].into());

@@ -22,7 +22,7 @@ impl Follower {
         Self { machine: NotingMachine::new(machine, Arc::clone(&changes)), changes, registry: Arc::default() }
     }
 
-    /// Applies a command; one that is refused must write nothing.
+    /// Applies a command. A refused command must write nothing.
     pub(crate) fn apply(&mut self, kv: &mut MemoryKv, command: &Command) -> Result<Response, MachineError> {
         let mut view = Overlay::new(kv);
         let response = self.machine.apply(&mut view, &command.encode())?;
@@ -36,7 +36,7 @@ impl Follower {
 }
 
 #[test]
-fn a_state_that_was_replaced_is_read_as_a_whole() {
+fn the_registry_is_fully_reloaded_after_the_state_was_replaced() {
     let machine = ControlMachine { datacenter: DatacenterId::new(3).unwrap() };
     let (mut follower, mut other) = (Follower::new(machine), Follower::new(machine));
     let (mut kv, mut ahead) = (MemoryKv::new(), MemoryKv::new());

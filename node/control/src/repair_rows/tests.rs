@@ -83,7 +83,7 @@ fn copy(volume: &VolumeRecord, replaces: u32, to: u32) -> CopyRecord {
 }
 
 #[test]
-fn a_copy_takes_its_place_once_and_the_file_before_it_goes_when_it_is_dropped() {
+fn a_finished_copy_replaces_a_replica_and_the_old_file_is_tracked_until_deleted() {
     let mut group = Group::new();
     let volume = group.sealed();
     let id = volume.id;
@@ -103,19 +103,19 @@ fn a_copy_takes_its_place_once_and_the_file_before_it_goes_when_it_is_dropped() 
     let stale = group.apply(Command::BeginCopy(copy(&volume, 2, 1)));
     assert_eq!(stale, Response::Refused(Refusal::StalePlan), "planned on the previous replicas");
     group.apply(Command::DropFiles { node: NodeId(2), volumes: vec![id] });
-    assert_eq!(group.file(2), None, "a holder keeps its file");
+    assert_eq!(group.file(2), None, "a current replica must keep its file");
     group.apply(Command::FilesDropped { node: NodeId(1), volumes: vec![id] });
-    assert_eq!(group.file(1), Some((true, false)), "it was not to be deleted yet");
+    assert_eq!(group.file(1), Some((true, false)), "the file is not marked for deletion yet");
     group.apply(Command::DropFiles { node: NodeId(1), volumes: vec![id] });
     assert_eq!(group.file(1), Some((true, true)));
     let back = group.apply(Command::BeginCopy(CopyRecord { primary: NodeId(3), ..copy(&record, 2, 1) }));
-    assert_eq!(back, Response::Refused(Refusal::StalePlan), "its old file is being deleted");
+    assert_eq!(back, Response::Refused(Refusal::StalePlan), "the old file on node 1 is being deleted");
     group.apply(Command::FilesDropped { node: NodeId(1), volumes: vec![id] });
     assert_eq!(group.file(1), None);
 }
 
 #[test]
-fn a_cancelled_copy_leaves_a_file_to_delete_and_the_replicas_as_they_were() {
+fn cancelling_a_copy_marks_its_file_for_deletion_and_keeps_the_replicas() {
     let mut group = Group::new();
     let volume = group.sealed();
     group.apply(Command::BeginCopy(copy(&volume, 1, 3)));
@@ -124,11 +124,11 @@ fn a_cancelled_copy_leaves_a_file_to_delete_and_the_replicas_as_they_were() {
     }
     assert_eq!((group.file(3), group.registry().copies.len()), (Some((false, true)), 0));
     group.apply(Command::FinishCopy { volume: volume.id, to: NodeId(3) });
-    assert_eq!(group.registry().volume(volume.id), Some(&volume), "the copy finished after it was cancelled");
+    assert_eq!(group.registry().volume(volume.id), Some(&volume), "a cancelled copy must not become a replica");
 }
 
 #[test]
-fn a_lost_node_registers_no_more_and_leaves_no_files_to_delete() {
+fn a_lost_node_cannot_register_again_and_has_no_files_to_delete() {
     let mut group = Group::new();
     let volume = group.sealed();
     group.apply(Command::BeginCopy(copy(&volume, 1, 3)));
@@ -171,7 +171,7 @@ impl Group {
 }
 
 #[test]
-fn a_whole_mirror_that_moves_holds_nothing_back_and_the_old_file_is_kept_until_then() {
+fn moving_a_complete_mirror_keeps_the_old_file_and_does_not_delay_the_data_watermark() {
     let mut group = with_mirrors();
     let moved = |volumes: &[u32], from, to| Command::MoveMirrors {
         volumes: volumes.iter().copied().map(mirror).collect(),
@@ -186,7 +186,7 @@ fn a_whole_mirror_that_moves_holds_nothing_back_and_the_old_file_is_kept_until_t
     assert_eq!((registry.mirrors[&mirror(2)], registry.sealed_mirrors[&mirror(2)]), (NodeId(3), false));
     let files: Vec<_> = registry.replaced_files.iter().map(|file| (file.volume, file.whole)).collect();
     assert_eq!(files, [(mirror(1), false), (mirror(2), true)]);
-    // Node 1 is back: it is assigned the mirror that it still has, and node 3 has a surplus file.
+    // The mirror moves back to node 1, which still has its file. The file on node 3 is now obsolete.
     group.apply(moved(&[2], 3, 1));
     group.apply(Command::CompleteMirrors { node: NodeId(1), volumes: vec![mirror(2)] });
     let registry = group.registry();

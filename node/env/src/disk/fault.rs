@@ -1,8 +1,9 @@
-//! A disk that fails on request, for tests of the layers above it.
+//! A disk with fault injection, for tests of the layers above the disk.
 //!
 //! A planned fault specifies a kind of operation, a suffix of the file's path, and how many matching operations succeed
-//! before one fails. An injected fault has the same effect as a real one: a failed sync or write fails the whole disk,
-//! unless the write only ran out of space. A disk can also be stalled: its syncs then wait until it is resumed.
+//! before one fails. An injected fault has the same effect as a real one: after a failed sync or write, the whole disk
+//! counts as failed. The exception is a write that ran out of space. A disk can also be stalled: its syncs then block
+//! until `resume` is called.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -130,7 +131,7 @@ impl FaultDisk {
         self.plan.planned.lock().len()
     }
 
-    /// Stalls the syncs of files whose path ends in `suffix` until `resume`.
+    /// Stalls the syncs of files whose path ends in `suffix`. These syncs block until `resume` is called.
     pub fn stall(&self, suffix: &str) {
         self.plan.stall.lock().suffix = Some(suffix.to_owned());
     }

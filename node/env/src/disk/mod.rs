@@ -1,4 +1,4 @@
-//! Files of a node behind a trait: positioned reads and writes, syncs, directories.
+//! Traits for a node's file operations: reads and writes at an offset, syncs, and directory operations.
 //!
 //! `RealDisk` is the machine's file system, `OnDemandDisk` bounds how many files of a disk are open, `FaultDisk` adds
 //! chosen errors to any other disk, and `SimulatedDisk` keeps everything in memory and loses unsynced data when its
@@ -42,7 +42,7 @@ impl DiskError {
         Self::Io { act, path: path.to_owned(), source: source.into() }
     }
 
-    /// The file system or the quota is full. Such a write does not fail the disk.
+    /// The file system or the quota is full. This error does not mark the disk as failed.
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::Io { source, .. }
             if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
@@ -53,7 +53,8 @@ impl DiskError {
     }
 }
 
-/// One failure domain of files. Paths may be absolute or relative to the process.
+/// A set of files that form one failure domain. Paths may be absolute or relative to the working directory of the
+/// process.
 pub trait Disk: Send + Sync + Debug + 'static {
     /// Creates a new, empty file; its name is durable after `sync_directory`.
     ///
@@ -100,8 +101,8 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, DiskError>;
 
-    /// Appends up to `size` bytes from `offset` to `buffer`, and returns the number of bytes read. Suited to large
-    /// reads, because the memory does not have to be cleared first.
+    /// Reads up to `size` bytes at `offset` and appends them to `buffer`. Returns the number of bytes read. Suited to
+    /// large reads, because the memory does not have to be cleared first.
     fn append_at(&self, buffer: &mut Vec<u8>, size: usize, offset: u64) -> Result<usize, DiskError> {
         let start = buffer.len();
         buffer.resize(start + size, 0);
@@ -124,16 +125,16 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Truncates, or extends with zeros.
     fn truncate(&self, length: u64) -> Result<(), DiskError>;
 
-    /// Returns the space of a range inside the file to the file system; the range then reads as zeros. The length of
-    /// the file does not change. Returns false, and changes nothing, if the file system does not support holes.
+    /// Frees the disk space of a range inside the file; the range then reads as zeros. The length of the file does not
+    /// change. Returns false, and changes nothing, if the file system does not support holes.
     ///
     /// Only whole blocks of the file system (`HOLE_ALIGNMENT`) free any space.
     fn punch_hole(&self, offset: u64, length: u64) -> Result<bool, DiskError>;
 
     /// Bytes that the file occupies on the disk: fewer than its length after `punch_hole`.
     fn occupied(&self) -> Result<u64, DiskError>;
-    /// Removes a range from the page cache, so that the next read comes from the device. Does nothing for bytes that
-    /// are not written back yet, and where there is no such cache.
+    /// Removes a range from the page cache, so that the next read comes from the device. Bytes that are not written
+    /// back yet stay in the cache. Does nothing if the disk has no page cache.
     fn drop_cached(&self, _offset: u64, _length: u64) {}
 }
 

@@ -1,11 +1,11 @@
-//! Opens files when they are used, and closes idle ones. This is needed because a node can have more volumes than it
-//! may have open files.
+//! Opens files when they are used, and closes idle ones. This is needed because the number of volumes on a node can
+//! exceed the limit on open files.
 //!
-//! `OnDemandDisk` wraps another disk and adds no failure of its own: a file that was closed is opened again by its
+//! `OnDemandDisk` wraps another disk and causes no additional errors. When a closed file is used, it is reopened by its
 //! path.
 //!
 //! Invariants:
-//! - A file with writes that are not synced stays open: a sync through another descriptor might not report their
+//! - A file with unsynced writes stays open, because a sync through another descriptor might not report a write
 //!   failure (failed-sync-is-final).
 //! - Apart from such files and files that are in use, at most `open_max` are open.
 
@@ -33,7 +33,7 @@ struct OpenFiles {
     files: Mutex<Vec<Weak<Shared>>>,
 }
 
-/// A file that may be closed at the moment.
+/// A file whose descriptor is either open or temporarily closed.
 #[derive(Debug)]
 struct OnDemandFile(Arc<Shared>);
 
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn many_files_are_used_with_few_open_and_unsynced_ones_stay_open() {
+    fn idle_files_are_closed_unless_they_have_unsynced_writes() {
         let directory = tempfile::tempdir().unwrap();
         let disk = OnDemandDisk::new(RealDisk::new(), 16);
         let path = |number: usize| directory.path().join(number.to_string());

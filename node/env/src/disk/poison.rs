@@ -1,5 +1,5 @@
-//! Records that a disk has failed (failed-sync-is-final). The failure must be remembered, because on every common file
-//! system the sync after a failed one succeeds although the bytes are lost.
+//! Records that a disk has failed (failed-sync-is-final). The failure must be remembered: after a failed sync, every
+//! common file system reports success for the next sync, although the bytes are lost.
 
 use std::path::Path;
 use std::sync::OnceLock;

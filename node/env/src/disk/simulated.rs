@@ -1,4 +1,4 @@
-//! A disk in memory whose power can be cut.
+//! An in-memory disk that can simulate a power cut.
 //!
 //! Every file has two images: the one that readers see, and the one on the device. A sync copies the first to the
 //! second. When the power is cut:
@@ -48,7 +48,7 @@ enum NameChange {
 struct Device {
     life: u64,
     powered: bool,
-    /// Writes and syncs until the power is cut, if that is planned.
+    /// The number of writes and syncs that remain before a planned power cut; `None` if no cut is planned.
     operations_left: Option<u64>,
     inode_next: Inode,
     files: BTreeMap<Inode, Content>,
@@ -57,7 +57,7 @@ struct Device {
     unsynced: Vec<NameChange>,
 }
 
-/// A disk in memory that loses unsynced data when its power is cut. Clones of the `Arc` are one device.
+/// A disk in memory that loses unsynced data when its power is cut. All clones of the `Arc` share one device.
 #[derive(Debug)]
 pub struct SimulatedDisk {
     device: Arc<Mutex<Device>>,
@@ -68,8 +68,8 @@ impl SimulatedDisk {
         Arc::new(Self { device: Arc::new(Mutex::new(Device { powered: true, ..Device::default() })) })
     }
 
-    /// Lets `operations` writes or syncs succeed, and cuts the power during the next one, which returns an error. If
-    /// that operation is a sync, its data stays unsynced.
+    /// Lets `operations` writes or syncs succeed, and cuts the power during the next operation. The interrupted
+    /// operation returns an error. If it is a sync, its data stays unsynced.
     pub fn cut_power_after(&self, operations: u64) {
         self.device.lock().operations_left = Some(operations);
     }
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_planned_power_cut_fails_its_operation() {
+    fn an_operation_interrupted_by_a_planned_power_cut_fails() {
         let disk = SimulatedDisk::new();
         let file = disk.create(Path::new("/d/file")).unwrap();
         disk.cut_power_after(1);

@@ -1,9 +1,9 @@
 //! Buffers random writes to a large file in small pages. The pages use the memory that was reserved for whole parts.
 //!
-//! Initially, a file reserves memory for a whole part when it first writes to that part, because most files are written
-//! from the start to the end. A program that writes in random places would exhaust the process's memory budget after a
-//! few writes. Each time, the file would have to be committed to the store to free memory. To avoid this, the file
-//! keeps its reservations, and uses them for small pages:
+//! Initially, the first write to a part of a file reserves memory for the whole part, because most files are written
+//! sequentially. A program that writes in random places would exhaust the process's memory budget after a few writes.
+//! Each time, the file would have to be committed to the store to free memory. To avoid this, the file keeps its
+//! reservations, and uses them for small pages:
 //!
 //! ```text
 //!   reservations   ████████ ████████ ████████ ████████      of one part each
@@ -20,10 +20,10 @@ use super::Part;
 use crate::extents::Extents;
 use crate::write_buffer::Reservation;
 
-/// Minimum number of buffered parts for a switch to pages. A commit needs some of the reserved memory to assemble
-/// parts, so with fewer parts too little would remain for pages.
+/// Minimum number of buffered parts for a switch to pages. A commit uses some of the reserved memory to assemble parts.
+/// With fewer reservations than this, too little memory would remain for pages.
 const PARTS_MIN: usize = 4;
-/// One in this many reservations is kept for parts being assembled.
+/// The fraction `1 / SENDING_SHARE` of the reservations is kept for assembling parts.
 const SENDING_SHARE: usize = 8;
 const PAGES_IN_PART: u64 = 512;
 
@@ -93,7 +93,7 @@ impl ScatteredWrites {
         self.written.insert(offset..at);
     }
 
-    /// Copies the written bytes of `range` into `bytes`, which begins at the start of `range`.
+    /// Copies the written bytes of `range` into `bytes`. `bytes[0]` corresponds to the file offset `range.start`.
     pub fn copy_to(&self, range: &Range<u64>, bytes: &mut [u8]) {
         for written in self.written.within(range.clone()) {
             let mut at = written.start;

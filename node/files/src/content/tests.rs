@@ -38,7 +38,8 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// Any order of operations, with a budget of one to nine parts, gives the bytes that a local file would have.
+    /// After any sequence of operations, the file has the same bytes as a local file would. The budget is one to nine
+    /// parts.
     #[test]
     fn a_file_has_what_was_written(steps in proptest::collection::vec(step(), 1..50), parts in 1u64..10) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -85,7 +86,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_part_that_is_sent_while_the_file_is_emptied_releases_its_memory() {
+async fn truncating_a_file_during_the_upload_of_a_part_releases_the_memory() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(PART));
     let file = FileContent::new(store.config(PART, &buffer), "k".to_owned(), attributes());
     file.write(0, &[1; PART as usize]).await.unwrap();
@@ -93,8 +94,8 @@ async fn a_part_that_is_sent_while_the_file_is_emptied_releases_its_memory() {
     assert_eq!((buffer.used_bytes(), store.uploads()), (0, 0));
 }
 
-/// Small writes are buffered as pages, which are smaller than parts, so many of them fit into a budget of eight parts.
-/// If each write occupied a whole part, every eighth write would force a commit.
+/// Small writes are buffered as pages. Pages are smaller than parts, so many small writes fit into a budget of eight
+/// parts. If each write occupied a whole part, every eighth write would force a commit.
 #[tokio::test]
 async fn writes_in_many_places_are_stored_together() {
     const PARTS: u64 = 64;
@@ -116,7 +117,7 @@ async fn writes_in_many_places_are_stored_together() {
 
 /// Six writers with a budget of two parts, while the store accepts no bytes for a while.
 #[tokio::test(start_paused = true)]
-async fn writers_wait_while_uploads_fail_and_the_budget_is_whole_afterwards() {
+async fn writers_wait_while_uploads_fail_and_release_the_budget_afterwards() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(2 * PART));
     store.is_full.store(true, Ordering::Relaxed);
     let writers: Vec<_> = (0..6)
@@ -192,7 +193,7 @@ async fn an_idle_file_gives_its_memory_to_a_writer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cancelled_commit_is_an_error_and_no_gap_in_the_file() {
+async fn a_cancelled_commit_fails_the_file_instead_of_leaving_a_gap() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(4 * PART));
     let file = FileContent::new(store.config(PART, &buffer), "k".to_owned(), attributes());
     file.write(0, &[1; 20]).await.unwrap();
@@ -206,7 +207,7 @@ async fn a_cancelled_commit_is_an_error_and_no_gap_in_the_file() {
 }
 
 #[tokio::test]
-async fn a_full_store_ends_a_writer_before_the_end_of_its_file() {
+async fn an_exceeded_quota_fails_a_write_before_the_file_is_committed() {
     let (store, buffer) = (Arc::new(Store::default()), WriteBuffer::new(4 * PART));
     let file = FileContent::new(store.config(PART, &buffer), "k".to_owned(), attributes());
     file.write(0, &[1; 16]).await.unwrap();

@@ -36,7 +36,7 @@ async fn keys_are_files_in_directories() {
 }
 
 #[tokio::test]
-async fn directories_stay_when_their_last_file_goes() {
+async fn a_directory_remains_after_its_last_file_is_removed() {
     let store = Arc::new(Store::default());
     let all = tree(&store, "");
     all.make_file("a/b/c", &file(), Bytes::new()).await.unwrap();
@@ -68,7 +68,7 @@ async fn renames_follow_posix() {
 }
 
 #[tokio::test]
-async fn an_interrupted_rename_of_a_directory_is_continued_by_the_same_rename() {
+async fn repeating_an_interrupted_directory_rename_completes_it() {
     let store = Arc::new(Store::default());
     let all = tree(&store, "");
     for path in ["old/a", "new/b"] {

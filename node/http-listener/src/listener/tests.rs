@@ -28,7 +28,7 @@ struct Server {
 }
 
 impl Server {
-    /// Responds to each request with what it knows about the peer.
+    /// Starts a server that responds to each request with the TLS version, the HTTP version and the host.
     async fn start(limits: ListenerLimits, tls: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let (certificate, key) = (directory.path().join("cert.pem"), directory.path().join("key.pem"));
@@ -180,7 +180,8 @@ async fn silent_connections_block_neither_handshakes_nor_shutdown() {
     until(&server.counts.connections, 20).await;
     assert!(exchange(server.connect_tls(&rustls::version::TLS13, &[]).await).await.contains("TLSv1.3"));
     assert_eq!(server.counts.handshakes_refused.load(Ordering::Relaxed), 0);
-    // A new client also connects when all slots are held by clients that sent their hello: the oldest is closed.
+    // Clients that have sent their hello now hold all handshake slots. A new client can still connect, because the
+    // server closes the oldest handshake.
     let (mut oldest, mut second) = (says_hello(&server).await, says_hello(&server).await);
     assert!(exchange(server.connect_tls(&rustls::version::TLS12, &[]).await).await.contains("TLSv1.2"));
     let ended = tokio::time::timeout(SOON, oldest.read_to_end(&mut Vec::new())).await;

@@ -1,4 +1,5 @@
-//! Imports against a source and a datacenter in memory, with failures and restarts at any moment.
+//! Tests of the import job. The source and the datacenter are simulated in memory, and failures and restarts can occur
+//! at any moment.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use proptest::prelude::{any, prop_assert, prop_assert_eq, proptest};
 
 use super::*;
 
-/// Keys of one page.
+/// The number of source keys in one page.
 const PAGE: usize = 3;
 /// An import must end within this many effects.
 const EFFECTS_MAX: usize = 5_000;
@@ -91,7 +92,7 @@ impl World {
     }
 
     /// Runs a `Job` until it ends or `is_enough` returns true. If failures are enabled, the job is also restarted at
-    /// random. Returns false after `EFFECTS_MAX` effects.
+    /// random. Returns false if the job is still running after `EFFECTS_MAX` effects.
     fn run(&mut self, is_enough: impl Fn(&World, &ImportProgress) -> bool) -> bool {
         let mut job = Job::new(self.saved.clone());
         let mut effects = job.step(self.now_ms, self.link.as_ref(), Event::Woke);
@@ -189,7 +190,7 @@ fn a_paused_import_does_nothing_until_it_is_resumed() {
 }
 
 #[test]
-fn a_source_that_shows_nothing_is_not_believed() {
+fn an_empty_source_removes_no_objects_until_the_deletes_are_accepted() {
     let mut world = World::new(8);
     assert!(world.run(|_, progress| progress.passes == 1));
     world.source.clear();
@@ -202,7 +203,7 @@ fn a_source_that_shows_nothing_is_not_believed() {
 }
 
 #[test]
-fn a_source_that_lost_a_part_does_not_empty_the_bucket_in_several_passes() {
+fn repeated_passes_remove_at_most_a_tenth_of_the_bucket_when_the_source_loses_keys() {
     let mut world = World::new(300);
     assert!(world.run(|world, _| world.saved.passes == 1));
     let lost: Vec<String> = world.source.keys().skip(100).cloned().collect();
@@ -218,7 +219,7 @@ fn a_source_that_lost_a_part_does_not_empty_the_bucket_in_several_passes() {
 }
 
 #[test]
-fn a_wanted_pass_begins_without_a_pause() {
+fn a_requested_pass_begins_without_the_usual_pause() {
     let mut world = World::new(2);
     assert!(world.run(|_, progress| progress.passes == 1));
     let before_ms = world.now_ms;
@@ -237,7 +238,7 @@ proptest! {
         for number in 0..changes {
             world.source.insert(format!("k{:02}", number * 5), version(1_000 + number as u64));
         }
-        // Clients write here. The import does not change their objects.
+        // A client writes an object to the local bucket. The import must not change that object.
         let (version, etag) = (VersionId::Null, Some("own".to_owned()));
         let written = HereVersion { version, modified_ms: 5_000, etag, size: 1, is_imported: false, id: None };
         world.here.insert("k00".to_owned(), written.clone());

@@ -10,8 +10,8 @@ fn source(id: &str, modified_ms: u64, etag: Option<&str>) -> SourceVersion {
     SourceVersion { id, modified_ms, etag: etag.map(str::to_owned), size: 10 }
 }
 
-/// Pads a version id to the length that other stores use. The import preserves such an id, but would not preserve a
-/// short one.
+/// Pads a version id to the length that other stores use. The import preserves an id of this length, but not a short
+/// id.
 fn long(id: &str) -> String {
     format!("{id:.>32}")
 }
@@ -53,7 +53,7 @@ fn perform(here: &mut Vec<HereVersion>, steps: &[Step]) {
 }
 
 #[test]
-fn versions_of_one_moment_keep_their_order() {
+fn versions_with_the_same_time_keep_their_order() {
     let versions =
         [source("d", 9, None), source("c", 5, Some("3")), source("b", 5, Some("2")), source("null", 5, None)];
     let slots = slots(&versions, &[]);
@@ -64,7 +64,7 @@ fn versions_of_one_moment_keep_their_order() {
 }
 
 #[test]
-fn a_new_version_is_the_newest_after_older_ones_of_its_time_were_removed() {
+fn a_new_version_sorts_first_even_if_an_older_version_with_the_same_time_was_removed() {
     let mut here = Vec::new();
     let all = [source("c", 5, Some("3")), source("b", 5, Some("2")), source("a", 5, Some("1"))];
     let steps = reconcile(&all[1..], &here, false);
@@ -99,7 +99,7 @@ fn seaweedfs_lists_large_objects_with_another_etag() {
 }
 
 #[test]
-fn what_clients_do_here_is_written_back_once() {
+fn local_writes_and_deletes_are_written_back_to_the_source_once() {
     let there = [source("null", 5, Some("a"))];
     let write_back = |is_newer| [Step::WriteBack { size: 7, is_newer }];
     assert_eq!(reconcile(&there, &[written(7, Some("c"))], true), write_back(true));
@@ -116,9 +116,10 @@ fn what_clients_do_here_is_written_back_once() {
     assert!(matches!(&steps[..], [Step::Import { source, .. }] if *source == markers[1]), "{steps:?}");
 }
 
-/// If the source is a Meridian cluster, its version ids can't be kept. Versions are then identified by content.
+/// If the source is a Meridian cluster, the import can't preserve the source's version ids. Versions are then
+/// identified by content.
 #[test]
-fn the_newest_version_of_a_second_stays_when_the_oldest_is_removed() {
+fn removing_the_older_of_two_versions_with_the_same_time_keeps_the_newer() {
     let version = |id: &str, etag| SourceVersion { id: Some(id.to_owned()), ..source("", 5, Some(etag)) };
     let all = [version("2", "b"), version("1", "a")];
     let mut here = Vec::new();
@@ -151,7 +152,7 @@ fn any_source() -> impl Strategy<Value = Vec<SourceVersion>> {
 
 proptest! {
     #[test]
-    fn after_its_steps_a_key_has_what_its_source_has(
+    fn local_versions_match_the_source_after_the_steps_are_applied(
         all in any_source(), some in any::<[bool; 6]>(), new in 0usize..6
     ) {
         let mut here = Vec::new();

@@ -1,15 +1,17 @@
-//! Merges the rows of another datacenter into this one (absence-is-merged). A datacenter needs such a full copy if it
-//! is new, has lost its disks, or was disconnected for so long that the log entries that it needs have been removed.
+//! Merges the rows of another datacenter into the local rows (absence-is-merged). A datacenter needs such a full copy
+//! if it is new or has lost its disks. It also needs a full copy after a long disconnection, if the log entries that it
+//! missed have been removed.
 //!
 //! Each row is merged with the local row, as if its log entry had arrived. An empty partition therefore receives all
 //! rows, and a partition that accepted writes while it was disconnected keeps those writes. Merging a row twice is
-//! harmless. The replication cursors move only after all rows are merged, to the log positions that these rows cover.
-//! Log replication continues from there.
+//! harmless. The replication cursors do not move until all rows are merged. Then they move to the log positions that
+//! these rows cover. Log replication continues from there.
 //!
 //! Invariants:
 //! - A part (one batch of copied rows) is merged completely or not at all, and only after the previous part.
 //! - A cursor never moves back.
-//! - The stored log of a datacenter has no gap. Before its cursor jumps forward, its older entries are removed.
+//! - The stored log of a datacenter has no gap. Before the cursor of a log jumps forward, the stored entries of that
+//!   log are removed.
 
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
@@ -62,7 +64,7 @@ enum Copied {
         row: RenameRow,
     },
     Bucket(Box<StoredBucket>),
-    /// Maps the id of a bucket to its name. Deleted buckets keep this row, even if their name is used again.
+    /// Maps the id of a bucket to its name. The row stays after the bucket is deleted, even if the name is used again.
     BucketName(Bytes),
     User(Box<UserRow>),
     Group(Box<GroupRow>),
@@ -98,15 +100,16 @@ impl<P: Plant> Apply<'_, '_, P> {
     ) -> Result<Response, MachineError> {
         let known = copy_row(self.view)?;
         let row = match known {
-            // An unfinished copy continues if the new command gives the same reason. If the partition is incomplete (it
-            // serves no requests, because rows may be missing), the copy continues whatever the reason is.
+            // An unfinished copy continues if the new command gives the same reason. It also continues, with any
+            // reason, if the partition is incomplete. An incomplete partition may be missing rows, and serves no
+            // requests.
             Some(row) if !again && !row.is_done() && (row.reason == reason || row.is_incomplete()) => row,
             Some(row) if row.began >= began => row,
             _ => {
                 let row = CopyRow::new(reason, began);
                 if row.is_incomplete() && self.state.next == Sequence::ZERO.next() {
-                    // Reset the closed timestamp. This datacenter may have closed a timestamp since it restarted, and
-                    // the entries of its own log that it is about to restore may be older than that.
+                    // Reset the closed timestamp. This datacenter is about to restore the entries of its own log. These
+                    // entries may be older than a timestamp that it has closed since it restarted.
                     self.state.closed = Timestamp::ZERO;
                 }
                 self.view.put(keys::COPY.to_vec(), row.to_record());
@@ -186,8 +189,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// Moves the head of this datacenter's own log to the last entry that other datacenters have. This is needed after
-    /// its disks were lost. Nothing was written to the log since the loss, because an incomplete partition refuses
-    /// writes.
+    /// this datacenter has lost its disks. Nothing was written to the log since the loss, because an incomplete
+    /// partition refuses writes.
     fn take_head(&mut self, log: &CopiedLog) -> Result<bool, MachineError> {
         let Cursor { position, applied_through } = log.cursor;
         if position.sequence < self.state.next {
@@ -278,7 +281,7 @@ impl<P: Plant> Apply<'_, '_, P> {
 
     fn merge_copied(&mut self, copied: Copied) -> Result<(), MachineError> {
         // Raise the greatest known timestamp to the row's own stamp too. The positions of the source's logs are not
-        // enough: if the source is itself merging a copy, it has rows that none of its logs contains yet.
+        // enough: the source may itself be merging a copy, and then it has rows that are not in its logs yet.
         self.state.greatest = self.state.greatest.max(copied.stamped());
         match copied {
             Copied::Version { bucket, key, row } => {
@@ -295,9 +298,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Copied::Superseded { place, superseding, row } => {
                 // The row is a superseded version that waits to be reclaimed. Skip it if the superseding write is
-                // stamped at or below the local stable-data time, up to which all datacenters have every write and its
-                // bytes. In that case this datacenter has already reclaimed the version, or has it in its own reclaim
-                // queue.
+                // stamped at or below the local stable-data time. All datacenters have every write up to that time,
+                // including the bytes. So the version is already in the local reclaim queue, or was already reclaimed
+                // here.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
                 if is_due && self.view.get(&place)?.is_none() {
                     self.view.put(place.to_vec(), row);

@@ -106,8 +106,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::Frozen);
         }
         let outcome = match operation {
-            // A bucket of this name may have been created and deleted since the attempt began. The new bucket would
-            // then get another id than the one that was frozen, so refuse to create it.
+            // A bucket of this name may have been created and deleted since the attempt began. The id of the new bucket
+            // would then differ from the frozen id, so refuse to create the bucket.
             Operation::CreateBucket { name, .. } if self.next_bucket_id(&name)? != bucket => Outcome::Frozen,
             Operation::CreateBucket { name, settings, owner } => self.create_bucket(stamp, name, settings, owner)?,
             Operation::DeleteBucket { name, bucket: of } if of == bucket => self.delete_bucket(stamp, &name, bucket)?,
@@ -156,9 +156,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         self.view.put(keys::bucket_name(row.id, &row.name), Vec::new());
         if incoming.row.id != row.id {
-            // The incoming row belongs to an earlier bucket of this name, which may never have been the current row
-            // here. Record the id of that earlier bucket too, so that it is known to be deleted and its write freezes
-            // are recognized as permanent.
+            // The incoming row belongs to an earlier bucket of this name. This datacenter may never have stored a row
+            // for that bucket, so record its id too. The earlier bucket is then known to be deleted, and its write
+            // freezes are recognized as permanent.
             self.view.put(keys::bucket_name(incoming.row.id, &row.name), Vec::new());
         }
         self.view.put(keys::bucket(&row.name), outcome.merged.to_record());

@@ -1,13 +1,15 @@
-//! Replaces rows that a comparison with another datacenter has found wrong or damaged.
+//! Applies corrections. A correction replaces a row that was found to be wrong or damaged during a comparison with
+//! another datacenter.
 //!
-//! A correction is merged like a log entry, with two exceptions. It replaces a stored row that has the same stamp: the
-//! correction and that row describe the same write, so they must be equal. It also overwrites a row that can't be
-//! decoded.
+//! A correction is merged like a log entry, with two exceptions. First, it replaces a stored row that has the same
+//! stamp. The correction and that row describe the same write, so they must be equal. Second, a correction overwrites a
+//! row that can't be decoded.
 //!
 //! Invariants:
-//! - A newer row is never replaced by an older one. A damaged newer row is rebuilt if a log still has its write.
-//! - A missing row is restored only if it is certain that it was not deleted after the comparison. Such a delete leaves
-//!   no trace once its tombstone is removed.
+//! - A newer row is never replaced by an older one. If the newer row is damaged, it is rebuilt from the log entry that
+//!   wrote it, provided that the entry is still retained.
+//! - A missing row is not restored if it may have been deleted after the comparison. Such a delete leaves no trace once
+//!   its tombstone is removed.
 //! - On a replica whose row is right, a correction changes nothing.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Sound, Timestamp};
@@ -71,14 +73,14 @@ impl<P: Plant> Apply<'_, '_, P> {
             // The bucket's usage already counts the damaged row, so it is not updated here.
             Stored::Damaged => {
                 // The damaged row may be newer than the row of the other datacenter. In that case a log still has the
-                // entry that wrote it, so rebuild the row from that entry. If the log can't be read, the correction is
-                // still better than the damaged row.
+                // entry that wrote the damaged row, so rebuild the row from that entry. If the log can't be read, the
+                // correction is still better than the damaged row.
                 let newest = newest_kept(self.view, self.datacenter(), (bucket, key), &right);
                 right = newest.ok().flatten().unwrap_or(right);
                 may_leave_tombstone = right.kind == VersionKind::Tombstone;
                 // The damaged row may already be counted as a tombstone, but count it again to be safe. Writes look for
-                // tombstones only while the count is above zero. A count that is too high therefore costs a look-up,
-                // but one that is too low can make a write miss a tombstone.
+                // tombstones only while the count is above zero. A count that is too high therefore costs only a
+                // look-up, but a count that is too low can make a write miss a tombstone.
                 self.state.tombstones += u64::from(may_leave_tombstone);
                 self.view.delete(place.to_vec());
                 self.view.delete(keys::tombstone(place));
@@ -94,9 +96,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 self.write_version(place.to_vec(), &right, Some(&known))?;
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) => {
-                // The stamps differ, so one datacenter has missed a write. A row's cursors show which log entries its
-                // writer had applied. Advance the cursors of the correct row so that they include the entry of the
-                // local row. The merge then does not treat the two writes as concurrent, and records no conflict.
+                // The stamps differ, so one datacenter has missed a write. A row's cursors show which log entries the
+                // writing datacenter had applied. Advance the cursors of the correction so that they include the log
+                // entry that wrote the local row. The merge then does not treat the two writes as concurrent, and
+                // records no conflict.
                 right.cursors.advance(known.stamp.datacenter, known.origin);
                 self.place_whole(bucket, key, right, Some(*known))?;
             }

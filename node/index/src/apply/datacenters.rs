@@ -1,9 +1,10 @@
 //! Changes the rows of datacenters in the catalog.
 //!
-//! The administrative commands decide when a datacenter joins, leaves or is forgotten. This module refuses only changes
-//! that are invalid regardless of the order of those commands.
+//! The administrative commands decide when a datacenter joins, leaves or is forgotten. This module does not check the
+//! order of those commands. It refuses only changes that would be invalid in any order.
 //!
-//! Invariant: a change names the stamp of the row that it replaces. It is refused if the row has changed since.
+//! Invariant: a change includes the stamp of the row that is to be replaced. The change is refused if the stored row
+//! has a different stamp.
 
 use meridian_types::{Plant, Stamp};
 
@@ -57,7 +58,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         })
     }
 
-    /// Merges the row of a datacenter, local or remote.
+    /// Merges `incoming` with the stored row of the same datacenter. This is used for both local and replicated
+    /// changes.
     pub(super) fn place_datacenter(&mut self, incoming: &DatacenterRow) -> Result<(), MachineError> {
         let existing = queries::datacenter(self.view, incoming.id)?;
         let merged = merge_datacenter(existing.as_ref(), incoming);

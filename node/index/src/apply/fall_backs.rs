@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - A fall-back names the stamp of the lost version. It has no effect if that version has been replaced since.
-//! - In every datacenter, the write set that restores a version also removes it from the reclaim queue.
+//! - In every datacenter, the write set that restores a version also removes that version from the reclaim queue.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
@@ -18,7 +18,7 @@ use crate::reclaim::{ReclaimName, Superseded};
 use crate::rows::{ObjectVersion, ReclaimRow, VersionId, VersionKind};
 
 impl Operation {
-    /// Replaces a lost version by the one that its key falls back to.
+    /// Replaces a lost version with the newest complete version of the same key.
     pub fn fall_back(lost: &LostVersion) -> Self {
         Self::FallBack {
             bucket: lost.bucket,
@@ -30,8 +30,8 @@ impl Operation {
     }
 
     /// Undoes the rename of an object. This is needed when the renaming datacenter was lost, and the other datacenters
-    /// have received the removal of the old name but not the new name. Changes nothing if the old name was written
-    /// since.
+    /// have received the removal of the old name but not the new name. Changes nothing if the old name has been written
+    /// again since the rename.
     pub fn restore_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
         let lost = end_of_loan(version);
         let to = ReclaimName { superseding: lost, bucket, key: key.clone(), superseded: Superseded::Version(version) };
@@ -40,8 +40,8 @@ impl Operation {
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Replaces or deletes a lost version. `lost` is the stamp of that version. `to` names the row of the reclaim queue
-    /// that is restored in its place.
+    /// Replaces or deletes a lost version. `lost` is the stamp of that version. `to` names the row in the reclaim queue
+    /// that holds the version to restore.
     pub(super) fn fall_back(
         &mut self,
         stamp: Stamp,
@@ -49,8 +49,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         (version, lost): (VersionId, Stamp),
         to: Option<ReclaimName>,
     ) -> Result<Outcome, MachineError> {
-        // Ignore the bucket's home datacenter, because it may be the lost one. If only the home could apply a
-        // fall-back, the keys could never be repaired.
+        // Ignore the bucket's home datacenter, because the home may be the lost datacenter. If only the home could
+        // apply a fall-back, the keys could never be repaired.
         match self.refusal(bucket)? {
             None | Some(Outcome::HomeElsewhere { .. }) => {}
             Some(refusal) => return Ok(refusal),
@@ -87,8 +87,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(outcome)
     }
 
-    /// Merges a complete row from a log entry. If the row is a fall-back, its bytes are in use again, so the version
-    /// that it restores is removed from the reclaim queue.
+    /// Merges a complete row from a log entry. If the row is a fall-back, it restores an earlier version. That version
+    /// is removed from the reclaim queue, because its bytes are in use again.
     pub(super) fn place_whole(
         &mut self,
         bucket: BucketId,

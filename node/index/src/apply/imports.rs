@@ -2,9 +2,10 @@
 //!
 //! Invariants (import-yields):
 //! - An import stores a version only in a row that clients have neither written nor deleted.
-//! - A version that a client removes during the import leaves a tombstone that is kept even after every member has it.
-//!   So a later pass of the import does not restore the version.
-//! - A removal by the import itself loses against every client write, even an older one that arrives later.
+//! - If a client removes a version during the import, the tombstone is kept even after every datacenter has received
+//!   it. So a later pass of the import does not restore the version.
+//! - A removal by the import itself loses against every client write, even against an older write that arrives after
+//!   the removal.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
@@ -18,8 +19,8 @@ use crate::queries;
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Stores an imported version. The outcome is `PreconditionFailed` if its row must stay as it is: the version
-    /// already exists, or a client has changed it.
+    /// Stores an imported version. The outcome is `PreconditionFailed` if the version already exists, or if a client
+    /// has changed its row. The row then stays unchanged.
     pub(super) fn import(
         &mut self,
         stamp: Stamp,
@@ -55,9 +56,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !row_meets(&existing, condition) {
             return Ok(Outcome::PreconditionFailed);
         }
-        // The import must not restore the version, so the tombstone has to be kept even after every member has it. Only
-        // tombstones that have an `Original` are kept that long. A version that a client wrote here has none, so its
-        // tombstone gets an empty one.
+        // The import must not restore the version, so the tombstone has to be kept even after every datacenter has
+        // received it. Only tombstones that have an `Original` are kept that long. A version that a client wrote here
+        // has no `Original`, so its tombstone gets an empty `Original`.
         let original = existing.original.clone().unwrap_or_default();
         let attributes = existing.body().map(|body| body.attributes_now());
         let now_unix_ms = stamp.timestamp.unix_ms();
@@ -77,8 +78,8 @@ impl<P: Plant> Apply<'_, '_, P> {
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Removes an imported version that its source no longer has, or a delete marker that only the import needed. The
-    /// outcome is `PreconditionFailed` if a client has changed the row.
+    /// Removes an imported version that no longer exists at the source. Also removes a delete marker that was needed
+    /// only during the import. The outcome is `PreconditionFailed` if a client has changed the row.
     pub(super) fn withdraw(
         &mut self,
         stamp: Stamp,
@@ -119,7 +120,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::PreconditionFailed);
         }
         // The tombstone is built like the row that replaces a lost version: its stamp is directly above the marker's.
-        // So a write that is newer than the marker but has not arrived yet still wins.
+        // So a write that is newer than the marker also wins over the tombstone, even if that write has not arrived
+        // yet.
         let row = replacement(&existing, None);
         let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
         self.append_log(stamp, mutation.encode());
@@ -128,7 +130,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 }
 
-/// The `VersionMode` that makes a mutation write the row of this version.
+/// The `VersionMode` that a mutation needs in order to write the row of `version`.
 fn mode_of(version: VersionId) -> VersionMode {
     match version {
         VersionId::Null => VersionMode::Null,
@@ -138,8 +140,8 @@ fn mode_of(version: VersionId) -> VersionMode {
 
 /// Whether an import may overwrite a row. The row must have been written by the import. An imported version with an id
 /// is not overwritten, because it never changes at the source. A null version is overwritten if it has changed at the
-/// source and has no annotations here. A tombstone that the import wrote is overwritten, because the version may
-/// reappear at the source.
+/// source and has not been changed here (it has no annotations). A tombstone that the import wrote is overwritten,
+/// because the version may reappear at the source.
 fn may_replace(existing: &ObjectVersion, new: &New) -> bool {
     if !existing.is_imported() || existing.kind == VersionKind::Tombstone {
         return existing.is_imported();

@@ -3,8 +3,9 @@
 //!
 //! Invariants:
 //! - The outcome of an applied proposal is remembered in the same write set as its changes (retry-under-request-id).
-//! - A proposal that is refused before it is applied changes nothing, and its outcome is not remembered. These outcomes
-//!   are `Restamp`, `Incomplete`, and `Misdirected` for a wrong datacenter or raft group.
+//! - A proposal that is refused before it is applied changes nothing, and its outcome is not remembered. Such a
+//!   proposal has the outcome `Restamp`, `Incomplete` or, if it was sent to the wrong datacenter or raft group,
+//!   `Misdirected`.
 
 use meridian_types::{Plant, Planted, RequestId, UploadId};
 use serde::{Deserialize, Serialize};
@@ -56,8 +57,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         // stamps-only-rise: a stamp can be too low for three reasons. Proposals may commit in a different order than
         // they were stamped, a new leader's clock may be slow, and a newer remote row may have been merged since the
-        // proposal was stamped. Operations on uploads are checked too, although most write no log entry, because their
-        // stamps order the reclaim queue.
+        // proposal was stamped. Most operations on uploads write no log entry. Their stamps are still checked, because
+        // these stamps determine the order of the reclaim queue.
         let is_late = stamp.timestamp <= self.state.greatest;
         if is_late && !self.plant.has(Planted::StampOrderNotChecked) {
             return Ok(Outcome::Restamp { above: self.state.greatest });
@@ -152,8 +153,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// Remembers the outcome of a completed upload. A repeated Complete gets this outcome, whatever has happened to the
-    /// key since (upload-has-one-datacenter).
+    /// Remembers the outcome of a completed upload. A repeated CompleteMultipartUpload gets this outcome, even if the
+    /// object has changed in the meantime (upload-has-one-datacenter).
     pub(super) fn remember_completion(&mut self, upload: UploadId, outcome: &Outcome) -> Result<(), MachineError> {
         let slot = ring_slot(self.state.completions, UPLOADS_REMEMBERED_MAX);
         if self.state.completions >= UPLOADS_REMEMBERED_MAX

@@ -1,11 +1,11 @@
-//! Removes log entries before every member has applied them. The tombstones that these entries wrote are tracked
-//! separately until every member has them.
+//! Removes log entries early, although some member has not applied them yet. If such an entry wrote a tombstone, the
+//! tombstone is tracked separately until every member has it.
 //!
 //! A tombstone is released (deleted) once every member has it. The module `stable` finds such tombstones with a pass
-//! over the logs. That pass would miss a tombstone whose entry was removed early, or that arrived in a copy of the
-//! partition and so has no entry here. So these tombstones get a marker row, and the pass also processes the markers. A
-//! member that still needed the removed entries must copy the partition instead. Because the tombstones were kept, the
-//! copy contains every tombstone that this member has not applied (trim-the-released).
+//! over the logs. That pass would miss a tombstone without a log entry. There are two such cases: the entry was removed
+//! early, or the tombstone arrived in a copy of the partition. So these tombstones get a marker row, and the pass also
+//! processes the markers. A member that still needed the removed entries must copy the partition instead. Because the
+//! tombstones were kept, the copy contains every tombstone that this member has not applied (trim-the-released).
 //!
 //! Invariants: if an entry is removed before it is released, the same write set marks its tombstone; a command removes
 //! a bounded number of entries.
@@ -82,8 +82,9 @@ impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn save_tombstone(&mut self, stamp: Stamp, object_row: &[u8]) -> Result<(), MachineError> {
         let found = queries::place_and_version(self.view, object_row.to_vec())?;
         let is_there = found.is_some_and(|(_, row)| row.stamp == stamp && row.kind == VersionKind::Tombstone);
-        // The tombstone of a lost version has the timestamp of the lost write, which is older than the tombstone's log
-        // entry. So its stamp does not show whether every member has it. It gets no marker, and is kept.
+        // A tombstone can replace a version that was lost with a datacenter. Such a tombstone has the timestamp of the
+        // lost write, although it was logged later. So the timestamp does not show whether every member has the
+        // tombstone. The tombstone therefore gets no marker, and is kept.
         let is_dated = stamp.datacenter.get() != FALL_BACK_DATACENTER;
         if is_there && is_dated && !self.plant.has(Planted::CutTombstonesForgotten) {
             self.view.put(keys::due_tombstone(stamp, object_row), Vec::new());

@@ -3,8 +3,8 @@
 //! removal of the old name.
 //!
 //! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
-//! tombstone that is stamped directly above the moved version, so that every later write of that key wins against the
-//! tombstone, in each datacenter.
+//! tombstone whose stamp sorts directly after the stamp of the moved version. So in each datacenter, every later write
+//! of the old key wins against the tombstone.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
@@ -70,8 +70,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
             return Ok(Outcome::LoanDecided(decided.into()));
         }
-        // The horizon is the partition's cutoff for old writes (horizon-before-sweep). A loan that is stamped at or
-        // below it and has no decision counts as not taken, so it must not be taken now.
+        // The horizon is the partition's cutoff for old writes (horizon-before-sweep). An undecided loan that is
+        // stamped at or below the horizon counts as not taken. So its chunks must not be taken now.
         if name.lent.timestamp <= self.horizon {
             return Ok(Outcome::TookTooLong);
         }
@@ -91,7 +91,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::Stored { stamp, version: VersionId::Null, replaced })
     }
 
-    /// Records the old names of the object that a rename has written with this stamp, here or in another datacenter.
+    /// Records the old names of a renamed object. `stamp` is the stamp of the rename, which may have happened here or
+    /// in another datacenter.
     pub(super) fn note_rename(
         &mut self,
         (stamp, incarnation): (Stamp, Incarnation),
@@ -149,7 +150,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         chunks: Vec<ChunkRef>,
     ) -> Result<Outcome, MachineError> {
         if version >= stamp {
-            // Other datacenters would refuse a log entry that is not newer than the version that it moves.
+            // The log entry must be newer than the moved version. Otherwise other datacenters would refuse the entry.
             return Ok(Outcome::NoSuchVersion);
         }
         self.view.delete(keys::loan(bucket, &key, version));
@@ -203,20 +204,21 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.view.put(place, row.to_record());
     }
 
-    /// Removes up to `limit` rows of old moves: loan decisions, and the marks that `put_moved` wrote. Returns their
-    /// number.
+    /// Removes up to `limit` rows of old moves: loan decisions, and the marks that `put_moved` wrote. Returns the
+    /// number of rows.
     ///
-    /// A mark (`MovedRow`) records that the chunks of a version have moved to another key. It keeps the search for
-    /// unused needles from deleting these chunks. A search that began before the move either has seen the chunks under
-    /// the old key, or finds the mark. A search stops when the horizon has passed its start time, so no search needs a
-    /// mark that is older than the horizon.
+    /// A mark (`MovedRow`) records that the chunks of a version have moved to another key. The mark prevents the search
+    /// for unused needles from deleting these chunks. A search that began before the move either has seen the chunks
+    /// under the old key, or finds the mark. A search stops when the horizon has passed its start time, so no search
+    /// needs a mark that is older than the horizon.
     ///
-    /// Another datacenter may have overwritten the old version before it learned of the rename. When that write
-    /// arrives, the old version may be in the reclaim queue under a stamp later than the mark's. Without the mark,
-    /// reclaiming that version would delete the moved chunks. A mark becomes due for removal only after `settled` has
-    /// passed it, so all such writes have arrived by then. If the queue is not empty at that time, the mark is kept and
-    /// gets a new timestamp. This happens only once. The mark then stays until the rows that were in the queue at that
-    /// time have been reclaimed.
+    /// Another datacenter may have overwritten the old version before it learned of the rename. That write can put the
+    /// old version into the reclaim queue, under a stamp that is later than the stamp of the mark. Without the mark,
+    /// reclaiming that version would delete the moved chunks. A mark becomes due for removal only when it is no newer
+    /// than `settled`. All writes that were concurrent with the rename have arrived by then, but the old version may
+    /// still be in the queue. So if the queue is not empty, the mark is kept and gets a new timestamp. The new
+    /// timestamp keeps the mark until the rows that are already queued have been reclaimed. A mark gets a new timestamp
+    /// only once.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
         let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {

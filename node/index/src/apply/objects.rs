@@ -1,8 +1,8 @@
 //! Applies puts, deletes and changes of annotations (the tags and locks of an existing version). Each of these
 //! operations writes an object version to its row and to the log.
 //!
-//! Invariants: a condition is checked against the current object in the same apply that changes it; a mutation enters
-//! the log exactly when its row is written.
+//! Invariants: checking a condition and changing the object happen in the same apply step; a mutation enters the log
+//! exactly when its row is written.
 
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
@@ -173,9 +173,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                     return Ok(Outcome::Locked);
                 }
             }
-            // The version is not here, but it may still arrive from another datacenter. So write a tombstone that wins
-            // against it. No tombstone is needed if the version's stamp is later than the stamp of this delete, or if
-            // the bucket has no versions. In both cases no such version can exist.
+            // The version is not here, but it may still arrive from another datacenter. So write a tombstone that will
+            // override the version. No tombstone is needed if the version's stamp is later than the stamp of this
+            // delete, or if the bucket has no versions. In both cases no such version can exist.
             None => {
                 let is_possible = match version {
                     VersionId::Null => false,
@@ -265,8 +265,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Before { null, visible })
     }
 
-    /// Writes a new version to its row and to the log. Returns false and writes nothing if it is too large for a row or
-    /// an entry.
+    /// Writes a new version to its row and to the log. Returns false and writes nothing if the version is too large for
+    /// a row or a log entry.
     pub(super) fn store(
         &mut self,
         stamp: Stamp,

@@ -1,9 +1,10 @@
-//! Removes reclaim queue rows whose bytes are deleted, and log entries that every member has applied. Also maintains
-//! the horizon, which is a committed time of the partition. New rows may not refer to needles that are older than the
-//! horizon, so such a needle can be deleted if no row refers to it now.
+//! Removes a row from the reclaim queue once its bytes have been deleted. Removes a log entry once every member has
+//! applied it (the entry is then called released). Also maintains the horizon, a timestamp that is committed in the
+//! partition. New rows must not refer to needles that are older than the horizon. So an older needle can be deleted if
+//! no existing row refers to it.
 //!
-//! Invariants: nothing is removed above the committed stable times (reclaim-after-all-members, trim-the-released); a
-//! log keeps its last entry; one command removes a bounded number of entries; the horizon only rises.
+//! Invariants: nothing newer than the committed stable times is removed (reclaim-after-all-members, trim-the-released);
+//! a log keeps its last entry; one command removes a bounded number of entries; the horizon only rises.
 
 use meridian_replicator::{Cursor, LogEntry, OriginCursor};
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Timestamp};
@@ -31,7 +32,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 && let Superseded::Version(version) = row.superseded
                 && self.is_lent(row.bucket, &row.key, version)?
             {
-                // Keep the row: a rename has borrowed its chunks, so they may be used again.
+                // Keep the row. A rename has borrowed the chunks of this version, so they may be used again.
                 continue;
             }
             self.view.delete(row.row_key());
@@ -47,10 +48,10 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// Whether any of these new chunks is at or below the horizon, so that its needles may have been deleted
-    /// (horizon-before-sweep). A `ChunkRef` may name a run of several needles, but has only one stamp. Checking that
-    /// stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and the stamps of a run never span such a
-    /// multiple. So either all needles of a run are at or below the horizon, or none is.
+    /// Whether any of these new chunks has a stamp at or below the horizon. The needles of such a chunk may have been
+    /// deleted (horizon-before-sweep). A `ChunkRef` may name a run of several needles, but has only one stamp. Checking
+    /// that stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and all stamps of a run lie between the same
+    /// two multiples. So either all needles of a run are at or below the horizon, or none is.
     pub(super) fn is_behind_horizon(&self, chunks: &[ChunkRef]) -> bool {
         let has_horizon = self.horizon > Timestamp::ZERO && !self.plant.has(Planted::HorizonIgnored);
         has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)

@@ -1,9 +1,9 @@
 //! Applies batches of another datacenter's log. Each batch is applied exactly once, in order, and completely or not at
-//! all. A batch can also belong to this datacenter's own log. It then contains entries that were lost here and are
-//! fetched back from another datacenter.
+//! all. A batch can also belong to this datacenter's own log. Such a batch restores entries that were lost here, from
+//! the copy in another datacenter.
 //!
-//! A remote mutation is not checked against conditions, write freezes or the catalog, because its own datacenter has
-//! already committed it (entry-never-skipped).
+//! A remote mutation is not checked against conditions, write freezes or the catalog, because the datacenter that wrote
+//! the mutation has already committed it (entry-never-skipped).
 //!
 //! Invariants:
 //! - The cursor, the stored log entries and the merged rows are written in one write set.
@@ -69,7 +69,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(RemoteOutcome::Applied(reached))
     }
 
-    /// The end of the local log, in the form of the cursor that other datacenters keep for it.
+    /// Returns the end of the local log as a `Cursor`, the type in which other datacenters track this log.
     fn head(&self) -> Result<Cursor, MachineError> {
         let LogHead { position, closed } = queries::log_head(self.view, self.datacenter())?;
         Ok(Cursor { position, applied_through: closed })
@@ -77,7 +77,7 @@ impl<P: Plant> Apply<'_, '_, P> {
 
     /// Restores an entry of the local log from another datacenter. This is needed when a raft group was restarted from
     /// its last surviving replica, and that replica never received the entry (`explicit-restart`). If the entry
-    /// completed an upload, the upload is ended here too, because its parts now belong to the object.
+    /// completed a multipart upload, the upload is ended here too, because the uploaded parts now belong to the object.
     fn take_back(&mut self, entry: &LogEntry, hash: EntryHash, mutation: &Mutation) -> Result<(), MachineError> {
         if let Mutation::Object { bucket, key, kind: VersionKind::Object(body), .. } = mutation {
             self.end_completed_uploads(entry.stamp, *bucket, key, body)?;
@@ -103,10 +103,10 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Mutation::Object { mode: VersionMode::At(_), .. } => Err("only imports may set a version place".to_owned()),
             Mutation::Imported { mode: VersionMode::At(place), .. } if *place >= entry.stamp => {
-                Err(format!("it imports a version at {place}, which is not older"))
+                Err(format!("it imports a version at {place}, which is not older than the entry"))
             }
             Mutation::Removed { version, .. } if *version >= entry.stamp => {
-                Err(format!("it removes version {version}, which is not older"))
+                Err(format!("it removes version {version}, which is not older than the entry"))
             }
             Mutation::Annotated { row, .. }
                 if row.stamp >= entry.stamp || (row.body().is_none() && row.version != VersionId::Null) =>
@@ -137,7 +137,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             Mutation::User(user) if user.updated != entry.stamp => Err(stamped_otherwise(user.updated)),
             Mutation::User(user) if !is_valid_user(user) => Err("a user has an invalid name or access key".to_owned()),
             Mutation::Bucket(row) if row.changes.values().any(|change| change.stamp > row.updated) => {
-                Err(format!("a setting of bucket {} was changed after the bucket", row.name))
+                Err(format!("a setting of bucket {} is newer than the bucket's row", row.name))
             }
             Mutation::Group(group) if group.updated != entry.stamp => Err(stamped_otherwise(group.updated)),
             Mutation::Group(group) if !is_valid_group(group) => Err("a group has an invalid name".to_owned()),
@@ -169,8 +169,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         match mutation {
             Mutation::Annotated { bucket, key, row } => {
                 let existing = queries::version_row(self.view, bucket, &key, row.version)?;
-                // If the settled time has passed the version's stamp, every datacenter has applied its write. A missing
-                // row then means that the version was deleted and its tombstone released, so do not restore it.
+                // If the version's stamp is at or below the settled time, every datacenter has applied the write of
+                // this version. A missing row then means that the version was deleted, and that its tombstone was
+                // removed later. Do not restore such a version.
                 if existing.is_none() && row.stamp.timestamp <= queries::stable(self.view)?.settled {
                     return Ok(());
                 }

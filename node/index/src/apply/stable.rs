@@ -1,10 +1,11 @@
-//! Deletes (releases) data that is no longer needed once every member has applied a write (reclaim-after-all-members,
-//! concurrency-without-clocks). This data is tombstones, and the cursors that rows keep to detect concurrent writes.
+//! Deletes (releases) tombstones, and the cursors that rows keep to detect concurrent writes. Both are needed only
+//! until every member has applied the write that created them (reclaim-after-all-members, concurrency-without-clocks).
 //!
 //! The logs determine which rows are due for release. Log entries are in stamp order, so one pass over each origin's
 //! log finds every row once, and writes need no extra bookkeeping. The rows of superseded versions need no such pass,
-//! because they are sorted by stamp. `queries::reclaimable` reads them up to the stable-data time, the time up to which
-//! the bytes of all writes have been replicated. This module removes no bytes and no log entries: `reclaim` does.
+//! because these rows are already sorted by stamp. `queries::reclaimable` reads them up to the stable-data time. Up to
+//! that time, the bytes of all writes have been replicated. This module removes no bytes and no log entries: `reclaim`
+//! does.
 //!
 //! Invariants: nothing is released above the committed stable times; a row that was changed again is released only by
 //! the entry of its latest change; one command releases a bounded number of rows.
@@ -44,8 +45,8 @@ enum Target {
         key: ObjectKey,
         version: Stamp,
     },
-    /// A tombstone that is older than its log entry, because it has the timestamp of the version that it removes.
-    /// Examples are the tombstones of a lost version and of the old name of a renamed object.
+    /// A tombstone that has the timestamp of the removed version, and is therefore older than its log entry. Such a
+    /// tombstone is written, for example, for a lost version, or for the old key of a renamed object.
     Lost {
         bucket: BucketId,
         key: ObjectKey,
@@ -115,7 +116,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(found)
     }
 
-    /// Releases the row that an entry wrote, unless it has changed since.
+    /// Releases the row that an entry wrote, unless the row has changed since.
     fn release(&mut self, stamp: Stamp, target: Target) -> Result<(), MachineError> {
         match target {
             Target::Null { bucket, key } => self.release_version(stamp, keys::object_null(bucket, &key)),
@@ -166,7 +167,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 }
 
-/// The key of the row in which an entry may have written a tombstone. The caller must check whether the row has one.
+/// The key of the row in which an entry may have written a tombstone. The caller must check whether the row is a
+/// tombstone.
 pub(super) fn removed_row(entry: &LogEntry) -> Option<Vec<u8>> {
     match target(entry) {
         Target::Null { bucket, key } => Some(keys::object_null(bucket, &key)),

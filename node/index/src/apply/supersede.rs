@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - The losing row is kept whole in the reclaim queue, under the stamp that superseded it (reclaim-after-all-members).
-//!   This also applies to a row that arrived after a newer one, and so was never current here. If the winner's bytes
-//!   are lost with their datacenter, the key reverts to the losing row. This is called a fall-back.
+//!   A row that arrives after a newer row is never current here, but it is queued too. If the winner's bytes are lost
+//!   with their datacenter, the key reverts to the losing row. This is called a fall-back.
 //! - Each loser of concurrent writes is recorded as a conflict (concurrency-without-clocks).
-//! - A part of a multipart upload moves either to the queue or to an object, never to both.
+//! - A part of a multipart upload moves either to the reclaim queue or to an object, never to both.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp, UploadId};
 
@@ -69,7 +69,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         // The loser is queued under the greater of the two stamps. Usually that is the winner's stamp. But an imported
         // row can lose to an older write (import-yields), and the stable time may already be past the stamp of that
-        // older write. If the loser were queued under that stamp, it could be reclaimed at once.
+        // older write. If the loser were queued under the older stamp, the loser could be reclaimed at once.
         let superseding = winner.stamp.max(loser.stamp);
         self.queue_version(superseding, &winner.kind, bucket, key, loser);
         Ok(())
@@ -125,8 +125,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             return;
         }
         // If a request was applied twice (retry-under-request-id), both versions have the same chunks, which must not
-        // be deleted while the winner exists. So the loser is queued without its chunks. It is still queued, because a
-        // fall-back finds earlier versions through it.
+        // be deleted while the winner exists. So the loser is queued without its chunks. The loser must still be
+        // queued, because a fall-back finds earlier versions through the loser's row.
         if let (VersionKind::Object(winner), VersionKind::Object(body)) = (winner, &mut loser.kind)
             && winner.chunks == body.chunks
         {
@@ -150,7 +150,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// Records a conflict, and drops the oldest conflicts if there are more than `CONFLICTS_KEPT_MAX`. `key` is the
-    /// object's key or the name of a bucket setting. It is empty for a conflict of a whole bucket row.
+    /// object's key or the name of a bucket setting. `key` is empty for a conflict of a whole bucket row.
     pub(super) fn record_conflict(
         &mut self,
         bucket: BucketId,

@@ -1,4 +1,4 @@
-//! Tests of `apply`, command by command. Tests with several datacenters are also in `convergence_tests`.
+//! Tests of `apply`, command by command. `convergence_tests` has more tests with several datacenters.
 
 mod adopt;
 mod catalog;

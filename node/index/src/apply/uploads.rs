@@ -3,7 +3,7 @@
 //! (upload-has-one-datacenter).
 //!
 //! Invariants:
-//! - Part uploads, Complete and Abort all check the upload's row, and are applied one at a time.
+//! - UploadPart, Complete and Abort all check the upload's row, and are applied one at a time.
 //! - The chunks of a part belong to exactly one row: the part, the completed object, or a row of the reclaim queue
 //!   (reclaim-after-all-members).
 
@@ -80,7 +80,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         let replaced: Option<Part> = queries::read(self.view, &row)?;
         self.part_replaced(bucket, &row, replaced.as_ref().map(|part| part.size), Some(part.size))?;
         // Put the replaced part into the reclaim queue only if its chunks differ from those of the new part. If a
-        // request is applied twice, both parts have the same chunks, and these are still in use
+        // request is applied twice, both parts have the same chunks, which are still in use
         // (retry-under-request-id).
         if let Some(replaced) = replaced.filter(|replaced| replaced.chunks != part.chunks) {
             self.queue_part(stamp, bucket, key, upload, number, replaced);
@@ -156,7 +156,7 @@ impl<P: Plant> Apply<'_, '_, P> {
 
     /// Ends the uploads whose parts make up `body`. This is called when this datacenter has lost the log entry of a
     /// successful Complete, and restores that entry from another datacenter. The rows of the upload still exist here,
-    /// but its parts now belong to the object.
+    /// but the parts now belong to the object.
     pub(super) fn end_completed_uploads(
         &mut self,
         stamp: Stamp,

@@ -15,14 +15,15 @@ use crate::queries;
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind};
 use crate::usage::{Counted, Stored, Usage, bucket_usage, count_rows, counted_below};
 
-/// The maximum number of rows that one command counts. That takes a few milliseconds, during which the partition
-/// applies nothing else.
+/// The maximum number of rows that one command counts. Counting this many rows takes a few milliseconds, during which
+/// the partition applies nothing else.
 pub const ROWS_COUNTED_MAX: u32 = 1024;
 
 /// The counts that a command has read or changed.
 #[derive(Default)]
 pub(super) struct UsageChanges {
-    /// The usage includes only the rows below this row key. `None` until the key has been read from the store.
+    /// The usage includes only the rows that sort before this row key. `None` until this boundary has been read from
+    /// the store.
     below: Option<Vec<u8>>,
     buckets: BTreeMap<BucketId, Usage>,
 }
@@ -45,9 +46,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(more)
     }
 
-    /// The size of the current object of a key, before and after `incoming` replaces `existing` in its row. Call it
-    /// before the row is written. Other rows of the key are read only if the partition has versioned buckets. Each is
-    /// read once, with one more look-up if the newest version is removed.
+    /// Returns the size of a key's current object before and after `incoming` replaces `existing`. Call this function
+    /// before `incoming` is written. Other rows of the key are read only if the partition has versioned buckets. Each
+    /// of these rows is read once. Removing the newest version costs one more look-up.
     pub(super) fn current_sizes(
         &self,
         bucket: BucketId,
@@ -96,8 +97,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         if replaced != version.1 && self.is_counted(row)? {
             replace(&mut self.usage_of(bucket)?.versions, replaced, version.1);
         }
-        // The initial count adds the current object of a key when it reaches the position of the key's null version,
-        // which sorts before the key's other rows. So that position decides whether the current object is counted yet.
+        // The row of a key's null version sorts before the key's other rows. The initial count adds the key's current
+        // object at the position of that row. So the current object is included in the usage only if the initial count
+        // has passed that position.
         if current.0 != current.1 && self.is_counted(&keys::object_null(bucket, key))? {
             replace(&mut self.usage_of(bucket)?.objects, current.0, current.1);
         }

@@ -1,6 +1,6 @@
 //! Creates, changes and deletes users and groups in the catalog.
 //!
-//! This module does not check permissions. The gateways check them before they propose a change.
+//! This module does not check permissions. The gateways do that before proposing a change.
 //!
 //! Invariants:
 //! - Names and access keys contain no NUL, because they are parts of row keys.

@@ -1,14 +1,17 @@
-//! Decides whether a partition refuses the mutations of a bucket. It does so while the bucket is frozen for a deletion
-//! or a move of its home (freeze-bucket-everywhere), and if the bucket's home is another datacenter
-//! (home-takes-all-writes). The freezes and the home are stored in one row, which every mutation checks.
+//! Decides whether a partition refuses the mutations of a bucket. The partition refuses them while the bucket is frozen
+//! for a deletion or a move of its home (freeze-bucket-everywhere). It also refuses them if the bucket's home is
+//! another datacenter (home-takes-all-writes). The freezes and the home are stored in one row, which every mutation
+//! checks.
 //!
 //! Invariants:
-//! - Each attempt to delete a bucket or move its home holds its own freeze. The bucket is frozen until all are lifted.
-//! - Of two homes, the one that the catalog set later wins, in whatever order they arrive.
+//! - Each attempt to delete a bucket or move its home holds its own freeze. The bucket is frozen until all freezes are
+//!   lifted.
+//! - If a partition receives two homes for a bucket, it keeps the home that the catalog set later. The order of arrival
+//!   does not matter.
 //! - One raft entry lifts an attempt's freeze and sets the new home, so no mutation is applied in between.
 //! - A frozen bucket also has a separate marker row, which marks its freeze as *open*. The marker is removed when all
-//!   freezes are lifted or the bucket is known to be deleted. A search for abandoned freezes uses the markers, so it
-//!   does not have to read the permanent freezes of deleted buckets.
+//!   freezes are lifted or the bucket is known to be deleted. A deleted bucket stays frozen permanently. The search for
+//!   abandoned freezes uses the markers, so that it can skip deleted buckets.
 
 use meridian_types::{BucketId, Plant, Planted};
 
@@ -26,8 +29,8 @@ use crate::write_freeze_outcome::held_write_freezes;
 pub const ATTEMPTS_MAX: usize = 64;
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Raises or lifts one attempt's write freeze. Returns false if it was not raised because too many attempts hold
-    /// it.
+    /// Raises or lifts one attempt's write freeze. Returns false if the freeze could not be raised because
+    /// `ATTEMPTS_MAX` other attempts have already frozen the bucket.
     pub(super) fn write_freeze(
         &mut self,
         bucket: BucketId,
@@ -45,7 +48,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(is_done)
     }
 
-    /// Adopts a bucket's home from the catalog, unless a later one is known, and lifts one attempt's write freeze.
+    /// Adopts a bucket's home from the catalog, unless a newer home is already known. Also lifts one attempt's write
+    /// freeze.
     pub(super) fn settle(
         &mut self,
         bucket: BucketId,
@@ -60,8 +64,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         })
     }
 
-    /// Merges another datacenter's write freezes and home into the local row. The attempt of a copied freeze may
-    /// already have ended. Such a freeze is treated like an abandoned one: it is lifted later, once the attempt's
+    /// Merges another datacenter's write freezes and home into the local row. A copied freeze may belong to an attempt
+    /// that has already ended. Such a freeze is treated as abandoned: it is lifted later, once the attempt's
     /// coordinator has reported the outcome.
     pub(super) fn merge_write_freeze(&mut self, bucket: BucketId, other: &WriteFreezeRow) -> Result<(), MachineError> {
         let mut has_new = false;
@@ -123,8 +127,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// A one-time migration that marks all held write freezes as open, because older releases wrote no marks. Returns
-    /// their number.
+    /// A one-time migration that marks all held write freezes as open, because older releases wrote no markers. Returns
+    /// the number of buckets that were marked.
     fn mark_held(&mut self) -> Result<u64, MachineError> {
         let held = held_write_freezes(self.view, None, usize::MAX)?;
         for bucket in &held {

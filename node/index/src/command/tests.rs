@@ -112,7 +112,7 @@ fn imports_have_fixed_bytes() {
 }
 
 #[test]
-fn imported_versions_have_places_of_fixed_bytes() {
+fn imports_with_a_sort_position_have_fixed_bytes() {
     let original = Original { modified_ms: Some(1_600_000_000_123), version_id: Some("id".to_owned()) };
     let (bucket, key, mode, original) = (BUCKET, key("a"), VersionMode::At(stamp(5, 1)), Box::new(original));
     let mutation = Mutation::Imported { bucket, key: key.clone(), mode, kind: VersionKind::DeleteMarker, original };
@@ -371,7 +371,7 @@ const GOLDEN_ANNOTATED: &str = "0104b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70161ac020100
 const GOLDEN_DELETE: &str = "0100b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b701610002";
 
 #[test]
-fn the_header_of_a_mutation_shows_whether_data_remains() {
+fn the_header_of_a_mutation_shows_whether_it_writes_an_object_or_a_delete_marker() {
     let of = |kind| Mutation::Object { bucket: BUCKET, key: key("a"), mode: VersionMode::Suspended, kind }.encode();
     assert!(Mutation::is_lasting(&of(VersionKind::Object(body(1)))));
     assert!(Mutation::is_lasting(&of(VersionKind::DeleteMarker)));
@@ -381,7 +381,7 @@ fn the_header_of_a_mutation_shows_whether_data_remains() {
 }
 
 #[test]
-fn mutations_of_a_newer_version_are_rejected_as_such() {
+fn mutations_of_a_newer_format_are_rejected_with_a_version_error() {
     let mutation =
         Mutation::Object { bucket: BUCKET, key: key("a"), mode: VersionMode::Null, kind: VersionKind::Tombstone };
     let mut bytes = mutation.encode().to_vec();

@@ -34,7 +34,7 @@ fn compare(one: (Stored, &ReplicaPosition), other: (Stored, &ReplicaPosition)) -
 }
 
 #[test]
-fn what_is_on_its_way_is_no_difference() {
+fn a_change_in_flight_is_not_reported_as_a_difference() {
     let (ahead, behind) = (at([20, 20], 5), at([10, 20], 5));
     assert_eq!(compare((object(15, 1), &ahead), (object(9, 2), &behind)), Verdict::InFlight);
     assert_eq!(compare((object(15, 1), &ahead), (Stored::Nothing, &behind)), Verdict::InFlight);
@@ -44,7 +44,7 @@ fn what_is_on_its_way_is_no_difference() {
 }
 
 #[test]
-fn a_settled_tombstone_counts_as_nothing_and_its_absence_is_no_evidence() {
+fn a_missing_row_may_be_a_settled_tombstone_that_was_removed() {
     let settled = at([20, 20], 12);
     assert_eq!(compare((tombstone(11), &settled), (Stored::Nothing, &settled)), Verdict::Equal);
     // Either the object was deleted between times 9 and 12 and the tombstone is gone, or the row was lost. The two
@@ -60,7 +60,7 @@ fn a_settled_tombstone_counts_as_nothing_and_its_absence_is_no_evidence() {
 }
 
 #[test]
-fn an_intact_row_replaces_a_damaged_one_and_equal_stamps_with_other_bytes_are_undecided() {
+fn an_intact_row_wins_over_a_damaged_row_and_different_rows_with_equal_stamps_have_no_winner() {
     let position = at([20, 20], 5);
     assert_eq!(compare((Stored::Damaged, &position), (object(9, 1), &position)), winner(object(9, 1)));
     assert_eq!(compare((object(9, 2), &position), (object(9, 1), &position)), Verdict::Differs(None));

@@ -1,5 +1,5 @@
-//! Compares datacenters that have exchanged only part of their logs. No change in transit may be reported. Every row
-//! that was changed outside `apply` must be found and corrected.
+//! Compares datacenters that have exchanged only part of their logs. A change that is still in transit must not be
+//! reported as a difference. Every row that was changed outside `apply` must be found and corrected.
 
 use meridian_replicator::StableTimes;
 use meridian_types::Sound;
@@ -142,7 +142,7 @@ fn spoil(group: &mut Group, row: &[u8], how: u8) {
 
 proptest! {
     #[test]
-    fn what_is_on_its_way_is_never_reported(acts in prop::collection::vec(act(), 0..120), separate: bool) {
+    fn changes_in_transit_are_not_reported(acts in prop::collection::vec(act(), 0..120), separate: bool) {
         let mut groups = groups(separate);
         for (number, act) in acts.iter().enumerate() {
             perform(&mut groups, act, number as u64);
@@ -179,7 +179,8 @@ proptest! {
         let row = place.get(&rows).clone();
         let intact = groups[0].kv.get(&row).unwrap().unwrap();
         if ObjectVersion::decode(&intact).unwrap().kind == VersionKind::Tombstone {
-            // Skip tombstones: a settled one may be removed without causing a difference.
+            // Skip tombstones. Once all datacenters have a tombstone, it is settled and may be removed, so its absence
+            // is not a difference.
             return Ok(());
         }
         spoil(&mut groups[0], &row, how);
@@ -232,7 +233,7 @@ fn one_row_among_many_is_found_with_few_requests() {
 }
 
 #[test]
-fn writes_of_both_sides_are_no_difference_before_they_have_arrived() {
+fn unreplicated_writes_on_both_sides_are_not_reported_as_differences() {
     let (mut here, mut there) = (Group::new(1), Group::new(2));
     here.propose(put("a", 1));
     there.pull(&here);
@@ -244,8 +245,8 @@ fn writes_of_both_sides_are_no_difference_before_they_have_arrived() {
     assert_eq!(compare(&here, &there), []);
 }
 
-/// A row that was deleted everywhere must not reappear because one side read it before the delete, and the other side
-/// after it.
+/// The comparison reads a row before it is deleted. The correction arrives after the delete, when the tombstone has
+/// already been removed. The row must not reappear.
 #[test]
 fn a_settled_delete_is_not_undone_by_a_late_correction() {
     let (mut here, mut there) = (Group::new(1), Group::new(2));
@@ -266,7 +267,7 @@ fn a_settled_delete_is_not_undone_by_a_late_correction() {
     assert_eq!(version_row(&there.kv, BUCKET, &key("a"), VersionId::Null).unwrap(), None);
 }
 
-/// The other datacenter has not received the write whose row was damaged.
+/// The row of the newest write is damaged, and the other datacenter has only an older write of the key.
 #[test]
 fn a_damaged_row_is_not_replaced_by_an_older_write() {
     let (mut here, mut there) = (Group::new(1), Group::new(2));
@@ -298,7 +299,7 @@ fn a_late_correction_removes_no_tombstone_that_is_still_needed() {
 }
 
 #[test]
-fn rows_of_the_catalog_are_compared_by_what_replication_keeps_equal() {
+fn catalog_rows_are_compared_only_by_their_replicated_content() {
     let (mut here, mut there) = (Group::catalog(1), Group::catalog(2));
     let create = |name: &str| Operation::CreateBucket {
         name: name.parse().unwrap(),
@@ -320,8 +321,8 @@ fn rows_of_the_catalog_are_compared_by_what_replication_keeps_equal() {
     assert_eq!(here.kv.get(&row).unwrap(), there.kv.get(&row).unwrap());
 }
 
-/// One datacenter sets tags on an object while another one deletes it. The tags arrive after the object's tombstone was
-/// released.
+/// One datacenter sets tags on an object while another datacenter deletes the object. The tags arrive after the
+/// object's tombstone was removed.
 #[test]
 fn late_annotations_do_not_bring_a_deleted_object_back() {
     let mut groups = groups(false);

@@ -15,7 +15,7 @@ fn writes() -> impl Strategy<Value = Writes> {
     proptest::collection::vec((short_key(), any::<Option<u8>>()), 0..24)
 }
 
-/// How a visitor continues after the n-th key.
+/// The steps that a scan's visitor returns, one for each key that it visits.
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![6 => proptest::strategy::Just(Step::Next), 4 => short_key().prop_map(Step::Seek),
         1 => proptest::strategy::Just(Step::Stop)];
@@ -36,7 +36,7 @@ fn visited(kv: &dyn KvRead, up: bool, start: &[u8], end: &[u8], steps: &[Step]) 
     seen
 }
 
-/// The rows that a scan must visit, by definition.
+/// A reference implementation of a scan. Returns the rows that the scan must visit.
 fn expected(kv: &MemoryKv, up: bool, start: &[u8], end: &[u8], steps: &[Step]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut rows: Vec<_> =
         kv.rows().iter().filter(|(key, _)| start <= key.as_slice() && key.as_slice() < end).collect();

@@ -1,4 +1,4 @@
-//! Compares LIST with a reference that reads everything.
+//! Compares LIST with a simple reference implementation that reads the whole bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,7 +27,7 @@ enum Kind {
     DeleteMarker,
 }
 
-/// The rows of one key: the null version's kind and stamp, and those of its other versions.
+/// The rows of one key: the null version and the other versions, each with its kind and stamp.
 #[derive(Debug, Clone)]
 struct Rows {
     null: Option<(Kind, u64)>,

@@ -1,4 +1,5 @@
-//! Checks that decoding only the listed fields of a row gives the same values as decoding the whole row.
+//! An object listing decodes only some fields of a row. Checks that these fields have the same values as when the whole
+//! row is decoded.
 
 use proptest::prelude::{Just, Strategy, any, prop_assert_eq, prop_oneof, proptest};
 

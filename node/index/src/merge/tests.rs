@@ -1,4 +1,4 @@
-//! Tests that merges are commutative, associative and idempotent, and which writes count as concurrent.
+//! Tests that merges are commutative, associative and idempotent. Also tests which writes count as concurrent.
 
 use meridian_types::{BucketId, BucketName, Sound, Stamp};
 use proptest::prelude::{Just, Strategy, prop_assert_eq, prop_oneof, proptest};
@@ -56,7 +56,8 @@ fn join(existing: Option<ObjectVersion>, incoming: ObjectVersion) -> ObjectVersi
     }
 }
 
-/// A creation or change as a datacenter would log it, with few possible stamps, so that equal ones occur.
+/// Generates the creation or change of a bucket, as a datacenter would log it. The range of stamps is small, so that
+/// equal stamps occur.
 fn any_bucket() -> impl Strategy<Value = StoredBucket> {
     let state = prop_oneof![3 => Just(BucketState::Active), 1 => Just(BucketState::Deleted)];
     (0u32..2, state, 1u64..5, 0u64..3, 1u8..3, 1u8..3).prop_map(
@@ -97,7 +98,7 @@ fn settings_of(updated: Stamp) -> BucketSettings {
     settings
 }
 
-/// The settings of a change depend on its stamp, so that rows with different settings are merged.
+/// The stamp of a change determines which settings it changes, so that the tests merge rows with different settings.
 fn changes_of(updated: Stamp) -> std::collections::BTreeMap<SettingName, SettingStamp> {
     let raw = updated.timestamp.raw();
     let change = SettingStamp { stamp: updated, origin: place(raw), cursors: seen(&[]) };
@@ -109,14 +110,16 @@ fn changes_of(updated: Stamp) -> std::collections::BTreeMap<SettingName, Setting
     names.into_iter().map(|name| (name, change.clone())).collect()
 }
 
-/// Merges two buckets and normalizes the log positions, which the generated rows do not derive from their stamps.
+/// Merges two buckets and normalizes the log positions of the result. This is necessary because generated rows with
+/// equal stamps can have different log positions.
 fn join_buckets(existing: StoredBucket, incoming: &StoredBucket) -> StoredBucket {
     let mut merged = merge_bucket(Some(&existing), incoming).merged;
     (merged.origin, merged.cursors) = (place(merged.row.updated.timestamp.raw()), seen(&[]));
     merged
 }
 
-/// Registers with few possible names and stamps, so that equal ones occur; a value is a function of its stamp.
+/// Generates registers. The ranges of names and stamps are small, so that equal names and stamps occur. Each value is
+/// derived from its stamp.
 fn any_registers() -> impl Strategy<Value = Registers<u64>> {
     proptest::collection::btree_map("[abc]", 1u64..9, 0..4).prop_map(|names| {
         let register = |raw: u64| Register { value: (!raw.is_multiple_of(3)).then_some(raw), changed: stamp(raw, 1) };

@@ -1,5 +1,6 @@
-//! Runs random writes, deletes and uploads in several datacenters, while the rows are counted in small steps. After
-//! each step the counts must match the rows, and at the end they must match what a client can list.
+//! Runs random writes, deletes and uploads in several datacenters. Meanwhile, the usage is counted for the first time,
+//! a few rows at a time. After each operation the counts must match the rows. At the end, the counts must match what a
+//! client can list.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 
@@ -130,13 +131,13 @@ fn run(seed: u64) -> u64 {
 }
 
 #[test]
-fn usage_is_that_of_the_rows_at_any_time() {
+fn usage_always_matches_the_rows() {
     let versions: u64 = (0..SEEDS).map(run).sum();
     assert!(versions > 500, "too few objects for a meaningful test: {versions}");
 }
 
 #[test]
-fn a_partition_of_an_earlier_release_is_counted_in_bounded_steps() {
+fn a_partition_written_by_an_earlier_release_is_counted_in_bounded_steps() {
     let mut group = Group::new(1);
     for (number, text) in (1..).zip(KEYS) {
         group.propose(put_in(VersionMode::Versioned, text, number));

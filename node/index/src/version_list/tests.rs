@@ -12,7 +12,7 @@ use crate::{Outcome, VersionId, VersionMode, queries};
 
 const KEYS: [&str; 5] = ["a", "a/b", "a/c", "a\u{1}", "b"];
 
-/// The steps of a test: a key, and a put, delete or removal.
+/// The steps of a test. Each step selects a key and an operation: a put, a delete, or the removal of a version.
 fn any_steps() -> impl Strategy<Value = Vec<(usize, u8)>> {
     proptest::collection::vec((0..KEYS.len(), 0u8..8), 0..40)
 }
@@ -62,7 +62,8 @@ fn run(steps: &[(usize, u8)]) -> (Group, Model) {
     (group, model)
 }
 
-/// One item of a page: a key with its version id and is-latest flag, or a common prefix with `None`.
+/// One item of a page: either a key with its version id and `is_latest` flag, or a common prefix, for which the second
+/// element is `None`.
 type Seen = (String, Option<(VersionId, bool)>);
 
 fn pages(group: &Group, delimiter: Option<&str>, limit: usize) -> Vec<Seen> {

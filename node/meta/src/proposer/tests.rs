@@ -1,4 +1,4 @@
-//! Tests the proposer on a real raft group. The tests also write to its log directly, as a previous leader would.
+//! Tests the proposer on a real raft group. The tests also write to the raft log directly, as a previous leader would.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -105,7 +105,8 @@ async fn requests_with_a_refused_stamp_are_stamped_again() {
     let fixture = Fixture::new().await;
     fixture.serving().await;
     fixture.put("before").await.unwrap();
-    // Simulate another leader that has closed the partition at a timestamp ahead of this node's clock.
+    // Simulate another leader that has committed a closed timestamp ahead of this node's clock. The partition then
+    // refuses stamps at or below that timestamp.
     let above = fixture.clock.last().plus_ms(150);
     let closed = fixture.group.propose(Command::Close(above).encode()).await.unwrap();
     assert_eq!(Response::decode(&closed).unwrap(), Response::Closed(above));
@@ -122,7 +123,7 @@ async fn requests_with_a_refused_stamp_are_stamped_again() {
 }
 
 #[tokio::test]
-async fn no_proposal_is_stamped_before_the_node_serves() {
+async fn no_proposal_is_stamped_before_the_node_serves_as_leader() {
     let fixture = Fixture::new().await;
     let before = fixture.clock.last();
     let mut served_first = false;
@@ -149,7 +150,7 @@ async fn proposals_of_cancelled_callers_are_not_stamped() {
 }
 
 #[tokio::test]
-async fn queued_proposals_fail_definitely_when_the_proposer_stops() {
+async fn queued_proposals_fail_with_stopped_when_the_proposer_stops() {
     let fixture = Fixture::new().await;
     fixture.serving().await;
     fixture.stop.send_replace(true);

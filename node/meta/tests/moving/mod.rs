@@ -73,7 +73,8 @@ impl Node {
     }
 }
 
-/// Retries as a gateway does: every attempt uses the same request id, because an earlier one may have been committed.
+/// Retries as a gateway does: every attempt uses the same request id, because an earlier attempt may have been
+/// committed.
 async fn put_until_stored(meta: &Meta, partition: PartitionId, key: &str) {
     let request: RequestId = entropy::request_id();
     let stored = async {
@@ -101,7 +102,7 @@ async fn is_readable(meta: &Meta, partition: PartitionId, key: &str) -> bool {
     timeout(TIMEOUT, read).await.expect("the read timed out").unwrap().is_some()
 }
 
-/// Puts keys through one node and reads each through another one, until `is_stopped` is set.
+/// Writes each key through one node and reads it through another node, until `is_stopped` is set.
 async fn write(metas: Vec<Meta>, writer: usize, is_stopped: Arc<AtomicBool>) -> Vec<(PartitionId, String)> {
     let mut stored = Vec::new();
     while !is_stopped.load(Ordering::Relaxed) {
@@ -185,7 +186,8 @@ async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
         nodes.push(Node::start(&directory.path().join(node.to_string()), node, &plan, node < 4, &addresses).await);
     }
     put_until_stored(&nodes[0].meta, partition, "first").await;
-    // Remove a follower: a leader steps down only if it knows the plan.
+    // Remove a follower, not the leader. The removed node never gets the plan, and without the plan a leader would not
+    // step down.
     let removed = (1..3).find(|index| !nodes[*index].meta.serving(partition)).unwrap();
     let standing = |index| if index == removed { GroupStanding::Leaving } else { GroupStanding::Member };
     let node = |index: usize| GroupNode {

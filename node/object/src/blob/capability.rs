@@ -6,15 +6,15 @@
 //! token  = "1." expiry in hex seconds "." hex of MAC("token", volume, first key, cookie, expiry)
 //! ```
 //!
-//! Needle keys are assigned in rows. Here, a row is a range of consecutive keys whose length is a power of two. A
+//! Needle keys are assigned in ranges of consecutive keys, called rows here. The length of a row is a power of two. A
 //! client requests `count` fids and gets the first. The others are `FID_1`, `FID_2` and so on, with the same cookie.
 //! Both MACs are HMAC-SHA256 under separate secret keys, which are derived from the cluster key.
 //!
 //! New cookies use the current version of the cluster key. Clients store fids for ever, so cookies of older versions
 //! stay valid, even after the version is retired. A token is valid for some minutes, even if its key version is
 //! replaced meanwhile. Neither a cookie nor a token names its key version. So if a node is missing a key version, a fid
-//! that was assigned under that version looks like a forged fid. While a node may be missing a version, it therefore
-//! reports `Unavailable` instead of rejecting a fid that it can't verify.
+//! that was assigned under that version looks like a forged fid. A node that may be missing a version therefore does
+//! not reject a fid that fails verification. It reports `Unavailable` instead.
 //!
 //! Invariants: reading and writing both need a valid cookie, and the cookie can't be computed without the cluster key.
 //! A fid beyond the end of its row is invalid. MACs are compared in constant time.
@@ -113,8 +113,8 @@ impl Capabilities {
         self.derived().versions[0].token(first, expires_s)
     }
 
-    /// Whether the address was assigned: its cookie must be the MAC of a row that starts at `address.first` and is long
-    /// enough to include the offset.
+    /// Whether this cluster assigned the address. The cookie must be the MAC of a row that starts at `address.first`,
+    /// and that row must be long enough to include `address.delta`.
     fn is_ours(&self, address: BlobAddress) -> bool {
         let Fid { volume, key: first, cookie: claimed } = address.first;
         let (shortest, derived) = (row_bits(u64::from(address.delta) + 1), self.derived());
@@ -166,9 +166,9 @@ impl VersionKeys {
 }
 
 impl Objects {
-    /// Assigns `count` fids in one writable volume of this node. If `ttl_ms` is given and at most `TTL_MS_MAX`, and
-    /// expiring volumes are available, the fids are in such a volume. An expiring volume is dropped as a whole after
-    /// its blobs have expired.
+    /// Assigns `count` fids in one writable volume of this node. An expiring volume is used if such volumes are
+    /// available and `ttl_ms` is set to at most `TTL_MS_MAX`. An expiring volume is dropped as a whole after its blobs
+    /// have expired.
     ///
     /// # Errors
     /// `InvalidArgument` if `count` is 0 or above `COUNT_MAX`; `Impossible` if the existing machines can't satisfy the
@@ -256,8 +256,8 @@ mod tests {
         BlobAddress { first, delta }
     }
 
-    /// Clients store fids, so these values must never change. They were computed independently with HMAC-SHA256, under
-    /// the keys that `meridian_sigv4::seal` describes.
+    /// Clients store fids, so these values must never change. The expected values were computed independently of this
+    /// code, with HMAC-SHA256 and the keys that `meridian_sigv4::seal` describes.
     #[test]
     fn golden_cookie_and_token() {
         assert_eq!(row(1).cookie, Cookie(0x6aab_bea3));

@@ -1,5 +1,5 @@
-//! Deletes a blob durably in the datacenter that owns its volume. The other datacenters fetch the deletes of the
-//! volumes that they mirror within about a second. A disconnected datacenter fetches them when it reconnects.
+//! Deletes a blob durably in the datacenter that owns its volume. Datacenters that mirror the volume fetch the delete
+//! within about a second. A disconnected datacenter fetches the delete when it reconnects.
 //!
 //! Invariant: success means that every replica in the owning datacenter has the blob in its delete journal.
 
@@ -43,15 +43,15 @@ impl Objects {
         Ok(size)
     }
 
-    /// Deletes a blob again although it was not found. An earlier delete may have missed a replica in this datacenter,
-    /// which would still serve the blob. A needle that is not a blob is never deleted.
+    /// Repeats the delete of a blob that was not found. An earlier delete may have missed a replica in this datacenter,
+    /// and that replica would still serve the blob. A needle that is not a blob is never deleted.
     async fn delete_remains(&self, address: BlobAddress, error: &BlobError) {
         if let (BlobError::NotFound, Ok(fid)) = (error, self.assigned(address))
             && fid.volume.datacenter() == self.datacenter()
             && matches!(self.read_first(fid).await, Err(BlobError::NotFound))
         {
             let outcome = self.inner.replicas.delete(fid).await;
-            tracing::debug!(?fid, ?outcome, "a blob that is gone was deleted again");
+            tracing::debug!(?fid, ?outcome, "repeated the delete of a blob that was not found");
         }
     }
 }

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! The head comes first, so that a single read returns both the head and the data of a small blob. The head needs no
-//! checksum of its own: it is part of the needle's data, and so covered by the needle's checksum.
+//! checksum of its own: it is stored inside the needle, so the needle's checksum covers it.
 //!
 //! Invariants: `decode` accepts exactly what `encode` produces; data that does not begin with a head is not a blob.
 
@@ -23,7 +23,7 @@ use super::BLOB_WORD_LENGTH_MAX;
 const MAGIC: [u8; 2] = *b"Mb";
 const VERSION: u8 = 1;
 const FIXED_SIZE: usize = 32;
-/// The number of bytes at the start of a needle's data that are needed to recognise a blob.
+/// A blob can be recognised from this many bytes at the start of a needle's data.
 pub const BLOB_START_SIZE: usize = FIXED_SIZE;
 /// Largest head, in bytes.
 pub(super) const HEAD_SIZE_MAX: usize = FIXED_SIZE + 2 * BLOB_WORD_LENGTH_MAX;
@@ -41,7 +41,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// The size of its encoding in bytes.
+    /// The size of the encoded head in bytes.
     pub(super) fn size(&self) -> usize {
         FIXED_SIZE + self.name.len() + self.content_type.len()
     }
@@ -84,8 +84,8 @@ impl Head {
     }
 }
 
-/// The expiry time of the blob whose needle begins with these bytes, in Unix time in ms; 0 for never. `None` if the
-/// bytes are not the start of a blob. The first `BLOB_START_SIZE` bytes suffice.
+/// Reads the expiry time of a blob from the first bytes of its needle. The result is Unix time in ms, or 0 if the blob
+/// never expires. `None` if the bytes are not the start of a blob. The first `BLOB_START_SIZE` bytes suffice.
 pub fn blob_expiry(first: &[u8]) -> Option<u64> {
     let fixed: &[u8; FIXED_SIZE] = first.first_chunk()?;
     let size = FIXED_SIZE + usize::from(fixed[6]) + usize::from(fixed[7]);

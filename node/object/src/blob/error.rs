@@ -7,8 +7,8 @@ use crate::{ObjectError, StreamError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// The blob was never written, was deleted, has expired, or has another cookie. The client can't distinguish these
-    /// cases.
+    /// The blob was never written, was deleted, has expired, or has a different cookie than the requested fid. The
+    /// client can't distinguish these cases.
     #[error("there is no such blob")]
     NotFound,
     /// This cluster never assigned the fid, or its `_N` suffix is beyond the assigned range.

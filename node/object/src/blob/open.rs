@@ -1,5 +1,5 @@
-//! Reads a blob. The first read returns its header (the "head") and the start of its data, from this node if possible.
-//! The rest is streamed.
+//! Reads a blob. The first read returns the blob's header (the "head") and the start of the data. It uses the copy on
+//! this node if possible. The rest is streamed.
 //!
 //! Invariants: all data is verified. If a fid belongs to another datacenter, that datacenter is queried before the blob
 //! is reported as not found. An expired blob is reported as not found. The bytes of the first read count towards the
@@ -53,7 +53,7 @@ impl Objects {
     /// Finds a blob on this node, in this datacenter, or in another one.
     ///
     /// # Errors
-    /// `NotFound`; `Unavailable` when a node that may have it can't be reached; `Busy`.
+    /// `NotFound`; `Unavailable` when a node that may have the blob can't be reached; `Busy`.
     pub async fn open_blob(&self, address: BlobAddress) -> Result<OpenBlob, BlobError> {
         self.open_needle(address.fid().ok_or(BlobError::NotFound)?).await
     }
@@ -79,7 +79,7 @@ impl Objects {
         Ok(OpenBlob { objects: self.clone(), fid, info, head_size: head_size as u64, needle_size, first, permit })
     }
 
-    /// The first bytes of a needle, blob or not, and its size.
+    /// Returns the first bytes and the size of a needle. The needle does not have to be a blob.
     pub(super) async fn read_first(&self, fid: Fid) -> Result<(Bytes, u32), BlobError> {
         let inner = &self.inner;
         let error = match inner.replicas.read_prefix(fid, FIRST_READ_SIZE).await {

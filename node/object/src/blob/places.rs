@@ -19,7 +19,7 @@ pub struct BlobNode {
     pub draining: bool,
 }
 
-/// A volume of this datacenter, or its mirror of another datacenter's volume.
+/// A volume that is stored in this datacenter. It is either owned by this datacenter or a mirror.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeLocations {
     pub volume: VolumeId,
@@ -81,8 +81,8 @@ impl Objects {
         own.chain(mirrors).collect()
     }
 
-    /// The nodes of this datacenter that have a volume or its mirror. If only another datacenter has the volume, this
-    /// node is returned, because it can read the blobs from there.
+    /// The nodes of this datacenter that have a volume or its mirror. If only another datacenter has the volume, the
+    /// result is this node, because this node can read the blobs from that datacenter.
     ///
     /// # Errors
     /// `NotFound` if the volume id belongs to this datacenter but no such volume exists, or if the id belongs to a

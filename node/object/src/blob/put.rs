@@ -1,8 +1,8 @@
-//! Writes a blob. Its head (a header with its name, content type and other metadata) and its body form one needle. The
-//! needle is appended to the volume that the blob's id (fid) names.
+//! Writes a blob. A blob is stored as one needle, which consists of a head and the body. The head contains the blob's
+//! name, content type and other metadata. The needle is appended to the volume that the blob's id (fid) names.
 //!
-//! Invariants: nothing is appended before the whole body has arrived and its digest matches. A write to a fid that
-//! already stores different bytes fails. Repeating a write with the same bytes succeeds.
+//! Invariants: nothing is appended before the whole body has arrived and its digest matches. A write fails if its fid
+//! already stores different bytes. Repeating a write with the same bytes succeeds.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use super::{BLOB_WORD_LENGTH_MAX, BlobAddress, BlobError};
 use crate::incoming::{Gathered, Incoming};
 use crate::{ByteStream, ObjectError, Objects};
 
-/// The maximum size of a blob in bytes: the maximum size of a needle minus that of a head.
+/// The maximum size of a blob in bytes: the maximum size of a needle minus the maximum size of a head.
 pub const BLOB_SIZE_MAX: usize = NEEDLE_SIZE_MAX - HEAD_SIZE_MAX;
 /// The timeout of the append. It also limits the wait for a stalled disk.
 const APPEND_WAIT: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ pub struct PutBlob {
     pub body: ByteStream,
     /// Size of the body, if it was announced.
     pub length: Option<u64>,
-    /// The largest size of the body, if its length is unknown.
+    /// An upper bound for the size of the body. It is used if `length` is `None`.
     pub size_max: Option<u64>,
     pub content_md5: Option<[u8; 16]>,
     /// The SHA-256 that the body must have, if its request was signed with one.
@@ -49,9 +49,9 @@ pub struct PutBlob {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlobOutcome {
-    /// Bytes.
+    /// The size of the body in bytes.
     pub size: u64,
-    /// Without quotes.
+    /// The ETag, without quotes.
     pub etag: String,
 }
 
@@ -95,8 +95,8 @@ impl Objects {
         let outcome = BlobOutcome { size: (bytes.len() - head_size) as u64, etag: etag(checksum) };
         let appended = self.append(fid, bytes, permit, outcome).await;
         if head.expires_unix_ms > 0 && self.inner.control.volume_expiry(fid.volume).is_none() {
-            // The blob expires but its volume does not. Mark the volume for the search for unused needles, which
-            // deletes the blob after it expires.
+            // The blob expires but its volume does not. Mark the volume, so that it is searched for unused needles.
+            // That search deletes the blob once the blob has expired.
             self.inner.replicas.write_is_unknown(fid.volume);
         }
         appended

@@ -1,5 +1,6 @@
-//! Evaluates lifecycle rules over the versions of keys in the order of a listing: by key, and within a key the newest
-//! first. The walk decides about a version once it has seen the adjacent versions, even if those are on another page.
+//! Evaluates lifecycle rules by walking through a listing of versions. The listing is sorted by key, and the versions
+//! of each key are sorted newest first. The walk decides about a version once it has seen the adjacent versions, even
+//! if those are on another page.
 //!
 //! Invariants: the result depends only on the versions and the clock passed in. A delete marker without older versions
 //! is removed only when every datacenter has all earlier writes. Otherwise an older version that is still in transit
@@ -15,7 +16,7 @@ use super::{LifecycleRule, at, due_unix_ms};
 pub(crate) struct Clock {
     pub now_unix_ms: u64,
     pub day_ms: u64,
-    /// How long a version that another datacenter wrote must be overdue before this datacenter removes it.
+    /// If another datacenter wrote a version, this datacenter waits this long after the due time before removing it.
     pub grace_ms: u64,
     pub own: DatacenterId,
     /// All datacenters have every write stamped at or below this time.
@@ -58,12 +59,13 @@ pub(crate) enum Action {
 #[derive(Debug, Default)]
 pub(crate) struct KeyWalk {
     key: String,
-    /// The write time of the next newer version of this key. The version being visited has been noncurrent since then.
+    /// The write time of the next newer version of this key. The version being visited has been noncurrent since that
+    /// time.
     newer_unix_ms: Option<u64>,
     /// The number of noncurrent versions of the key so far.
     noncurrent: u32,
-    /// The pending removal of the current version, if that is a delete marker. The removal takes place only if no older
-    /// version of the key follows.
+    /// The pending removal of a delete marker that is the key's current version. The removal takes place only if no
+    /// older version of the key follows.
     lone: Option<Action>,
 }
 
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn noncurrent_versions_age_from_their_successor_and_the_newest_stay() {
+    fn noncurrent_versions_age_from_their_replacement_and_the_newest_are_kept() {
         let versions = [
             object("a", stamp(9, 1), true),
             object("a", stamp(8, 1), false),

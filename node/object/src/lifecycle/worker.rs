@@ -37,9 +37,9 @@ const PAGE_PAUSE: Duration = Duration::from_millis(20);
 const ROUNDS_IN_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// The minimum grace period. A version that another datacenter wrote is removed here only when it is overdue by the
-/// grace period, so that the other datacenter can remove it first. The grace period is normally one day. The minimum
-/// matters only in tests, which use shorter days.
+/// The minimum grace period. When a version from another datacenter becomes due for removal, this datacenter waits for
+/// the grace period. This lets the datacenter that wrote the version remove it first. The grace period is normally one
+/// day. The minimum matters only in tests, which use shorter days.
 const GRACE_MIN: Duration = Duration::from_secs(60);
 
 /// Parses the lifecycle document of a bucket; disabled rules are omitted.
@@ -134,14 +134,14 @@ impl Worker<'_> {
         self.counts.rounds.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The buckets with enabled rules, or with objects that have a time to live.
+    /// Returns the buckets that have enabled rules or contain objects with a time to live.
     async fn buckets(&self) -> Result<Vec<(BucketRow, Vec<LifecycleRule>)>, ObjectError> {
         let view = self.inner.read(PartitionId::CATALOG).await?;
         let rows = on_blocking_thread(move || queries::buckets(&view).map_err(index_error)).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
             if is_importing(&row) {
-                // Skip the bucket during an import. The source applies its own rules, and the import would restore
-                // objects removed here.
+                // Skip the bucket during an import. The source of the import applies its own rules. If objects were
+                // removed here, the import would restore them.
                 return None;
             }
             let rules = row.settings.document(DocumentKind::Lifecycle).map(|text| (self.config.parse)(text));
@@ -279,7 +279,7 @@ fn has_expiring(bucket: &BucketRow) -> bool {
 
 type Counter = fn(&LifecycleCounts) -> &AtomicU64;
 
-/// The mutation for a decision. It applies only to the version that was seen.
+/// Converts a decision to a mutation. The mutation applies only to the version that the worker has read.
 fn operation(bucket: &BucketRow, action: Action) -> Option<(Operation, Counter)> {
     let only = |stamp| Condition::Matches(Wanted::stamped(stamp));
     let id = bucket.id;

@@ -1,4 +1,4 @@
-//! Tests the merging of a local listing page with a page of the old store, from which a bucket is being imported.
+//! Tests how a local listing page is merged with a page of the old store. The old store is the source of an import.
 
 use meridian_index::imported_place;
 use meridian_types::{DatacenterId, Timestamp};
@@ -40,7 +40,7 @@ fn keys(page: &ListPage) -> Vec<(&str, u64)> {
 }
 
 #[test]
-fn a_page_shows_what_clients_wrote_and_what_has_not_arrived() {
+fn a_merged_page_shows_client_writes_and_objects_that_are_not_imported_yet() {
     let here = page([entry("a", None), entry("b", Some(5)), entry("c", Some(5))], &["x/"], None);
     let there = page([entry("a", Some(9)), entry("b", Some(9)), entry("c", Some(5))], &["x/", "y/"], None);
     let merged = merge_pages(here, there, 10);
@@ -49,7 +49,7 @@ fn a_page_shows_what_clients_wrote_and_what_has_not_arrived() {
 }
 
 #[test]
-fn a_page_ends_where_the_shorter_of_the_two_does() {
+fn a_merged_page_ends_no_later_than_a_truncated_input_page() {
     let here = || page([entry("a", None), entry("c", None)], &[], Some("c"));
     let there = || page([entry("b", Some(1)), entry("d", Some(1))], &[], None);
     let merged = merge_pages(here(), there(), 10);
@@ -73,7 +73,7 @@ fn versions(versions: Vec<VersionInfo>, truncated: bool) -> VersionsPage {
 }
 
 #[test]
-fn versions_of_both_stores_are_in_one_order() {
+fn versions_of_both_stores_are_merged_in_order() {
     let here = versions(vec![version("a", 9), version("a", 5), version("b", 1)], false);
     let there = versions(vec![version("a", 7), version("c", 1)], true);
     let merged = merge_version_pages(here, there, 10, None);
@@ -84,8 +84,8 @@ fn versions_of_both_stores_are_in_one_order() {
     let expected = [("a", 9, true), ("a", 7, false), ("a", 5, false), ("b", 1, true), ("c", 1, true)];
     assert_eq!(seen(&merged), expected.map(|(key, at, is_latest)| (key.to_owned(), at, is_latest)));
     assert!(merged.truncated && merged.next_key.as_deref() == Some("c"));
-    // The old store's page is empty, because all its versions are already stored here. It ends at the key `b`, so the
-    // next page begins after all versions of `b`.
+    // The old store's page is empty, because all its versions are already stored here. The page still covers the keys
+    // up to `b`, so the next page begins after all versions of `b`.
     let here = versions(vec![version("a", 5), version("b", 7), version("b", 6), version("c", 1)], true);
     let there = VersionsPage { next_key: Some("b".to_owned()), ..versions(Vec::new(), true) };
     let merged = merge_version_pages(here, there, 10, None);

@@ -1,4 +1,5 @@
-//! Tests bucket operations on a real single-node stack, including their requests to simulated other datacenters.
+//! Tests bucket operations on a real single-node stack, including their requests to other datacenters. The other
+//! datacenters are simulated.
 
 use crate::stack::{PARTITIONS, Stack, collect, delete_item, get_request, here, key, pattern};
 use bytes::Bytes;
@@ -41,7 +42,7 @@ async fn buckets_are_created_once_and_belong_to_their_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleted_bucket_names_can_be_reused_for_an_empty_bucket() {
+async fn only_an_empty_bucket_is_deleted_and_its_name_can_be_reused() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("short-lived").await;
@@ -69,8 +70,8 @@ async fn a_failed_bucket_deletion_ends_all_its_write_freezes() {
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("kept").await;
     let id = stack.objects.head_bucket(&name).await.unwrap().id;
-    // Another datacenter keeps reporting that the bucket is not empty, although no log entries are pending here. It is
-    // treated as lagging, so the deletion times out.
+    // Another datacenter keeps reporting that the bucket is not empty, although no log entries are pending here. That
+    // datacenter is treated as lagging, so the deletion times out.
     *stack.elsewhere.reports.lock() = vec![elsewhere(true), elsewhere(false)];
     let outcome = stack.objects.delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");
@@ -91,7 +92,7 @@ async fn a_failed_bucket_deletion_ends_all_its_write_freezes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bucket_deletion_waits_until_all_have_applied_the_object_deletes() {
+async fn bucket_deletion_waits_until_all_datacenters_have_applied_the_object_deletes() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("emptied").await;
@@ -138,7 +139,8 @@ async fn bucket_deletion_waits_for_the_logs_of_other_datacenters() {
         hash: EntryHash::START,
     };
     *stack.elsewhere.reports.lock() = vec![WriteFreezeReport { positions: vec![position], ..elsewhere(true) }];
-    // No entry of the other datacenter's log ever arrives here: the deletion is abandoned and lifts the write freeze.
+    // No entry of the other datacenter's log ever arrives here: the deletion is abandoned, and the write freeze is
+    // lifted.
     let outcome = stack.objects.delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");
     stack.put(&name, "k", b"x").await.unwrap();

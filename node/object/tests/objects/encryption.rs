@@ -55,8 +55,8 @@ fn refusal<T>(result: Result<T, ObjectError>) -> &'static str {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_range_of_an_encrypted_object_is_readable() {
     let directory = tempdir().unwrap();
-    // The memory budget has room for only one encrypted chunk. This checks that a transfer does not deadlock by waiting
-    // for memory that it has already reserved for the same chunk.
+    // The memory budget has room for only one encrypted chunk. This checks that a transfer does not reserve memory
+    // twice for the same chunk, which would deadlock.
     let settings = Settings { chunk_budget_bytes: 2 * CHUNK_SIZE_MAX, ..Settings::default() };
     let stack = Stack::start_with(directory.path(), settings, 1).await;
     let budget = stack.objects.transfer_memory_free_bytes();
@@ -246,7 +246,7 @@ async fn copies_convert_between_all_encryption_methods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn default_encryption_applies_to_requests_without_their_own() {
+async fn default_encryption_applies_when_a_request_specifies_no_encryption() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("defaults").await;

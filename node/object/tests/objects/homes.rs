@@ -1,5 +1,5 @@
-//! Tests setting and moving a bucket's home, the only datacenter that accepts its writes (home-takes-all-writes). This
-//! datacenter is real, and the others are simulated.
+//! Tests for setting and moving a bucket's home. The home is the only datacenter that accepts writes to the bucket
+//! (home-takes-all-writes). In these tests the local datacenter is real, and the others are simulated.
 
 use crate::stack::{PARTITIONS, Stack, delete_item, here, key};
 use meridian_index::{Condition, ObjectBody, Operation, Outcome, VersionMode};
@@ -15,8 +15,8 @@ fn there() -> DatacenterId {
     DatacenterId::new(2).unwrap()
 }
 
-/// The write freeze report of the other datacenter. It has applied all of this datacenter's logs if `has_all` is set,
-/// and nothing otherwise.
+/// The write freeze report of the other datacenter. If `has_all` is set, the report says that the other datacenter has
+/// applied all local logs. Otherwise it says that nothing was applied.
 fn report(has_all: bool) -> WriteFreezeReport {
     let ends = (0..PARTITIONS).map(PartitionId).chain([PartitionId::CATALOG]);
     let end = |partition| WriteFreezePosition {
@@ -56,7 +56,7 @@ async fn writes_are_rejected_while_the_home_is_in_another_datacenter() {
     let upload = CreateUploadRequest { bucket, key: key("u"), attributes, checksum: None };
     assert!(is_elsewhere(stack.objects.create_upload(upload).await));
     assert_eq!(stack.get(&name, "k").await.unwrap(), b"x", "reads must still work");
-    // A write that had read the bucket before the move is refused by `apply`.
+    // A write may have read the bucket's row before the home moved. The state machine (`apply`) refuses such a write.
     let operation = Operation::Put {
         bucket: id,
         key: key("late"),
@@ -115,7 +115,7 @@ async fn a_home_moves_only_if_all_datacenters_agree_and_have_all_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bucket_is_created_with_its_home_or_not_created() {
+async fn a_bucket_with_a_home_is_created_only_if_the_home_can_be_set() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name: BucketName = "new".parse().unwrap();
@@ -126,8 +126,8 @@ async fn a_bucket_is_created_with_its_home_or_not_created() {
     assert!(matches!(stack.objects.head_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
     *stack.elsewhere.unreachable.lock() = false;
     *stack.elsewhere.reports.lock() = vec![report(true)];
-    // The datacenters' agreement on the home is run by another task than the request. The request's causal token must
-    // still include the stamps that this task commits.
+    // The datacenters agree on the home in a background task, not in the task of the request. The request's causal
+    // token must still include the stamps that the background task commits.
     let trace = RequestTrace::new(Ack::Local);
     let created = stack.objects.traced(&trace).create_bucket(&name, settings(), "owner").await;
     let bucket = created.unwrap().bucket;

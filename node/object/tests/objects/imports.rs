@@ -40,7 +40,7 @@ async fn importing(stack: &Stack, name: &str) -> (BucketName, Arc<BucketRow>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn imported_objects_keep_what_they_had_until_clients_change_them() {
+async fn an_import_preserves_metadata_and_never_overwrites_client_changes() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let (bucket, row) = importing(&stack, "imported").await;
@@ -88,7 +88,7 @@ async fn a_version_that_a_client_removes_does_not_return() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_gone_at_the_source_is_removed_and_can_come_back() {
+async fn an_object_deleted_at_the_source_is_removed_and_can_be_imported_again() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let (bucket, row) = importing(&stack, "gone").await;
@@ -115,7 +115,7 @@ async fn what_is_gone_at_the_source_is_removed_and_can_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn versions_of_one_moment_get_places_of_their_own() {
+async fn versions_with_the_same_time_and_rank_are_stored_separately() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let (_, row) = importing(&stack, "moments").await;
@@ -198,7 +198,7 @@ impl OldStore for Fake {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_find_what_has_not_arrived() {
+async fn objects_not_yet_imported_are_read_from_the_old_store() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let fake = Arc::new(Fake { objects: stack.objects.here_only(), is_down: AtomicBool::new(false) });

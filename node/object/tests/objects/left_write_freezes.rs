@@ -79,7 +79,8 @@ async fn a_committed_move_is_applied_to_every_partition() {
     let committed = stack.meta.propose(PartitionId::CATALOG, RequestId([8; 16]), operation, Timestamp::ZERO).await;
     assert_eq!(committed.unwrap(), Outcome::BucketUpdated);
     let lifting = keep_lifting(&stack);
-    // Propose directly to the partitions. A normal write would be refused earlier, by the home in the catalog.
+    // Propose directly to the partitions. A normal write would not reach them: it is refused first, because the catalog
+    // names another datacenter as the bucket's home.
     let started = Instant::now();
     for number in 0..=u8::MAX {
         let key = crate::stack::key(&format!("k{number}"));
@@ -103,7 +104,7 @@ async fn a_committed_move_is_applied_to_every_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_remote_write_freeze_lasts_until_its_datacenter_reports_the_end() {
+async fn a_write_freeze_from_another_datacenter_lasts_until_the_attempt_is_reported_as_over() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("queried").await;

@@ -1,5 +1,5 @@
-//! Tests writes to a bucket with a loss budget. A write is acknowledged at once, waits or is refused, depending on how
-//! far the other datacenters lag (loss-within-budget).
+//! Tests writes to a bucket with a loss budget. The lag of the other datacenters determines whether a write is
+//! acknowledged at once, delayed or refused (loss-within-budget).
 
 use meridian_object::{
     Ack, BudgetEvent, DocumentKind, LossBudget, ObjectError, RequestTrace, SettingChange, WhenUnreachable,

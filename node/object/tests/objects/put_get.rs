@@ -79,7 +79,7 @@ async fn acknowledged_writes_survive_a_restart() {
 /// The lifecycle worker looks for expired objects only in buckets that are marked with `ExpiringObjects`. So a copy
 /// must mark its destination bucket.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_an_object_with_a_time_to_live_marks_its_bucket() {
+async fn copying_an_expiring_object_marks_the_destination_bucket() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let (from, to) = (stack.bucket("from").await, stack.bucket("target").await);
@@ -168,8 +168,8 @@ async fn failed_request_bodies_commit_nothing() {
     assert!(matches!(stack.objects.put(metadata).await, Err(ObjectError::MetadataTooLarge)));
 
     assert_eq!(stack.get(&bucket, "k").await.unwrap(), b"before");
-    // Failed bodies finish their hashing and their appends first. Then their chunks are deleted and their memory is
-    // released.
+    // Cleanup runs in the background. After the hashing and the appends of a failed body have finished, its chunks are
+    // deleted and its memory is released.
     let started = Instant::now();
     while stack.objects.transfer_memory_free_bytes() != memory || live_needles(&stack) != before {
         assert!(started.elapsed() < ORPHANS_WAIT, "orphans stay: {} needles, {before} before", live_needles(&stack));
@@ -284,7 +284,7 @@ async fn read_preconditions_are_evaluated_on_the_stored_object() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_move_on_from_full_volumes() {
+async fn a_write_continues_in_another_volume_when_a_volume_is_full() {
     let directory = tempdir().unwrap();
     let settings = Settings { volume_size_max: 10 << 20, ..Settings::default() };
     let stack = Stack::start_with(directory.path(), settings, 1).await;

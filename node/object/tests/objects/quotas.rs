@@ -45,7 +45,7 @@ async fn a_write_above_the_quota_is_refused_until_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_quota_limits_all_its_buckets_and_members_have_none() {
+async fn a_user_quota_covers_all_buckets_of_the_user_and_cannot_be_set_on_an_account_member() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     count(&stack).await;

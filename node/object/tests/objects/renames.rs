@@ -41,13 +41,13 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
     let refused = rename(&stack, &bucket, "other", "to-0", Condition::Absent).await;
     assert!(matches!(refused, Err(ObjectError::PreconditionFailed(_))), "{refused:?}");
     let again = rename(&stack, &bucket, "other", "to-0", Condition::None).await;
-    assert!(!again.unwrap().is_copied, "the refused rename did not end its loan");
+    assert!(!again.unwrap().is_copied, "the refused rename did not release the object's chunks");
     assert_eq!(stack.get(&bucket, "to-0").await.unwrap(), b"other");
     stack.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_concurrent_renames_one_succeeds() {
+async fn exactly_one_of_several_concurrent_renames_succeeds() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("raced").await;

@@ -81,15 +81,15 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
         send(&sender, begun);
         uploads.push((sender, upload));
     }
-    // Each slow client has sent most of a chunk. Chunks that do not fit in memory are spooled to disk, so half of the
-    // memory must stay free for other clients.
+    // Each slow client has sent most of a chunk. Half of the transfer memory must stay free for other clients. Chunks
+    // for which there is no memory are spooled to disk.
     for number in 0..3 {
         let other = pattern(2 * CHUNK_SIZE_MAX, number);
         let put = tokio::time::timeout(DEADLINE, stack.put(&bucket, "other", &other)).await;
         put.expect("a request waited for the slow clients").unwrap();
         assert!(stack.get(&bucket, "other").await.unwrap() == other);
     }
-    until("slow uploads keep the memory of chunks", || {
+    until("slow uploads hold too much memory", || {
         stack.objects.transfer_memory_free_bytes() + BUDGET / 2 + UPLOADS * (128 << 10) >= free
     })
     .await;
@@ -119,8 +119,8 @@ async fn stalled_readers_leave_memory_to_others() {
     let film = pattern(3 * CHUNK_SIZE_MAX, 2);
     let free = stack.objects.transfer_memory_free_bytes();
     stack.put(&bucket, "film", &film).await.unwrap();
-    until("a write keeps its memory", || stack.objects.transfer_memory_free_bytes() == free).await;
-    // The readers begin quickly, so that some get large pieces, and then stop reading.
+    until("a write did not release its memory", || stack.objects.transfer_memory_free_bytes() == free).await;
+    // Each reader reads quickly at first, so that some readers get large pieces. Then the reader stops reading.
     let mut readers = Vec::new();
     for _ in 0..50 {
         let mut body = stack.objects.get(get_request(&bucket, "film")).await.unwrap().body;

@@ -75,11 +75,11 @@ async fn versions_are_written_read_hidden_and_deleted() {
         }
         after = Some((page.next_key.unwrap(), page.next_version.unwrap()));
     }
-    assert_eq!(paged, seen, "paging by one version gave another listing");
+    assert_eq!(paged, seen, "pages of one version each gave a different listing");
 
     let removed = stack.objects.delete(&bucket, removal(marker)).await.unwrap();
     assert!(removed.marker && removed.version == Some(marker));
-    assert_eq!(read(&stack, &bucket, None).await.unwrap(), b"two", "the object must return without its marker");
+    assert_eq!(read(&stack, &bucket, None).await.unwrap(), b"two", "removing the marker must restore the object");
     for version in &versions {
         assert!(stack.objects.delete(&bucket, removal(*version)).await.unwrap().existed);
         assert!(matches!(read(&stack, &bucket, Some(*version)).await, Err(ObjectError::NoSuchVersion { .. })));

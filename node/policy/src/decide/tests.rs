@@ -74,7 +74,7 @@ const LIST: (&str, Need) = ("s3:ListBucket", Need::Bucket(Permission::Read));
 const PUT: (&str, Need) = ("s3:PutObject", Need::Bucket(Permission::Write));
 
 #[test]
-fn without_a_policy_acls_decide_on_data_and_owners_on_the_rest() {
+fn without_a_policy_access_follows_acls_and_other_actions_require_ownership() {
     let plain = Case::default();
     for ((action, need), expected) in [
         (GET, [false, true, false, false]),
@@ -167,7 +167,7 @@ fn enforced_ownership_disables_acls() {
 }
 
 #[test]
-fn users_need_policies_and_accounts_do_not() {
+fn iam_users_need_an_allowing_policy_and_root_users_do_not() {
     let worker = |policies: Vec<Arc<Policy>>| UserCaller {
         id: "w".into(),
         name: "worker".into(),
@@ -236,7 +236,7 @@ fn account_principals_in_bucket_policies_delegate_to_the_account() {
 }
 
 #[test]
-fn roles_are_matched_by_role_and_session_and_not_as_users() {
+fn a_role_session_matches_role_and_session_arns_but_not_user_arns() {
     for (principal, expected) in [
         ("arn:aws:iam::own:role/reader", true),
         ("arn:aws:iam::own:role/path/reader", true),
@@ -294,13 +294,13 @@ fn a_role_is_assumed_only_by_trusted_principals() {
     let none = || json!({});
     for (case, trust, caller, expected) in [
         ("named user", to("arn:aws:iam::own:user/ann"), worker("ann", vec![]), true),
-        ("named user, denied by itself", to("arn:aws:iam::own:user/ann"), worker("ann", vec![deny]), false),
+        ("named user with its own deny", to("arn:aws:iam::own:user/ann"), worker("ann", vec![deny]), false),
         ("another user", to("arn:aws:iam::own:user/bob"), worker("ann", vec![]), false),
         ("its account, without a right", to("arn:aws:iam::own:root"), worker("ann", vec![]), false),
         ("its account, with a right", to("arn:aws:iam::own:root"), worker("ann", vec![allow.clone()]), true),
         ("a right without trust", to("arn:aws:iam::own:user/bob"), worker("ann", vec![allow.clone()]), false),
-        ("another account's user, without", to("arn:aws:iam::other:user/ann"), foreign(vec![]), false),
-        ("another account's user, with", to("arn:aws:iam::other:user/ann"), foreign(vec![allow]), true),
+        ("foreign user, without a right", to("arn:aws:iam::other:user/ann"), foreign(vec![]), false),
+        ("foreign user, with a right", to("arn:aws:iam::other:user/ann"), foreign(vec![allow]), true),
         ("an account", to("own"), account("own"), true),
         ("a service", trust("Allow", json!({ "Service": "ec2.amazonaws.com" }), none()), account("own"), false),
         ("a deny", trust("Deny", json!("*"), none()), account("own"), false),
@@ -316,7 +316,7 @@ fn a_role_is_assumed_only_by_trusted_principals() {
 }
 
 #[test]
-fn account_actions_require_permissions_of_users_but_not_of_accounts() {
+fn iam_actions_need_a_policy_unless_the_caller_is_a_root_user_or_an_administrator() {
     let may = |user: &UserCaller, action: &str| decide_own(user, action, "arn:aws:iam::own:user/bob", &Context::new());
     let deny = || identity_policy("Deny", "iam:DeleteUser", "*");
     assert!(may(&account("own"), "iam:CreateUser"));

@@ -64,7 +64,7 @@ fn malformed_policies_are_rejected_with_the_messages_of_s3() {
 }
 
 #[test]
-fn resources_match_the_bucket_with_wildcards_too() {
+fn a_resource_may_name_the_bucket_with_wildcards() {
     for resource in [
         "arn:aws:s3:::photos",
         "arn:aws:s3:::photos/*",
@@ -149,7 +149,7 @@ fn deny_with_not_principal_exempts_the_account_but_not_its_users() {
     let both = json!(["arn:aws:iam::c1:root", "arn:aws:iam::c1:user/worker"]);
     assert_eq!(denied("Deny", both.clone()), [false, false, true]);
     assert_eq!(denied("Deny", json!("arn:aws:iam::c1:root")), [false, true, true]);
-    assert_eq!(denied("Allow", both), [false, false, false], "an allow must skip the whole excluded account");
+    assert_eq!(denied("Allow", both), [false, false, false], "Allow must exclude every user of the account");
 }
 
 #[test]

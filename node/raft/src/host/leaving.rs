@@ -1,7 +1,7 @@
 //! Queries a group's committed membership, and deletes the local replica when this node is no longer a member.
 //!
-//! Invariants: rows are deleted only if, after the replica has stopped, the leader confirms with a quorum that this
-//! node is not a member. The rows that the node needs to vote safely after it rejoins are kept.
+//! Invariants: the replica is stopped first. Its rows are then deleted only if the leader confirms with a quorum that
+//! this node is not a member. Two rows are kept, so that the node can vote safely if it rejoins.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ impl RaftHost {
     /// Whether this node has any rows of a group, whether or not the group is running.
     ///
     /// # Errors
-    /// `Store` when it can't be read.
+    /// `Store` when the store can't be read.
     pub fn has_replica(&self, group: GroupId) -> Result<bool, RaftError> {
         let mut found = false;
         self.store.scan(Column::Log, group, b"", LEFT_ROW, &mut |_, _| {
@@ -34,9 +34,9 @@ impl RaftHost {
         Ok(found)
     }
 
-    /// Stops this node's replica of a group and deletes it. Call it after `has_left` has returned true. `members` are
-    /// the group's target members. After the stop, the leader must confirm again that this node is not a member. If it
-    /// does not, the rows are kept and the result is false; the caller should then retry.
+    /// Stops this node's replica of a group and deletes the replica. Call this function after `has_left` has returned
+    /// true. `members` are the group's target members. After the stop, the leader must confirm again that this node is
+    /// not a member. If it does not, the rows are kept and the result is false; the caller should then retry.
     ///
     /// # Errors
     /// `Running` while the group is being started, `Stopped`, `Store`.
@@ -72,8 +72,8 @@ impl RaftHost {
         (!known.members.has(self.config.local.node)).then_some(known.committed)
     }
 
-    /// Whether the group has committed a membership without this node. `members` are the group's target members, among
-    /// which the leader is searched for. The result is also false if the leader does not respond.
+    /// Whether the group has committed a membership without this node. `members` are the group's target members; they
+    /// are queried to find the leader. The result is also false if the leader does not respond.
     pub async fn has_left(&self, group: GroupId, members: &GroupMembers) -> bool {
         self.committed_without_this_node(group, members).await.is_some()
     }
@@ -83,7 +83,7 @@ impl RaftHost {
         self.committed_members(group, members).await.is_some_and(|known| known.members.are(members))
     }
 
-    /// The committed members as the leader reports them. The leader is searched for among `members`.
+    /// The committed members as the leader reports them. Queries `members` to find the leader.
     async fn committed_members(&self, group: GroupId, members: &GroupMembers) -> Option<CommittedMembers> {
         let own = self.config.local.node;
         if let Some(raft) = self.raft(group)
@@ -104,8 +104,8 @@ impl RaftHost {
         None
     }
 
-    /// Whether this replica may vote. A node that left the group has deleted entries that it had acknowledged. So after
-    /// it rejoins, it may vote only once its log has reached the commit index at which it left.
+    /// Whether this replica may vote. When a node leaves the group, it deletes entries that it has acknowledged, and
+    /// records the group's commit index. If the node rejoins, it may vote only after its log has reached that index.
     pub(crate) fn may_vote(&self, group: GroupId) -> bool {
         let groups = self.groups.lock();
         let Some(Some(running)) = groups.running.get(&group) else { return false };
@@ -115,7 +115,7 @@ impl RaftHost {
 
 /// Replaces the state by an empty one, and deletes the log in the same batch. Two rows remain. The vote is kept,
 /// because this node must not vote again in an old term if it returns to the group. The group's commit index is
-/// recorded for `may_vote`. Blocks.
+/// recorded for `may_vote`. This call blocks.
 fn delete_replica(store: &Store, group: GroupId, committed: u64) -> Result<(), StoreError> {
     store.install(group)?.finish(|batch| {
         batch.delete_range(Column::Log, group, b"", LEFT_ROW);

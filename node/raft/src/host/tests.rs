@@ -82,8 +82,8 @@ fn open_store(path: &Path) -> Store {
     Store::open(path, &SharedMemory::new(1 << 20, 16 << 20)).unwrap()
 }
 
-/// Opens the store of a node that may have been stopped a moment ago. It retries, because a call that was running when
-/// the server was aborted may still hold the store.
+/// Opens the store of a node that may have been stopped a moment ago. It retries, because an RPC of the aborted server
+/// may still hold the store open.
 async fn reopened_store(path: &Path) -> Store {
     let reopened = async {
         loop {
@@ -135,7 +135,7 @@ async fn alone(path: &Path) -> (Arc<RaftHost>, Group) {
 }
 
 #[tokio::test]
-async fn a_group_of_one_applies_in_the_order_of_proposals_and_has_everything_after_a_restart() {
+async fn a_single_member_applies_proposals_in_order_and_keeps_them_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     for round in 0..3u64 {
         let (host, group) = alone(directory.path()).await;
@@ -200,7 +200,7 @@ async fn a_sync_that_fails_acknowledges_nothing() {
 }
 
 #[tokio::test]
-async fn a_machine_that_fails_stops_its_group_and_no_other() {
+async fn a_failing_state_machine_stops_only_its_own_group() {
     let directory = tempfile::tempdir().unwrap();
     let (host, group) = alone(directory.path()).await;
     let other = host.start_group(GroupId(17), Arc::new(Journal), members([1])).await.unwrap();
@@ -246,7 +246,7 @@ async fn the_log_of_a_busy_group_stays_short_in_count_and_in_bytes() {
 }
 
 #[tokio::test]
-async fn a_group_is_started_once_by_a_member_and_not_after_shutdown() {
+async fn a_group_cannot_be_started_twice_or_by_a_non_member_or_after_shutdown() {
     let directory = tempfile::tempdir().unwrap();
     let (host, group) = alone(directory.path()).await;
     let start = async |id, nodes: [u32; 1]| host.start_group(id, Arc::new(Journal), members(nodes)).await;
@@ -262,7 +262,7 @@ struct Cluster {
     directory: TempDir,
     addresses: Arc<Addresses>,
     nodes: BTreeMap<u32, Member>,
-    /// The bandwidth limit of the links to nodes that are started from now on.
+    /// The bandwidth limit of the link to a node. It applies only to nodes that are started after it is set.
     bytes_per_s_max: Option<NonZeroU64>,
     links: BTreeMap<u32, LinkProxy>,
 }
@@ -429,7 +429,7 @@ async fn purged_above(store: &Store, index: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_behind_the_log_gets_a_snapshot() {
+async fn a_follower_that_needs_trimmed_entries_gets_a_snapshot() {
     let mut cluster = Cluster::start().await;
     cluster.propose(Bytes::from_static(b"first")).await;
     cluster.applied_everywhere().await;
@@ -450,7 +450,7 @@ async fn a_follower_behind_the_log_gets_a_snapshot() {
     cluster.applied_everywhere().await;
     let late = &cluster.nodes[&lagging];
     assert!(journal(&late.group.view()) == journal(&cluster.group(leader).view()));
-    // The follower's log begins after those entries, which shows that it got a snapshot.
+    // The follower's log begins after those entries, which shows that the follower got a snapshot.
     purged_above(late.host.store(), seen).await;
 
     // The snapshot is durable: it survives a restart, and the log continues from it.

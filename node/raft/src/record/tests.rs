@@ -66,7 +66,7 @@ fn every_record_round_trips() {
 }
 
 #[test]
-fn a_mark_in_the_wrong_row_is_refused() {
+fn a_record_of_another_type_is_refused() {
     decode_committed(&encode_purged(&log_id(1, 1))).unwrap_err();
     decode_purged(&encode_applied(&applied())).unwrap_err();
     decode_applied(&encode_committed(&log_id(1, 1))).unwrap_err();
@@ -84,7 +84,7 @@ fn entry_rows_are_in_the_order_of_their_index() {
 
 proptest! {
     #[test]
-    fn every_flipped_bit_and_cut_is_refused(bytes: Vec<u8>, flip: prop::sample::Index) {
+    fn every_flipped_bit_and_truncation_is_refused(bytes: Vec<u8>, flip: prop::sample::Index) {
         let encoded = encode_entry(&command(&bytes));
         let bit = flip.index(encoded.len() * 8);
         let mut flipped = encoded.clone();

@@ -42,7 +42,7 @@ fn rows(store: &Store) -> WriteSet {
     found
 }
 
-/// The part of a copy that begins after `after`.
+/// Returns the part of a snapshot that starts after the key `after`.
 fn part(view: &GroupView, checkpoint: u64, after: &Bytes, size_target: usize) -> StatePart {
     let Rows { encoded, last } = read_rows(view, after, size_target).unwrap();
     let (crc32c, after) = (checksum(&encoded), after.clone());
@@ -55,7 +55,7 @@ fn after(taken: Result<Taken, SnapshotError>) -> Bytes {
 }
 
 #[test]
-fn a_state_arrives_whole_however_it_is_cut() {
+fn a_snapshot_arrives_complete_with_any_part_size() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     let sent = filled(&from);
@@ -75,7 +75,7 @@ fn a_state_arrives_whole_however_it_is_cut() {
 }
 
 #[test]
-fn a_copy_goes_on_where_it_ended_and_never_from_another_checkpoint() {
+fn a_transfer_resumes_at_its_last_key_but_restarts_for_another_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     filled(&from);
@@ -94,7 +94,7 @@ fn a_copy_goes_on_where_it_ended_and_never_from_another_checkpoint() {
 }
 
 #[test]
-fn a_part_cut_short_or_flipped_changes_nothing() {
+fn a_truncated_or_corrupt_part_changes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
     filled(&from);
@@ -112,7 +112,7 @@ fn a_part_cut_short_or_flipped_changes_nothing() {
 }
 
 #[test]
-fn an_empty_state_is_a_copy_too() {
+fn an_empty_state_can_be_transferred() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     let empty = part(&store.view(GROUP), 1, &Bytes::new(), 1);
@@ -138,7 +138,7 @@ const GOLDEN_HEAD: &str = "16010301010102f40301010001030102030092cde0f1";
 
 proptest! {
     #[test]
-    fn a_flipped_or_cut_head_is_refused(flip: prop::sample::Index) {
+    fn a_corrupt_or_truncated_head_is_refused(flip: prop::sample::Index) {
         let bytes = head().encode();
         let bit = flip.index(bytes.len() * 8);
         let mut flipped = bytes.clone();

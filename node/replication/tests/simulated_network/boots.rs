@@ -1,10 +1,10 @@
-//! Tests calls between datacenters over a simulated network that cuts, delays and repairs links, in virtual time. The
-//! test uses the production service, the production channel with its TLS, deadlines and keep-alives, and the real boot
-//! requests.
+//! Tests calls between datacenters over a simulated network. The network runs in virtual time, and cuts, delays and
+//! repairs links. The test uses the production service, the production channel with its TLS, deadlines and keep-alives,
+//! and the real boot requests.
 //!
 //! Only the network causes failures. Checked invariants: a call to a silent peer ends at its deadline; the queries that
-//! a booting node sends to its peers end at their time limit; after a repair the same channel works again; a peer that
-//! does not respond causes no change of state.
+//! a booting node sends to its peers end at their time limit; after a link is repaired, the same channel works again; a
+//! peer that does not respond causes no change of state.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -113,7 +113,7 @@ fn boot_requests_reach_available_peers_within_their_time_limit() {
 }
 
 #[test]
-fn calls_time_out_and_their_channel_recovers_after_a_partition() {
+fn calls_time_out_during_a_network_partition_and_succeed_afterwards() {
     const DEADLINE: Duration = Duration::from_millis(1_500);
     let (identities, directory) = (identities(), tempfile::tempdir().unwrap());
     let mut sim = network(&identities, directory.path());
@@ -142,7 +142,7 @@ fn calls_time_out_and_their_channel_recovers_after_a_partition() {
             let (response, took) = timed_call().await;
             assert!(response.is_err() && took <= DEADLINE + Duration::from_millis(50), "{response:?} after {took:?}");
             turmoil::repair("dc-a", "dc-b");
-            // Keep-alives detect the dead connection, and a new one is made.
+            // Keep-alives detect the dead connection, and the channel reconnects.
             let (timings, repaired) = (timings(), Instant::now());
             while timed_call().await.0.is_err() {}
             let took = repaired.elapsed();

@@ -54,7 +54,7 @@ impl PeerChannels for NoPeers {
 }
 
 impl Datacenter {
-    /// Starts a datacenter and waits until it serves. Call it on its simulated host.
+    /// Starts a datacenter and waits until it serves. Call this function on the datacenter's simulated host.
     pub async fn start(
         index: usize,
         directory: &Path,

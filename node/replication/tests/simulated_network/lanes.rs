@@ -1,10 +1,11 @@
 //! Three datacenters write the same keys while links are cut, silent, slow and flapping. The production replication
 //! code carries log entries by gRPC and bytes by HTTP/1.1, until all datacenters are equal.
 //!
-//! Checked here: each datacenter acknowledges every write at once, whatever the links do (C8); after the links are
-//! repaired, every datacenter shows for each key the acknowledged write with the greatest stamp (C2, C3), has a local
-//! copy of its bytes, and lists the same conflicts. docs/rules.md defines these checks. The same seed gives the
-//! same plan, the same responses and the same winning writes.
+//! The test checks that each datacenter acknowledges every write at once, whatever the links do (C8). The winning write
+//! of a key is the acknowledged write with the greatest stamp. After the links are repaired, every datacenter must show
+//! the winning write of each key (C2, C3) and have a local copy of the winning bytes. All datacenters must also list
+//! the same conflicts. docs/rules.md defines C2, C3 and C8. The same seed gives the same plan, the same responses and
+//! the same winning writes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -31,8 +32,9 @@ const TICK: Duration = Duration::from_millis(2);
 /// The real time that the simulation sleeps after each step. The disk threads run in real time. Without this sleep,
 /// virtual time would run ahead of them, and the disks would seem slow.
 const DISKS: Duration = Duration::from_micros(120);
-/// `DISKS_WRITING` replaces `DISKS` while a write is in progress, and `DISKS_STALLED` once that write has taken more
-/// than `STALLED`. These sleeps are longer, so that a busy test machine does not look like a slow disk.
+/// While a write is in progress, the simulation sleeps for `DISKS_WRITING` instead of `DISKS`. Once that write has
+/// taken more than `STALLED`, the simulation sleeps for `DISKS_STALLED`. These sleeps are longer, so that a busy test
+/// machine does not look like a slow disk.
 const DISKS_WRITING: Duration = Duration::from_micros(500);
 const DISKS_STALLED: Duration = Duration::from_millis(5);
 const STALLED: Duration = Duration::from_millis(50);
@@ -55,7 +57,7 @@ struct Trace {
     conflicts: Vec<Vec<(String, Option<String>)>>,
 }
 
-/// The winning write of a key: the greatest stamp that was acknowledged for it. If that write was a put, the second
+/// The winning write of a key: the acknowledged write with the greatest stamp. If that write was a put, the second
 /// field contains its operation number and the object size.
 type Winner = (Stamp, Option<(u64, usize)>);
 
@@ -69,7 +71,7 @@ struct Shared {
     /// write is in progress.
     writing_since: [AtomicU64; NAMES.len()],
     ready: AtomicUsize,
-    /// When the plan begins, in virtual milliseconds; 0 before it does.
+    /// When the plan begins, in virtual milliseconds. The value is 0 until the plan has begun.
     begins_ms: AtomicU64,
     settled: AtomicUsize,
     noted: AtomicUsize,
@@ -77,7 +79,7 @@ struct Shared {
     /// itself.
     alone: AtomicUsize,
     ended: AtomicUsize,
-    /// How often a link was shown as down while it was silent.
+    /// How often the replication status showed a link as down or relayed during a fault.
     seen_down: AtomicU64,
     healing_ms_max: AtomicU64,
 }
@@ -146,7 +148,7 @@ impl Shared {
         }
     }
 
-    /// Waits until everything that was acknowledged anywhere is in this datacenter, metadata and bytes.
+    /// Waits until this datacenter has the metadata and the bytes of all writes that any datacenter has acknowledged.
     async fn settle(&self, index: usize, datacenter: &Datacenter, plan: &Plan) {
         tokio::time::sleep(plan.length().saturating_sub(self.plan_time())).await;
         let healed = self.plan_time();
@@ -160,8 +162,8 @@ impl Shared {
             let took = || self.plan_time() - healed;
             match datacenter.replication.wait(&request).await {
                 Ok(report) => assert!(report.met, "{}: {:?}", NAMES[index], report.failures),
-                // A request may have been sent over a connection that a fault has broken, before the sender detected
-                // this.
+                // A fault may have broken a connection, and the sender may not have detected this yet. Requests over
+                // that connection fail, so retry.
                 Err(error) => {
                     assert!(took() < HEALED_MAX, "{}: {error}", NAMES[index]);
                     continue;
@@ -219,7 +221,7 @@ impl Shared {
             let soon = strike.to.saturating_sub(Duration::from_millis(100));
             tokio::time::sleep(soon.saturating_sub(self.plan_time())).await;
             let status = datacenter.replication.status().await;
-            // A cut link is shown as `Relayed` if the third datacenter forwards its changes, and as `Down` otherwise.
+            // A cut link is shown as `Relayed` if the third datacenter relays the changes, and as `Down` otherwise.
             let is_silent = |state| matches!(state, LagState::Down | LagState::Relayed);
             let down = status.links.iter().any(|link| link.to == NAMES[index] && is_silent(link.state));
             self.seen_down.fetch_add(u64::from(down), Ordering::Relaxed);
@@ -364,7 +366,7 @@ fn check(seed: u64) -> Trace {
     let plan = Plan::of(seed);
     assert_eq!(trace.replies.len(), plan.operations.len(), "seed {seed}");
     for (name, conflicts) in NAMES.iter().zip(&trace.conflicts).skip(1) {
-        assert_eq!(*conflicts, trace.conflicts[0], "seed {seed}: {name} shows other conflicts");
+        assert_eq!(*conflicts, trace.conflicts[0], "seed {seed}: {name} shows different conflicts");
     }
     assert!(!trace.conflicts[0].is_empty(), "seed {seed}: no conflicts were recorded");
     assert!(!trace.listed[0].is_empty() && trace.listed[0].len() <= KEYS.len());

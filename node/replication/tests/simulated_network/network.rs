@@ -1,4 +1,5 @@
-//! The setup of the network: names, certificates, ports and the dialer of three simulated datacenters of one node each.
+//! Sets up the simulated network: names, certificates, ports and the dialer. The network has three datacenters, each
+//! with one node.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -103,7 +104,7 @@ pub fn members() -> Members {
     Members::new((0..3).map(|index| (Peer { datacenter: datacenter(index), node: NodeId(1) }, node_name(index))))
 }
 
-/// The three nodes' certificates under one authority.
+/// The certificates of the three nodes, all signed by the same CA.
 pub fn identities() -> Vec<Identity> {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -2,7 +2,7 @@
 //! links, with their times.
 //!
 //! Invariants: each kind of fault occurs once per run, with its link and length chosen at random; two writes of one key
-//! are far enough apart that the duration of a disk sync can't change their order.
+//! are far enough apart in time that a slow disk sync can't change their order.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ impl Fault {
         matches!(self, Self::Flapping(..))
     }
 
-    /// Whether the link is silent long enough for both the metadata lane and the blob lane to detect it.
+    /// Whether the link is silent long enough for both the metadata lane and the blob lane to detect the fault.
     pub fn silences(self) -> bool {
         matches!(self, Self::Cut(..) | Self::CutOneWay(..) | Self::Isolated(_))
     }

@@ -21,7 +21,7 @@ use super::write::ttl_ms;
 
 /// Maximum size of a form with arguments, in bytes.
 const FORM_SIZE_MAX: usize = 8 << 10;
-/// Marks a request that another node has redirected to this one, so that it is not redirected again.
+/// The argument that marks a redirected request, so that the request is not redirected a second time.
 const SENT_ON: &str = "sentOn";
 
 /// The arguments of a request, from its query string and its form.

@@ -97,8 +97,8 @@ impl BlobState {
     async fn verified(&self, parts: &Parts) -> Result<(Authority, String), VerifyError> {
         let claim = Claim::parse(parts)?;
         let secret = self.keys.secret_of(claim.access_key()).await.ok_or(VerifyError::Mismatch)?;
-        // Without the header `x-amz-content-sha256`, the signature covers the hash of the body itself. The body is not
-        // read yet, so it is assumed to be empty. A request with a body must therefore send the header.
+        // Without the header `x-amz-content-sha256`, the signature covers the hash of the body itself. The body has not
+        // been read yet, so this check assumes an empty body. A request with a body must therefore send the header.
         let nothing = PayloadHash::of(b"");
         let (body, sha256) = match claim.payload() {
             PayloadClaim::Body => (Some(&nothing), Some(nothing)),

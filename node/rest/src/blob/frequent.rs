@@ -1,6 +1,6 @@
-//! The most frequent requests: assigning a fid, and writing or reading one blob. They bypass the router.
+//! The most frequent requests: assigning a fid, and writing or reading one blob. These requests bypass the router.
 //!
-//! Invariant: they call the same functions as the router.
+//! Invariant: this module calls the same handlers as the router.
 
 use axum::extract::{Request, State};
 use axum::http::Method;
@@ -20,7 +20,7 @@ pub(crate) enum FrequentCall {
 impl FrequentCall {
     /// Classifies a request. Returns `None` if it must go through the router.
     pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
-        // A path of one segment that begins with a digit must be a fid, because no other route has this form.
+        // If the path has one segment and begins with a digit, it is a fid. No other route has this form.
         let segment = path.strip_prefix('/').unwrap_or_default();
         let is_fid = || segment.starts_with(|first: char| first.is_ascii_digit()) && !segment.contains('/');
         match *method {

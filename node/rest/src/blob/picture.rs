@@ -24,14 +24,14 @@ const SIDE_MAX: u32 = 8192;
 const DECODE_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of pictures that a node scales at the same time.
 const SCALED_AT_ONCE_MAX: usize = 2;
-/// How long a request waits until it may scale its picture.
+/// The longest time that a request waits for its turn to scale a picture.
 const TURN_WAIT: Duration = Duration::from_secs(5);
 const JPEG_QUALITY: u8 = 85;
 
 /// The size that a request specifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// Width and height are in pixels. A value of 0 is computed from the other value, keeping the aspect ratio.
+    /// Width and height are in pixels. If one of them is 0, it is computed from the other, keeping the aspect ratio.
     width: u32,
     height: u32,
     mode: Mode,
@@ -66,7 +66,7 @@ impl Wanted {
                 .parse()
                 .ok()
                 .filter(|side| *side <= SIDE_MAX)
-                .ok_or_else(|| PictureError::Argument(format!("{name} is a number of pixels, at most {SIDE_MAX}"))),
+                .ok_or_else(|| PictureError::Argument(format!("{name} must be a number from 0 to {SIDE_MAX}"))),
         };
         let (width, height) = (side("width")?, side("height")?);
         let mode = match argument(uri, "mode").as_deref() {

@@ -19,7 +19,8 @@ use super::responses::{argument, refuse, refuse_blob};
 use super::write::no_such_path;
 use crate::conditions::{http_date, preconditions, range};
 
-/// The maximum number of headers in a response. It is used to allocate the header map only once.
+/// The maximum number of headers in a response. This capacity is reserved in advance, so that the header map is
+/// allocated only once.
 const HEADERS_MAX: usize = 12;
 
 pub(crate) async fn read(State(state): State<BlobState>, request: Request) -> Response {
@@ -115,7 +116,8 @@ async fn respond(opened: OpenBlob, blob: &NamedBlob, (method, uri, headers): (&M
         }
         Err(error) => return refuse(uri, StatusCode::PRECONDITION_FAILED, &error.to_string()),
     };
-    // A suffix range of an empty blob selects no bytes. Respond with 200, because `Content-Range` can't express that.
+    // A suffix range of an empty blob selects no bytes. Respond with 200, because `Content-Range` can't express an
+    // empty range.
     let requested = requested.filter(|_| !range.is_empty());
     let status = if requested.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     let mut response = described(status, &info, blob, uri);

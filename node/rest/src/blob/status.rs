@@ -1,6 +1,7 @@
-//! Status of nodes, volumes and the cluster, and the operations that are not implemented yet.
+//! The endpoints that report the status of nodes, volumes and the cluster. This module also refuses the operations that
+//! are not implemented.
 //!
-//! The field names are those that clients of other fid-based blob stores expect.
+//! The responses use the same field names as other fid-based blob stores, because their clients expect these names.
 
 use std::collections::BTreeMap;
 

@@ -121,6 +121,6 @@ fn length(headers: &HeaderMap) -> Result<Option<u64>, Refused> {
 fn content_md5(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Refused> {
     let Some(value) = headers.get("content-md5") else { return Ok(None) };
     let digest = STANDARD.decode(value.as_bytes()).ok().and_then(|digest| digest.try_into().ok());
-    let reason = "Content-MD5 is 16 bytes in base64";
+    let reason = "Content-MD5 must be 16 bytes in base64";
     digest.map(Some).ok_or_else(|| refused(StatusCode::BAD_REQUEST, reason))
 }

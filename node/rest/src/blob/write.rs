@@ -29,7 +29,7 @@ pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> R
         Err(error) => return error.response(uri),
     };
     if parts.headers.get(ACK_HEADER).is_some_and(|value| value != "local") {
-        let reason = "a blob is acknowledged by its own datacenter alone: store an object to wait for others";
+        let reason = "a blob write can't wait for other datacenters: store the data as an object instead";
         return refuse(uri, StatusCode::BAD_REQUEST, reason);
     }
     let (modified_unix_ms, ttl_ms) = match (modified(uri), ttl(uri)) {
@@ -108,7 +108,7 @@ pub(crate) fn ttl(uri: &Uri) -> Result<Option<u64>, String> {
 pub(super) fn ttl_ms(text: &str) -> Result<u64, String> {
     const MINUTE_MS: u64 = 60_000;
     const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
-    let refused = || format!("{text:?} is not a valid ttl: write a number and s, m, h, d, w, M or y, such as 3d");
+    let refused = || format!("{text:?} is not a valid ttl: use a number and s, m, h, d, w, M or y, such as 3d");
     let digits = text.trim_end_matches(|unit: char| unit.is_ascii_alphabetic());
     let unit_ms = match &text[digits.len()..] {
         "s" => 1000,

@@ -16,7 +16,7 @@ use crate::conditions::http_date;
 /// Default and maximum number of entries on a page.
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
-/// Maximum number of keys that are read for one page with a pattern.
+/// Maximum number of keys that are read for one page when the request has a name pattern.
 const LOOKED_AT_MAX: usize = 10_000;
 
 /// A file or directory; field names are part of the interface.
@@ -104,7 +104,7 @@ pub(super) async fn list(objects: &Objects, directory: &Directory, uri: &Uri) ->
         entries.extend(found.into_iter().filter(|(name, _)| wanted(name)));
     }
     if !is_there && after.is_none() {
-        // A directory exists only while a key begins with it.
+        // A directory exists only while at least one key begins with the directory's prefix.
         let key = directory.prefix.parse().map_err(|error| invalid("path", format!("{error}")))?;
         return Err(ObjectError::NoSuchKey { bucket: directory.bucket.clone(), key });
     }

@@ -2,8 +2,8 @@
 //!
 //! A directory is moved file by file. A file is renamed without copying its bytes if the store can do that (ADR 0226).
 //! Otherwise the file is copied, and the source is then deleted unless it has changed since the copy. During the move,
-//! readers find some files in the old directory and some in the new one. After an error the files that were moved stay
-//! moved, and the client can repeat the request.
+//! readers find some files in the old directory and some in the new one. After an error, the files that were already
+//! moved stay in the new directory, and the client can repeat the request.
 //!
 //! Invariants: a move does not delete a file that was changed after the copy; the number of keys in one page of a
 //! directory listing and the number of concurrent copies are limited.
@@ -111,7 +111,8 @@ async fn transfer_directory(
         let transfers = keys.into_iter().map(|key| async move {
             let name = key.as_str()[from.prefix.len()..].to_owned();
             let source = FileName { bucket: from.bucket.clone(), key };
-            // For the directory's marker object, `name` is empty. It becomes the marker object of the target directory.
+            // For the marker object of the source directory, `name` is empty. `target` is then the marker object of the
+            // target directory.
             let target = to.file(&name).map_err(|reason| invalid("path", reason))?;
             transfer_file(objects, &source, target, is_move).await
         });

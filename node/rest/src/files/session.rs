@@ -1,10 +1,10 @@
 //! Sessions and remote acknowledgement for the file API, as in the S3 gateway. A response carries a token in
-//! `x-meridian-token`. A request that sends it back in `x-meridian-after` waits until this datacenter has the writes
-//! that the token covers (session-waits-for-token). With `x-meridian-ack`, a write waits until other datacenters have
-//! it (remote-ack-needs-bytes).
+//! `x-meridian-token`. A client can send this token back in `x-meridian-after`. The request then waits until this
+//! datacenter has the writes that the token covers (session-waits-for-token). With `x-meridian-ack`, a write waits
+//! until other datacenters have it (remote-ack-needs-bytes).
 //!
-//! Invariants: only a request with a valid signature waits for its session; only a successful write waits for other
-//! datacenters.
+//! Invariants: only a request with a valid signature waits for the writes that its token covers; only a successful
+//! write waits for other datacenters.
 
 use std::future::Future;
 
@@ -16,8 +16,8 @@ use super::responses::refuse_object;
 
 const TOKEN_HEADER: &str = "x-meridian-token";
 
-/// Carries out an authenticated request in its session. The closure `request` receives an `Objects` handle that records
-/// the request's reads and writes for the token.
+/// Carries out an authenticated request in its session. The closure `request` receives an `Objects` handle. This handle
+/// records the request's reads and writes, and the token of the response is computed from them.
 pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>>(
     objects: &Objects,
     method: &Method,

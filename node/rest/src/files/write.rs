@@ -1,7 +1,7 @@
-//! Writing a file: replacing it, appending to it, or copying or moving another file to its path.
+//! Writes a file. A write can replace the file, append to the file, or copy or move another file to the same path.
 //!
-//! Invariants: a write creates one version of one object atomically, as in S3; an append fails if the file changes
-//! between its read and its write.
+//! Invariants: a write creates one version of one object atomically, as in S3; an append reads the file and writes it
+//! again, and fails if the file changes between these two steps.
 
 use std::sync::Arc;
 
@@ -157,8 +157,8 @@ async fn appended(
     })
 }
 
-/// Wraps the body so that it is hashed while it is read. Also returns a check that runs after the last byte, and
-/// compares the result with the signed hash. Without a signed hash there is no check.
+/// Wraps the body so that it is hashed while it is read. Also returns a check that runs after the last byte. The check
+/// compares the computed hash with the signed hash. Without a signed hash there is no check.
 fn checked_body(body: ByteStream, authority: Authority) -> (ByteStream, Option<BodyFinish>) {
     let Some(signed) = authority.sha256 else { return (body, None) };
     let hasher = Arc::new(Mutex::new(Some(PayloadHasher::new())));

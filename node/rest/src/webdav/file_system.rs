@@ -24,9 +24,9 @@ use meridian_types::limits::PART_NUMBER_MAX;
 use super::properties::Properties;
 
 const PART_SIZE: u64 = 8 << 20;
-/// The minimum amount of memory that is reserved for a file whose size is known.
+/// The minimum amount of memory that is reserved for writing a file of known size.
 const PART_SIZE_MIN: u64 = 64 << 10;
-/// In a mount, files that WebDAV clients write appear as owned by root.
+/// Files written through WebDAV appear as owned by root when the bucket is mounted.
 const OWNER: Owner = Owner { uid: 0, gid: 0, umask: 0o022 };
 /// The namespace of the properties that the protocol defines.
 const PROTOCOL: &str = "DAV:";
@@ -72,9 +72,10 @@ impl DavFiles {
         Self { client, buffer, cache, kept: None }
     }
 
-    /// Prepares a MOVE or a COPY. The library deletes the destination first, which must be prevented in two cases.
-    /// First, a file must be replaced atomically. Second, after an interrupted MOVE of a directory, the destination
-    /// holds the only copies of the files that were already moved.
+    /// Prepares a MOVE or a COPY. The library normally deletes the destination before the transfer. This must be
+    /// prevented in two cases. The first case is a source that is a file, because a file must replace the destination
+    /// atomically. The second case is a repeated MOVE of a directory after an interruption, because the destination
+    /// then holds the only copies of the files that were already moved.
     ///
     /// # Errors
     /// `IsRemote` if the destination is in another bucket. The client then copies the files itself.
@@ -189,8 +190,8 @@ impl DavFiles {
     }
 }
 
-/// The size of an upload part, which is also the memory that a file reserves at once. It is kept small, because all
-/// clients share the write buffer, and a slow client holds its share for a long time.
+/// The size of an upload part. A file that is being written reserves this much of the write buffer at a time. The size
+/// is kept small, because all clients share the write buffer, and a slow client holds its reservation for a long time.
 fn part_size(options: &OpenOptions) -> u64 {
     match options.size.filter(|_| options.truncate) {
         Some(size) if size <= PART_SIZE => size.max(PART_SIZE_MIN),
@@ -203,7 +204,7 @@ fn directory() -> Found {
     Found { attributes: FileAttributes::of(&[], true, OWNER, 0), size: 0, etag: String::new() }
 }
 
-/// What WebDAV shows of a file or directory.
+/// The metadata of a file or directory, as reported to WebDAV clients.
 #[derive(Debug, Clone)]
 struct Shown(Found);
 
@@ -259,7 +260,7 @@ impl fmt::Debug for OpenFile {
 }
 
 impl Drop for OpenFile {
-    /// If the client disconnected before the end of its body, nothing of the body is kept.
+    /// Discards the written bytes if the client disconnected before it had sent the whole request body.
     fn drop(&mut self) {
         if self.is_unfinished {
             let content = Arc::clone(&self.content);
@@ -441,8 +442,8 @@ impl DavFileSystem for DavFiles {
     ) -> FsFuture<'a, Vec<(StatusCode, DavProp)>> {
         async move {
             let (tree, path) = self.file(path)?;
-            // The protocol's own properties can't be changed. If the patch includes one, the whole patch fails (RFC
-            // 4918 §9.2).
+            // The protocol's own properties can't be changed. If the patch includes such a property, the whole patch
+            // fails (RFC 4918 §9.2).
             let is_protected = |property: &DavProp| property.namespace.as_deref() == Some(PROTOCOL);
             if patch.iter().any(|(_, property)| is_protected(property)) {
                 let status = |property: &DavProp| match is_protected(property) {

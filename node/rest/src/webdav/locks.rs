@@ -28,7 +28,7 @@ const LOCKS_MAX: usize = 10_000;
 #[derive(Clone)]
 pub(super) struct SharedLocks {
     locks: Box<MemLs>,
-    /// When each token expires, with the path that it locks.
+    /// Maps each lock token to its expiry time and the locked path.
     ends: Arc<Mutex<BTreeMap<String, (Instant, DavPath)>>>,
 }
 
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn locks_end_by_themselves() {
+    async fn locks_expire_without_an_unlock() {
         let (locks, path) = (SharedLocks::new(), DavPath::new("/bucket/file").unwrap());
         let lock = locks.locks.lock(&path, Some("ann"), None, None, false, true).await.unwrap();
         locks.note(&lock, Duration::from_secs(60));

@@ -30,8 +30,8 @@ impl Property {
 #[derive(Clone)]
 pub(super) struct Properties(pub FileTree);
 
-/// The name of the object that stores the properties of `path`. If `path` is a directory, the properties of its files
-/// are stored below `PATH/`. Without the suffix, this object would have the same name as that directory of properties.
+/// The name of the object that stores the properties of `path`. The suffix avoids a name collision: if `path` is a
+/// directory, the name without the suffix is already used for the directory that holds the properties of its files.
 fn document(path: &str) -> String {
     format!("{path}.properties")
 }
@@ -83,8 +83,8 @@ impl Properties {
         self.remove(to).await?;
         ignoring_missing(self.0.rename(&document(from), &document(to), false).await)?;
         match self.0.rename(from, to, false).await {
-            // Ignore the error if the destination already exists. It holds leftover properties of files that S3 clients
-            // have deleted.
+            // Ignore the error if the destination already exists. Such a destination holds leftover properties, whose
+            // files were deleted by S3 clients.
             Err(FileError::NotEmpty | FileError::Exists) => Ok(()),
             renamed => ignoring_missing(renamed),
         }

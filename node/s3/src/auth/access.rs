@@ -1,7 +1,8 @@
 //! Authorises a request. The module `authentication` has already verified its signature.
 //!
 //! Invariants: the XML body of a signed request is read only after the signature is verified. An anonymous request is
-//! checked once before its XML body is read. If it would be denied whatever the body contains, the body is not read.
+//! checked once before its XML body is read. If the request would be denied regardless of the body's content, the body
+//! is not read.
 
 use futures::FutureExt;
 use http::request::Parts;

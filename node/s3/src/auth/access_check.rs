@@ -1,9 +1,9 @@
 //! Reports whether a user may perform an action, and which statements of which policies apply. Administrators use this
 //! to find the reason for a refusal.
 //!
-//! `Guard` makes the decision, as it would for a request over TLS that has no headers. Its reasons are not recorded
-//! during the decision, because that would slow down every request. Instead, all policies are searched afterwards for
-//! statements that apply.
+//! `Guard` makes the decision, as if the request had arrived over TLS and without headers. `Guard` does not record its
+//! reasons, because that would slow down every request. Instead, all policies are searched afterwards for statements
+//! that apply.
 
 use http::{HeaderMap, Uri};
 use meridian_http_listener::TlsVersion;
@@ -98,8 +98,8 @@ impl AccessCheck {
         let allowed = match self.guard.check(request, path, &context).await {
             Ok(_) => true,
             Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied => false,
-            // S3 responds with 405 to a request for the policy of another account's bucket. This counts as a denial
-            // too.
+            // S3 responds with 405 if a user requests the policy of a bucket in another account. This counts as a
+            // denial too.
             Err(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => false,
             Err(refusal) => return Err(invalid("bucket", refusal.message().unwrap_or_default())),
         };
@@ -125,8 +125,8 @@ impl AccessCheck {
     }
 }
 
-/// Finds an operation that needs the permission `action`. If several do, the one with the name of the action is
-/// preferred.
+/// Finds an operation that needs the permission `action`. If several operations need it, prefers the operation that has
+/// the same name as the action.
 fn operation_of(action: &str, has_key: bool) -> Result<Operation, ObjectError> {
     let needs = |operation: &&Operation| {
         rule_of(**operation, false).is_some_and(|rule| rule.action.eq_ignore_ascii_case(action))
@@ -135,10 +135,10 @@ fn operation_of(action: &str, has_key: bool) -> Result<Operation, ObjectError> {
     let mut found: Vec<&Operation> = Operation::ALL.iter().filter(needs).collect();
     found.sort_by_key(|operation| !operation.name().eq_ignore_ascii_case(name));
     let Some(operation) = found.first() else {
-        return Err(invalid("action", "write an action of S3 on a bucket or an object, such as s3:GetObject"));
+        return Err(invalid("action", "specify an S3 action on a bucket or an object, such as s3:GetObject"));
     };
     match operation.is_about_objects() {
-        true if !has_key => Err(invalid("key", "this action is about an object: name one")),
+        true if !has_key => Err(invalid("key", "this action is about an object: specify its key")),
         false if has_key => Err(invalid("key", "this action is about a bucket: leave the object out")),
         _ => Ok(**operation),
     }
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_action_stands_for_the_operation_of_its_name() {
+    fn an_action_maps_to_an_operation_that_requires_it() {
         let name = |action, has_key| operation_of(action, has_key).map(Operation::name).ok();
         assert_eq!(name("s3:PutObject", true), Some("PutObject"));
         assert_eq!(name("s3:getobject", true), Some("GetObject"));

@@ -79,12 +79,12 @@ impl<'a> AclRequest<'a> {
         }
         let Some(document) = self.document else { return Ok(None) };
         let named_owner = document.owner.as_ref().and_then(|owner| owner.id.as_deref());
-        if named_owner.ok_or_else(|| malformed("a list names its owner"))? != owner {
+        if named_owner.ok_or_else(|| malformed("the ACL has no owner"))? != owner {
             return Err(access_denied());
         }
         let grants = document.grants.iter().flatten().map(|grant| {
             let permission = grant.permission.as_ref().and_then(|permission| permission.as_str().parse().ok());
-            let permission = permission.ok_or_else(|| malformed("a grant has no permission that S3 knows"))?;
+            let permission = permission.ok_or_else(|| malformed("a grant has no valid permission"))?;
             let grantee = grant.grantee.as_ref().ok_or_else(|| malformed("a grant has no grantee"))?;
             Ok(Grant { grantee: named(grantee)?.resolve(objects)?, permission })
         });
@@ -184,7 +184,8 @@ pub(crate) fn grants(objects: &Objects, acl: &Acl) -> Vec<dto::Grant> {
 /// the logging configuration. Returns `None` if the configuration has no grants.
 ///
 /// # Errors
-/// `MalformedXML` for a permission that S3 does not allow in this list, and the errors for an invalid grantee.
+/// `MalformedXML` for a permission that S3 does not allow in a logging configuration, and the errors for an invalid
+/// grantee.
 pub(crate) fn log_acl(objects: &Objects, enabled: &dto::LoggingEnabled, owner: &str) -> S3Result<Option<Acl>> {
     let Some(given) = enabled.target_grants.as_ref().filter(|given| !given.is_empty()) else { return Ok(None) };
     let mut grants = Acl::private(owner).grants;
@@ -227,8 +228,8 @@ pub(crate) fn acls_off() -> S3Error {
     error_with_status("AccessControlListNotSupported", StatusCode::BAD_REQUEST, "The bucket does not allow ACLs")
 }
 
-/// The owner and the ACL of a new object, as stored in its attributes. The owner is `None` if it is the bucket's owner,
-/// and the ACL is `None` if it is private.
+/// The owner and the ACL of a new object, as stored in its attributes. The returned owner is `None` if the object
+/// belongs to the bucket's owner. The returned ACL is `None` if the ACL is private.
 ///
 /// # Errors
 /// Those of `resolve` and `check_acl`.

@@ -1,4 +1,5 @@
-//! Maps each operation to its policy action, and to the ACL permission or the ownership that also allows the operation.
+//! Maps each operation to its policy action. An ACL permission or ownership can also allow an operation, so the mapping
+//! includes the permission or ownership that is needed.
 //!
 //! Source: <https://docs.aws.amazon.com/service-authorization/latest/reference/list_amazons3.html>
 
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_have_their_names_in_policies() {
+    fn operations_map_to_their_policy_actions() {
         let action = |operation, versioned| rule_of(operation, versioned).map(|rule| rule.action);
         assert_eq!(action(Op::HeadObject, false), Some("s3:GetObject"));
         assert_eq!(action(Op::HeadObject, true), Some("s3:GetObjectVersion"));

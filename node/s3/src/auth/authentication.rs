@@ -1,10 +1,11 @@
-//! Verifies every form of signature that S3 has, before s3s sees the request.
+//! Verifies the signature of a request before the `s3s` library sees the request. All forms of S3 signatures are
+//! supported.
 //!
 //! After verification, the request context holds the sender (the principal). A presigned URL can carry headers as query
 //! parameters; `Verified::finish` adds these to the request's headers.
 //!
-//! Invariants: the context names a principal only if the signature is valid, the access key exists and, for a temporary
-//! key, the session is valid; the headers in a presigned URL are used only after these checks.
+//! Invariants: the context names a principal only if the signature is valid and the access key exists. For a temporary
+//! key, the session must be valid too. The headers in a presigned URL are used only after these checks.
 
 use std::sync::Arc;
 
@@ -62,7 +63,7 @@ impl Verified {
     /// Those of `take_query_headers`.
     pub fn finish(self, parts: &mut Parts) -> S3Result<Option<ChunkVerifier>> {
         if self.is_presigned {
-            // With signature version 2, a header that the request already has always takes precedence.
+            // With signature version 2, an HTTP header always takes precedence over a query parameter of the same name.
             take_query_headers(parts, |name| self.url.as_ref().is_none_or(|url| url.covers(name)))?;
         }
         Ok(self.chunks)

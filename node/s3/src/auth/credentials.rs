@@ -20,8 +20,8 @@ pub trait CredentialsProvider: Send + Sync + 'static {
     /// Only when the look-up itself fails.
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError>;
 
-    /// Returns the secret key for the temporary access key of a session, or `None` for any other access key. This does
-    /// not check the session token.
+    /// If `access_key` is the temporary access key of a session, returns its secret key. Otherwise returns `None`. This
+    /// does not check the session token.
     fn session_secret(&self, _access_key: &str) -> Option<SecretKey> {
         None
     }

@@ -14,9 +14,9 @@ use crate::protocol::operation::Operation;
 pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 
 /// Returns the additional actions that a write needs because of its headers. The access check (`auth::guard`) requires
-/// these actions only if the caller is a user that belongs to an account, because the policies of such users list
-/// actions one by one. It does not require them if the caller is the account itself (like the root user in AWS) or is
-/// anonymous. In a bucket's ACL, the write permission covers all of these actions.
+/// these actions only from users that belong to an account, because the policies of such users list actions one by one.
+/// The actions are not required from anonymous callers, or from the account itself, which corresponds to the root user
+/// in AWS. In a bucket's ACL, the write permission covers all of these actions.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,
@@ -42,8 +42,8 @@ pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec
     .collect()
 }
 
-/// The actions that CreateBucket needs. In addition to `s3:CreateBucket`, it needs further actions if it sets a
-/// non-private ACL, object ownership, Object Lock or tags.
+/// The actions that CreateBucket needs. In addition to `s3:CreateBucket`, further actions are needed if the request
+/// sets a non-private ACL, object ownership, Object Lock or tags.
 ///
 /// Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_CreateBucket.html>
 pub(crate) fn actions_of_creation(headers: &HeaderMap, document: Option<&[u8]>) -> Vec<&'static str> {
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_creation_needs_the_actions_of_what_it_sets() {
+    fn create_bucket_needs_an_additional_action_for_each_setting() {
         let more = |pairs: &[(&'static str, &'static str)]| actions_of_creation(&headers(pairs), None)[1..].to_vec();
         assert!(more(&[("x-amz-acl", "private"), ("x-amz-bucket-object-lock-enabled", "false")]).is_empty());
         assert_eq!(more(&[("x-amz-acl", "public-read")]), ["s3:PutBucketAcl"]);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_that_set_something_need_its_action() {
+    fn tag_acl_and_lock_headers_need_additional_actions() {
         let actions = |operation, pairs: &[(&'static str, &'static str)]| {
             rules_of_headers(operation, &headers(pairs)).iter().map(|rule| rule.action).collect::<Vec<_>>()
         };

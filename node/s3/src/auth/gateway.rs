@@ -1,5 +1,6 @@
-//! Defines `Gateway`, through which the S3 operations use the store. Also has the functions that return a request's
-//! sender and its authorised bucket. The operations themselves are methods of `Gateway` in `object` and `bucket`.
+//! Defines `Gateway`, through which the S3 operations use the store. Also has functions that return the sender of a
+//! request, and the bucket that the request is authorised for. The operations themselves are methods of `Gateway` in
+//! `object` and `bucket`.
 //!
 //! Invariants: an operation looks up each bucket with `authorized_bucket` before it uses that bucket.
 
@@ -21,7 +22,7 @@ use crate::protocol::wire_values::bucket_name;
 /// S3's canonical id of anonymous senders.
 const ANONYMOUS_ID: &str = "65a011a29cdf8ec533ec3d1ccaae921c";
 
-/// Returns a timestamp. Every datacenter has all writes up to that timestamp, including their object data.
+/// A function that returns the timestamp up to which every datacenter has all writes, including the object data.
 pub type DurableEverywhere = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// Implements the S3 operations on top of `Objects`.
@@ -54,8 +55,8 @@ impl Gateway {
         authorized_bucket(&self.objects, extensions, &bucket, expected_owner).await
     }
 
-    /// Parses the name of the bucket that the request is authorised for. Checks that the bucket exists and, if the
-    /// client names an expected owner, that the bucket belongs to that owner.
+    /// Parses the name of the bucket that the request is authorised for. Checks that the bucket exists. If the client
+    /// names an expected owner, also checks that the bucket belongs to that owner.
     pub async fn bucket(
         &self,
         extensions: &Extensions,

@@ -1,7 +1,7 @@
 //! Authorises a request: finds the bucket and object that it accesses, and checks the caller's permissions.
 //!
-//! Invariants: a caller who may not list a bucket learns nothing about its content, so such a caller gets
-//! `AccessDenied` for a missing object instead of `NoSuchKey`; a policy that can't be read allows nothing.
+//! Invariants: a caller who may not list a bucket learns nothing about its content. So for a missing object, such a
+//! caller gets `AccessDenied` instead of `NoSuchKey`. A policy that can't be read allows nothing.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ const POLICY_SIZE_MIN: usize = 512;
 /// Prefix of the condition keys for the tags of an existing object, in lower case.
 const EXISTING_TAG: &str = "s3:existingobjecttag/";
 
-/// The header that requests to bypass governance retention. Using it needs a separate permission.
+/// A client sends this header to bypass governance retention. The bypass needs a separate permission.
 const BYPASS_HEADER: &str = "x-amz-bypass-governance-retention";
 /// With this header, a copy request also deletes its source (docs/adr/0208).
 pub(crate) const MOVE_HEADER: &str = "x-meridian-move";
@@ -168,7 +168,7 @@ impl Guard {
         self.check_bucket(request, &user, &row, key, context).await.map(|()| authorized)
     }
 
-    /// The row of the bucket that a request names; it is kept in `context`.
+    /// Reads the row of the bucket that a request names, and keeps the row in `context`.
     async fn bucket_of(
         &self,
         request: PolicyRequest<'_>,
@@ -184,8 +184,8 @@ impl Guard {
         Ok(row)
     }
 
-    /// Checks an anonymous request before its XML body is read, so that it can be refused early. If the decision may
-    /// depend on the body, the request passes, and `check` decides after the body has been read.
+    /// Checks an anonymous request before its XML body is read, in order to refuse the request early. If the decision
+    /// may depend on the body, the request passes, and `check` decides after the body has been read.
     ///
     /// # Errors
     /// The same errors as `check`.
@@ -282,14 +282,16 @@ impl Guard {
     ) -> S3Result<()> {
         let (arn, decrypts) = (format!("{}/{key}", bucket_arn(row)), decrypts(request));
         let is_allowed = self.may_use_object(caller, rule, row, (key, version), keys, access, decrypts).await?;
-        // Skip the KMS checks for an account without policies, because it may use all of its KMS keys.
+        // Skip the KMS checks if the caller is an account and has no policies. Such a caller may use all KMS keys of
+        // the account.
         let uses_keys = !caller.user().is_some_and(|user| user.is_account() && !has_policies(user));
         let begun = match continues_upload(request.operation) && (!is_allowed || uses_keys) {
             true => self.begun(request, row, key).boxed().await,
             false => None,
         };
-        // A policy may have conditions on the headers of CreateMultipartUpload, which later requests of the upload do
-        // not repeat. If such a request was denied above, check it again with the condition keys of these headers.
+        // A policy may have conditions on the headers of CreateMultipartUpload. Later requests of the upload do not
+        // repeat these headers. If a later request was denied above, check it again with the condition keys of these
+        // headers.
         let continues = begun.as_ref().filter(|_| !is_allowed).is_some_and(|begun| {
             let mut keys = keys.clone();
             add_keys_of_upload(begun, &row.owner, &mut keys);
@@ -630,8 +632,8 @@ fn is_charged(request: PolicyRequest<'_>, caller: Caller<'_>, row: &BucketRow) -
     if caller.user().is_some() && agrees_to_pay(request) { Ok(true) } else { Err(access_denied()) }
 }
 
-/// Adds the condition key `s3:VersionId` for a version from a copy source or a DeleteObjects body. The request's own
-/// condition keys cover only a version in the query.
+/// Adds the condition key `s3:VersionId` for a version that is named in a copy source or a DeleteObjects body. Without
+/// this call, the key is set only for a version that is named in the query string.
 fn with_version(keys: &Context, version: Option<&str>) -> Context {
     let mut keys = keys.clone();
     if let Some(version) = version {

@@ -1,5 +1,6 @@
 //! Permissions for the keys of SSE-KMS objects: a caller needs `kms:GenerateDataKey` to write such an object, and
-//! `kms:Decrypt` to read it or to continue its upload. Both are needed in addition to the permission for the object.
+//! `kms:Decrypt` to read the object or to continue its upload. These permissions are needed in addition to the S3
+//! permission for the object.
 //!
 //! KMS keys have no policies of their own, so the caller's policies decide. The resource is
 //! `arn:aws:kms:REGION:ACCOUNT:key/NAME`, where `ACCOUNT` is the bucket's owner. Invariants: policies always see the
@@ -24,7 +25,8 @@ use crate::protocol::sse::Sse;
 pub(crate) const DECRYPT: &str = "kms:Decrypt";
 pub(crate) const GENERATE: &str = "kms:GenerateDataKey";
 
-/// Checks the permission to use a KMS key for an object. `keys` are the condition keys of the request.
+/// Checks the permission to use a KMS key for an object. The parameter `keys` holds the request's policy condition
+/// keys, not KMS keys.
 ///
 /// # Errors
 /// `AccessDenied`; `InvalidArgument` for an anonymous request.
@@ -63,7 +65,7 @@ pub(crate) fn key_of(encryption: Option<&Encryption>) -> Option<&str> {
     }
 }
 
-/// The KMS key of a new object, from its request's headers or its bucket's default.
+/// The KMS key of a new object, taken from the request headers or from the bucket's default encryption.
 ///
 /// # Errors
 /// `InternalError` if the bucket's default encryption can't be read.

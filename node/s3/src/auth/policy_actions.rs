@@ -1,9 +1,9 @@
 //! Validates the actions and condition keys of policies. A bucket policy may name only S3 actions, and each action
 //! needs a matching resource (bucket or object) in its statement. Unknown S3 condition keys are refused, because a
 //! condition with a misspelt key would match either every request or none. The policies of users, groups and roles may
-//! name actions that Meridian does not have, but misspelt S3 actions are refused there too.
+//! name actions that Meridian does not know. These policies are still refused if they contain a misspelt S3 action.
 //!
-//! Policies are checked only when they are put. Policies that are already stored stay in force.
+//! Policies are checked only when they are uploaded. Policies that are already stored stay in force.
 //!
 //! Source: <https://docs.aws.amazon.com/service-authorization/latest/reference/list_amazons3.html>
 
@@ -113,7 +113,8 @@ const OF_BUCKETS: [&str; 59] = [
     "UpdateBucketMetadataInventoryTableConfiguration",
 ];
 
-/// Condition keys of S3, lower case, in addition to those named after headers (`s3:x-amz-…`) and tags.
+/// The condition keys of S3, in lower case. Keys that are named after a header (`s3:x-amz-…`) or a tag are valid too,
+/// but are not in this list.
 ///
 /// Source: <https://docs.aws.amazon.com/service-authorization/latest/reference/list_amazons3.html#amazons3-policy-keys>
 const CONDITION_KEYS: [&str; 28] = [
@@ -150,10 +151,10 @@ const CONDITION_KEYS: [&str; 28] = [
 const MISSPELT_DISTANCE_MAX: usize = 2;
 /// The longest name of an action.
 const NAME_LENGTH_MAX: usize = 64;
-/// Prefixes of condition keys that end with the name of a tag.
+/// Condition key prefixes that must be followed by the name of a tag.
 const TAG_KEYS: [&str; 4] = ["existingobjecttag/", "requestobjecttag/", "buckettag/", "accesspointtag/"];
 
-/// Checks the statements of a policy that is well-formed.
+/// Checks the statements of a well-formed policy.
 ///
 /// # Errors
 /// `MalformedPolicy`.
@@ -246,7 +247,7 @@ fn is_condition_key(name: &str) -> bool {
         || TAG_KEYS.iter().any(|prefix| name.strip_prefix(prefix).is_some_and(|tag| !tag.is_empty()))
 }
 
-/// Returns the items of a JSON list. A policy may write a single value without the list.
+/// Returns the items of a JSON list. A policy may contain a single value in place of a list.
 fn listed(value: &Value) -> Vec<&Value> {
     match value {
         Value::Array(values) => values.iter().collect(),
@@ -278,7 +279,7 @@ mod tests {
     const BOTH: &str = r#"["arn:aws:s3:::b","arn:aws:s3:::b/*"]"#;
 
     #[test]
-    fn actions_of_s3_with_a_resource_of_theirs_pass() {
+    fn s3_actions_with_a_matching_resource_are_accepted() {
         for (action, resource) in [
             (r#""s3:GetObject""#, KEYS),
             (r#""s3:getobject""#, KEYS),
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_in_the_words_of_s3() {
+    fn unknown_actions_and_mismatched_resources_are_refused_with_s3_messages() {
         for (action, resource, text) in [
             (r#""s3:Fly""#, KEYS, "Policy has invalid action"),
             (
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_actions_are_found_and_others_left() {
+    fn only_misspelt_s3_actions_get_a_suggestion() {
         for (action, expected) in [
             ("s3:GettObject", Some("s3:GetObject")),
             ("S3:putobjekt", Some("s3:PutObject")),

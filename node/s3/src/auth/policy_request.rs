@@ -125,9 +125,9 @@ impl<'a> PolicyRequest<'a> {
             context.add("aws:username", identity.name.clone());
         }
         for (key, value) in &identity.tags {
-            // A session stores its issue time in the tag `aws:TokenIssueTime`. This tag becomes a condition key without
-            // the prefix `aws:PrincipalTag/`. Clients can't forge it, because they can't set tags that begin with
-            // `aws:`.
+            // A session stores its issue time in the tag `aws:TokenIssueTime`. Unlike other tags, it does not get the
+            // prefix `aws:PrincipalTag/` in its condition key. Clients can't forge this tag, because they can't set
+            // tags that begin with `aws:`.
             let name = if key == TOKEN_ISSUE_TIME { key.clone() } else { format!("aws:PrincipalTag/{key}") };
             context.add(&name, value.clone());
         }
@@ -233,7 +233,7 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn a_source_has_one_name_however_it_is_written() {
+    fn all_spellings_of_a_copy_source_are_normalized_to_the_same_name() {
         for header in ["photos/a+b", "/photos/a+b", "%2Fphotos/a%2Bb", "photos%2fa%2bb"] {
             assert_eq!(copy_source(header), "photos/a+b", "{header}");
         }
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_in_a_body_are_the_requested_ones() {
+    fn tags_in_a_request_body_become_condition_keys() {
         let (uri, headers) = (Uri::from_static("/b/k?tagging&tagKeys=b"), HeaderMap::new());
         let tag = "<Tag><Key>a</Key><Value>1</Value></Tag>";
         let tagging = format!("<Tagging><TagSet>{tag}</TagSet></Tagging>");

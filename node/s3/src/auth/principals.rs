@@ -1,5 +1,5 @@
-//! All principals that a policy can name. Policies are stored with the unique ids of principals and shown with their
-//! names.
+//! All principals that a policy can name. A stored policy refers to principals by their unique ids. When the policy is
+//! shown, the ids are replaced with names.
 //!
 //! The list of principals is used only when a policy is stored or shown. Access decisions use only `as_caller`.
 

@@ -22,8 +22,8 @@ const SIGNING: [&str; 7] = [
     "x-amz-signature",
     "x-amz-signedheaders",
 ];
-/// Prefix of checksum parameters. They are ignored, as in S3: a URL is signed before the body exists, so some libraries
-/// put the checksum of an empty body into the URL.
+/// Prefix of checksum parameters. These parameters are ignored, as in S3. A URL is signed before the body exists, so
+/// some libraries put the checksum of an empty body into the URL.
 const CHECKSUMS: &str = "x-amz-checksum-";
 /// Headers that change the effect of a request but do not begin with `x-amz-`. `Expires` is not among them, because in
 /// a URL it is the expiry of a version 2 signature.
@@ -41,8 +41,8 @@ const OTHERS: [&str; 11] = [
     "range",
 ];
 
-/// Adds the headers in the query of a presigned URL to the request. `is_signed` returns whether the signature covers a
-/// header of the request.
+/// Copies headers from the query of a presigned URL into the request. `is_signed` returns whether the signature covers
+/// a header of the request.
 ///
 /// # Errors
 /// `InvalidArgument` for a parameter whose value is not a valid header value.
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_signed_header_counts_before_the_query() {
+    fn only_a_signed_header_overrides_a_query_parameter() {
         let query = format!("{SIGNED}&If-None-Match=*&If-None-Match=x");
         let sent = [("if-none-match", "\"other\"")];
         assert_eq!(taken(&query, &sent, &[]).unwrap(), [pair("if-none-match", "*")]);
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn checksums_of_a_body_that_was_not_there_are_ignored() {
+    fn checksum_parameters_in_the_query_are_ignored() {
         let query = format!("{SIGNED}&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32");
         assert!(taken(&query, &[], &[]).unwrap().is_empty());
     }

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_hash_or_its_absence_is_required() {
+    fn the_payload_header_must_be_a_hash_or_a_known_keyword() {
         let code = |hash| {
             let signed = "Credential=AK/20260101/r/s3/aws4_request, SignedHeaders=host, Signature=0";
             refusal(signed, hash).map(|(code, _)| code)
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn presigned_urls_have_all_their_parameters() {
+    fn presigned_urls_with_missing_parameters_or_a_wrong_scope_are_refused() {
         let refusal = |query: &str| {
             let request = Request::get(format!("/b/k?{query}")).body(()).unwrap().into_parts().0;
             check_scope(&request).err().map(|refused| refused.message().unwrap_or_default().to_owned())

@@ -1,4 +1,4 @@
-//! The condition keys of a multipart upload. They come from the headers of its CreateMultipartUpload request.
+//! The policy condition keys of a multipart upload. They come from the headers of its CreateMultipartUpload request.
 //!
 //! UploadPart and CompleteMultipartUpload do not repeat these headers. A policy may require that every object is
 //! encrypted, or belongs to the bucket's owner. Without the original headers, such a policy would deny all multipart
@@ -25,7 +25,8 @@ pub(crate) fn continues_upload(operation: Operation) -> bool {
 }
 
 /// Adds the condition keys of the request that began the upload. An upload stores the grants of its ACL, but not the
-/// name of the canned ACL that the client sent. Therefore every canned ACL name that gives these grants is added.
+/// name of the canned ACL that the client sent. Therefore this function adds the name of every canned ACL that results
+/// in the same grants.
 pub(crate) fn add_keys_of_upload(attributes: &Attributes, bucket_owner: &str, keys: &mut Context) {
     match attributes.encryption.as_ref().map(|encryption| &encryption.method) {
         Some(EncryptionMethod::Managed { .. }) => keys.add("s3:x-amz-server-side-encryption", "AES256"),
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_has_all_names_that_mean_it() {
+    fn all_canned_acl_names_with_the_same_grants_are_added() {
         let names = |owner: Option<&str>, canned: &str| {
             let acl = Acl::canned(CannedAcl::from_name(canned).unwrap(), owner.unwrap_or("b"), "b").to_text();
             let attributes = Attributes { owner: owner.map(str::to_owned), acl: Some(acl), ..Attributes::default() };

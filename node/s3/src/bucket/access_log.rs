@@ -1,13 +1,13 @@
 //! Server access logs. Each request to a bucket that has logging enabled produces one line. The lines are written as
 //! objects into the configured target bucket.
 //!
-//! Lines are buffered in memory per source bucket. They are written every `interval`, when a bucket's buffer grows
-//! large, and when the gateway stops serving. The target bucket is looked up when they are written. `access_log_lines`
-//! formats them.
+//! Lines are buffered in memory per source bucket. They are written at every `interval`, and also when a bucket's
+//! buffer grows large or the gateway stops serving. The target bucket is looked up at the time of the write.
+//! `access_log_lines` formats the lines.
 //!
 //! Invariants: No request waits until its line is written. The buffered lines take at most `LINES_SIZE_MAX` bytes;
-//! further lines are dropped, and their number is logged. A killed process loses its buffered lines (S3 also delivers
-//! them on a best-effort basis). Writing a log object is not a request, so it produces no line.
+//! further lines are dropped, and their number is logged. A killed process loses its buffered lines (in Amazon S3, too,
+//! access logs are delivered on a best-effort basis). Writing a log object is not a request, so it produces no line.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/ServerLogs.html>
 
@@ -76,8 +76,8 @@ impl BucketLogs {
         };
         let was_much = lines.len() >= OBJECT_SIZE_MAX;
         lines.push_str(line);
-        // Notify only when the buffer crosses the threshold. A failed write leaves the buffer above the threshold, and
-        // the retry must wait for the next interval instead of starting with every request.
+        // Notify only when the buffer crosses the threshold. After a failed write, the buffer stays above the
+        // threshold. Without this check, every further request would trigger a retry before the next interval.
         if !was_much && lines.len() >= OBJECT_SIZE_MAX {
             self.is_much.notify_one();
         }
@@ -101,14 +101,14 @@ impl BucketLogs {
         self.is_closed.store(true, Ordering::Release);
         self.is_much.notify_one();
         if tokio::time::timeout(LAST_TIMEOUT, writing).await.is_err() {
-            tracing::warn!("the last lines of buckets' access logs could not be written in time, and are lost");
+            tracing::warn!("the last bucket access log lines could not be written in time, and are lost");
         }
     }
 
     async fn write_all(&self, objects: &Objects) {
         let Waiting { lines, dropped, .. } = std::mem::take(&mut *self.waiting.lock());
         if dropped > 0 {
-            tracing::warn!(dropped, "lines of buckets' access logs were dropped: the buffer was full");
+            tracing::warn!(dropped, "bucket access log lines were dropped: the buffer was full");
         }
         for (bucket, lines) in lines {
             match self.write(objects, &bucket, &lines).await {
@@ -151,8 +151,8 @@ impl BucketLogs {
         let region = region_of(objects, &row);
         let key = key_of_log(&enabled, &row, &region, objects.now_unix_ms(), &self.ids.next());
         let Ok(key) = object_key(&key) else { return Ok(()) }; // the prefix was checked when it was set
-        // Drop the ACL if the target bucket no longer accepts it. The bucket may have disabled ACLs or blocked public
-        // ones since logging was configured.
+        // Omit the configured ACL if the target bucket no longer accepts it. The bucket may have disabled ACLs or
+        // blocked public ACLs since logging was configured.
         let acl = log_acl(objects, &enabled, &target.owner).ok().flatten();
         let acl = acl.filter(|acl| check_acl(&target, acl).is_ok());
         let attributes = Attributes {
@@ -183,7 +183,7 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn lines_wait_by_bucket_within_their_bound() {
+    fn lines_are_buffered_per_bucket_and_dropped_above_the_size_limit() {
         let logs = BucketLogs::new();
         let bucket = |name: &str| name.parse::<BucketName>().unwrap();
         logs.add(&bucket("one"), "a\n");
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn many_lines_are_written_at_once_and_not_with_every_request() {
+    fn the_writer_is_notified_only_when_the_buffer_crosses_the_threshold() {
         let (logs, bucket) = (BucketLogs::new(), "one".parse::<BucketName>().unwrap());
         let is_called = || logs.is_much.notified().now_or_never().is_some();
         logs.add(&bucket, "a\n");

@@ -102,7 +102,7 @@ fn before(row: &BucketRow, head: &LoggedHead, context: &RequestContext, response
     .join(" ")
 }
 
-/// The first fields of all lines of a request.
+/// The fields at the start of a line. A request has several lines if it deletes a batch of keys.
 fn sender(row: &BucketRow, context: &RequestContext, response: &LoggedResponse<'_>) -> String {
     let received = response.now_unix_ms.saturating_sub(u64::try_from(response.latency.as_millis()).unwrap_or(0));
     let peer = context.peer.map_or_else(|| "-".to_owned(), |peer| peer.to_canonical().to_string());
@@ -115,7 +115,7 @@ fn after(head: &LoggedHead, context: &RequestContext, region: &str) -> String {
     format!("\"{}\" \"{}\" {end}", head.referer, head.agent)
 }
 
-/// The last fields of all lines of a request.
+/// The fields at the end of a line.
 fn end(head: &LoggedHead, version: Option<&str>, context: &RequestContext, region: &str) -> String {
     let tls = context.client.and_then(|client| client.tls).map_or("-", |version| version.name());
     let (signature, authentication) = head.signature.unwrap_or(("-", "-"));
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_have_their_names_in_logs() {
+    fn operations_are_named_as_in_s3_access_logs() {
         for (name, method, expected) in [
             ("GetObject", Method::GET, "REST.GET.OBJECT"),
             ("ListObjectsV2", Method::GET, "REST.GET.BUCKET"),
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_the_form_of_logs() {
+    fn times_are_formatted_as_in_s3_access_logs() {
         assert_eq!(time(1_440_938_160_000), "[30/Aug/2015:12:36:00 +0000]");
     }
 }

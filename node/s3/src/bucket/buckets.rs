@@ -25,7 +25,7 @@ use crate::protocol::wire_values::{bucket_name, event_time, open_token, token};
 const RESERVED_PREFIXES: [&str; 3] = ["xn--", "sthree-", "amzn-s3-demo-"];
 const RESERVED_SUFFIXES: [&str; 5] = ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3"];
 
-/// Refuses reserved names, and names with a dash next to a dot, which are not valid in a host name.
+/// Refuses reserved names. Also refuses a name with a dash next to a dot, because that is not valid in a host name.
 ///
 /// # Errors
 /// `InvalidBucketName`.
@@ -228,8 +228,8 @@ fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3R
         .ok_or_else(|| error(S3ErrorCode::InvalidLocationConstraint, "The specified location-constraint is not valid"))
 }
 
-/// Whether the request is signed for us-east-1. In that region, CreateBucket succeeds in S3 even if the caller already
-/// owns the bucket. Clients that have no region configured sign for us-east-1.
+/// Whether the request is signed for us-east-1. In that region, AWS lets CreateBucket succeed even if the caller
+/// already owns the bucket. Clients that have no region configured sign for us-east-1.
 fn is_signed_for_oldest_region(headers: &HeaderMap) -> bool {
     let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
     authorization.contains("/us-east-1/s3/")
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn regions_of_aws_are_known_by_their_form() {
+    fn aws_regions_are_recognised_by_their_format() {
         for (name, is_region) in [
             ("eu-west-1", true),
             ("us-gov-east-1", true),

@@ -2,8 +2,8 @@
 //! there, and not through S3's own API.
 //!
 //! Clients prepend the account id to the endpoint's host name, so the account id looks like the bucket name of a
-//! virtual-hosted request. The host name therefore does not identify an S3 Control request, and the header
-//! `x-amz-account-id` is used instead. No other S3 Control operation is supported.
+//! virtual-hosted request. An S3 Control request therefore can't be recognised by its host name. It is recognised by
+//! the header `x-amz-account-id` instead. Only the tag operations of S3 Control are supported.
 //!
 //! Invariants: the signature is verified and the permissions are checked before anything is read or written.
 //!
@@ -49,7 +49,7 @@ pub(crate) struct ControlTags {
     pub verifier: Verifier,
 }
 
-/// Returns the bucket that an S3 Control request for tags names. Returns `None` for any other request.
+/// If this is an S3 Control request for tags, returns the name of its bucket. Returns `None` for any other request.
 pub(crate) fn tagged_bucket(parts: &Parts) -> Option<String> {
     let arn = parts.uri.path().strip_prefix(PATH).filter(|_| parts.headers.contains_key(ACCOUNT_HEADER))?;
     let arn = url_decode(arn)?;

@@ -21,10 +21,10 @@ use crate::protocol::wire_values::bucket_name;
 
 const VARY_ON: &str = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method";
 
-/// A cross-origin request: the origin of its page, its method and headers.
+/// A cross-origin request: the origin of the web page that sent it, the method, and the header names.
 pub(crate) struct CrossOrigin {
     origin: String,
-    /// The method of the request, or the one that a preflight announces.
+    /// The method of the request, or the method that a preflight announces.
     method: String,
     /// The header names from `Access-Control-Request-Headers`, in lower case.
     headers: Vec<String>,
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_without_an_origin_is_none_of_another_origin() {
+    fn a_request_without_an_origin_header_is_not_cross_origin() {
         assert!(CrossOrigin::of(&Method::GET, &HeaderMap::new()).is_none());
     }
 }

@@ -1,8 +1,8 @@
-//! Requests that read or delete kinds of bucket configuration that Meridian does not support yet. The response is the
-//! one that S3 gives if the configuration was never set. Clients and infrastructure tools read these settings routinely
-//! and treat a 501 as a failure.
+//! Meridian does not support some kinds of bucket configuration yet. This module handles the requests that read or
+//! delete such a configuration. It responds as S3 does when the configuration was never set. Clients and infrastructure
+//! tools read these settings routinely and treat a 501 as a failure.
 //!
-//! Invariants: every response requires that the bucket exists and that the request is authorised.
+//! Invariants: these responses are sent only if the bucket exists and the request is authorised.
 
 use http::{Extensions, StatusCode};
 use meridian_types::BucketName;
@@ -82,7 +82,7 @@ fn no_such_configuration() -> S3Error {
 }
 
 impl Gateway {
-    /// Checks that the bucket exists and has the expected owner, and returns its name.
+    /// Checks that the bucket exists and has the expected owner. Returns the name of the bucket.
     async fn existing(
         &self,
         extensions: &Extensions,
@@ -100,7 +100,8 @@ impl Gateway {
         Err(no_such_configuration())
     }
 
-    /// Like the list operations above. It can't use their macro, because its input has no expected owner.
+    /// Like the list operations above. This operation can't use the `responses!` macro, because its input type has no
+    /// `expected_bucket_owner` field.
     pub(crate) async fn on_list_bucket_intelligent_tiering_configurations(
         &self,
         request: S3Request<dto::ListBucketIntelligentTieringConfigurationsInput>,

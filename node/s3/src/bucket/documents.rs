@@ -21,14 +21,14 @@ use crate::protocol::object_errors::object_error;
 use crate::protocol::sse::{configuration_of, default_of};
 use crate::protocol::xml::Document;
 
-/// Most rules of a CORS configuration (S3).
+/// The maximum number of rules in a CORS configuration, as in S3.
 const CORS_RULES_MAX: usize = 100;
-/// Longest id of a CORS rule, in characters (S3).
+/// The maximum length of a CORS rule's id in characters, as in S3.
 const CORS_ID_LENGTH_MAX: usize = 255;
-/// Longest tag name and value, in characters (S3).
+/// The maximum lengths of a tag's name and value in characters, as in S3.
 const TAG_NAME_LENGTH_MAX: usize = 128;
 const TAG_VALUE_LENGTH_MAX: usize = 256;
-/// Most tags of a bucket (S3).
+/// The maximum number of tags on a bucket, as in S3.
 const BUCKET_TAGS_MAX: usize = 50;
 
 macro_rules! documents {
@@ -152,7 +152,7 @@ fn kept<T: for<'xml> Deserialize<'xml>>(row: &BucketRow, kind: DocumentKind) -> 
     row.settings.document(kind).map(from_text).transpose()
 }
 
-/// A 404 error whose code s3s does not know, or maps to another status.
+/// Creates an error with status 404. Use this function if s3s does not know `code`, or maps `code` to another status.
 fn absent(code: &'static str, message: &'static str) -> S3Error {
     error_with_status(code, StatusCode::NOT_FOUND, message)
 }
@@ -194,7 +194,7 @@ fn checked_cors(cors: dto::CORSConfiguration) -> S3Result<dto::CORSConfiguration
 }
 
 /// # Errors
-/// `InvalidTag`, also for more tags than `count_max`.
+/// `InvalidTag` if a tag is invalid, or if there are more than `count_max` tags.
 pub(crate) fn check_tag_texts(tags: &[(String, String)], count_max: usize) -> S3Result<()> {
     let invalid = |text: &str| Err(error(S3ErrorCode::InvalidTag, text));
     if tags.len() > count_max {

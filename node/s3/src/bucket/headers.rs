@@ -1,5 +1,5 @@
-//! Response headers that depend on the bucket. `x-amz-bucket-region` names its region; clients also read it from error
-//! responses. `x-amz-request-charged` is set if the requester pays.
+//! Response headers that depend on the bucket. `x-amz-bucket-region` names the bucket's region. Clients also read this
+//! header in error responses. `x-amz-request-charged` is set if the requester pays.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{BucketRow, Objects};
@@ -15,7 +15,7 @@ pub(crate) fn region_of(objects: &Objects, row: &BucketRow) -> String {
     row.settings.region.as_ref().unwrap_or_else(|| objects.region()).to_string()
 }
 
-/// Adds the headers that depend on the bucket's configuration to a response.
+/// Adds the response headers that depend on the bucket's configuration.
 pub(crate) fn add_bucket_headers(headers: &mut HeaderMap, context: &RequestContext, objects: &Objects) {
     if context.is_charged() {
         headers.insert(CHARGED_HEADER, HeaderValue::from_static(REQUESTER));

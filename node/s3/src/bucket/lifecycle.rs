@@ -1,8 +1,8 @@
 //! Stores and returns lifecycle configurations. They are validated as in S3. A rule without an id gets a generated one.
 //!
-//! In the S3 API, the minimum object size for transitions is in a header, not in the XML document. The value is stored
-//! as an XML comment before the document, unless it has S3's default value. Responses must include the value, because
-//! clients poll until they read the value that they have set.
+//! In the S3 API, the minimum object size for transitions is in a header, not in the XML document. If this setting
+//! differs from S3's default, it is stored as an XML comment before the document. Responses must include the setting,
+//! because clients poll until they read the value that they have set.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 
@@ -20,15 +20,15 @@ use crate::protocol::document_xml::{from_text, to_text};
 use crate::protocol::errors::{error, invalid_request, malformed_xml};
 use crate::protocol::wire_values::format_timestamp;
 
-/// Most rules of one configuration (S3).
+/// Maximum number of rules in one configuration, as in S3.
 const RULES_MAX: usize = 1000;
-/// Longest id of a rule, in characters (S3).
+/// Maximum length of a rule's id in characters, as in S3.
 const ID_LENGTH_MAX: usize = 255;
-/// Most versions that a rule may keep beyond the current one (S3).
+/// Maximum number of noncurrent versions that a rule may keep, as in S3.
 const NEWER_VERSIONS_MAX: i32 = 100;
-/// Minimum age of an object for a transition to a class of infrequent access, in days (S3).
+/// Minimum age of an object in days for a transition to an infrequent-access storage class, as in S3.
 const INFREQUENT_DAYS_MIN: i32 = 30;
-/// Most tags of one filter.
+/// Maximum number of tags in one filter.
 const FILTER_TAGS_MAX: usize = 10;
 /// The two settings for the minimum object size of transitions: S3's default, and the only alternative.
 const SIZE_MIN_DEFAULT: &str = "all_storage_classes_128K";
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_is_read_behind_its_comment() {
+    fn a_document_with_a_leading_comment_is_parsed() {
         let text = format!("<LifecycleConfiguration><Rule><Filter/>{ON}{DAYS}</Rule></LifecycleConfiguration>");
         assert_eq!(size_min_of(&text).as_str(), "all_storage_classes_128K");
         let text = format!("{SIZE_MIN_OTHER_COMMENT}{text}");
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn good_rules_are_taken_and_get_an_id() {
+    fn valid_rules_are_accepted_and_get_an_id() {
         for rule in [
             format!("<Prefix>a/</Prefix>{ON}{DAYS}"),
             format!("<Filter/>{ON}{DAYS}"),

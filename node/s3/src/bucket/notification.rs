@@ -1,7 +1,7 @@
 //! Maps S3's notification configuration to the event rules of a bucket.
 //!
-//! A webhook is configured in place of a queue: `arn:meridian:sqs::NAME:webhook`. Unlike S3, Meridian sends no test
-//! event when the configuration is set.
+//! A client specifies a webhook where S3 expects a queue, with the ARN `arn:meridian:sqs::NAME:webhook`. Unlike S3,
+//! Meridian sends no test event when the configuration is set.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketNotificationConfiguration.html>
 
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn webhooks_stand_in_the_place_of_queues() {
+    fn a_queue_configuration_maps_to_a_webhook_rule_and_back() {
         let filter =
             |name: &str, value: &str| format!("<FilterRule><Name>{name}</Name><Value>{value}</Value></FilterRule>");
         let filters = filter("Prefix", "in/") + &filter("suffix", ".jpg");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_without_an_id_gets_the_same_one_each_time() {
+    fn the_generated_id_of_a_rule_is_deterministic() {
         let text = queue("arn:meridian:sqs::orders:webhook", "");
         assert_eq!(parsed(&text).unwrap(), parsed(&text).unwrap());
         assert_eq!(parsed(&text).unwrap()[0].id.len(), 16);

@@ -10,7 +10,7 @@ use super::page::page;
 use super::response::{IamError, element, encoded_document, time};
 use crate::protocol::principal::Principal;
 
-/// Longest names (IAM).
+/// The maximum lengths of names, as in AWS IAM.
 pub(super) const USER_NAME_LENGTH_MAX: usize = 64;
 pub(super) const NAME_LENGTH_MAX: usize = 128;
 
@@ -123,8 +123,8 @@ impl Call<'_> {
         own.ok_or_else(|| IamError::no_such("user", &identity.name))
     }
 
-    /// Finds a row by name. A caller finds only itself and the members of its account. Administrators find every row,
-    /// by name or id.
+    /// Finds a row by name. An ordinary caller can find only its own row and the members of its account. An
+    /// administrator can find any row, by name or by id.
     pub async fn find(&self, kind: MemberKind, name: &str) -> Result<Option<UserRow>, IamError> {
         let mut rows = self.objects.all_members().await?;
         rows.retain(|row| row.profile.kind == kind && reaches(&self.caller, row));
@@ -183,7 +183,8 @@ impl Call<'_> {
         }
     }
 
-    /// The profile of a row, if IAM may change it. IAM may not change rows that administrators have created.
+    /// Returns the profile of a row if the row may be changed through the IAM API. Rows that administrators have
+    /// created may not be changed this way.
     ///
     /// # Errors
     /// `UnmodifiableEntity`.
@@ -229,7 +230,8 @@ impl Call<'_> {
 
 /// Whether IAM calls of this caller may read and change a row. The row of an account's root user can be accessed only
 /// by that user and by administrators, whatever the policies say. The row of an administrator can be accessed only by
-/// administrators. Otherwise a caller could create an access key for such a user and gain all of its rights.
+/// administrators. Without these restrictions, a caller could create an access key for a root user or an administrator,
+/// and gain all rights of that user.
 fn reaches(caller: &UserCaller, row: &UserRow) -> bool {
     let has_all_rights = row.account() == row.profile.id || row.profile.admin;
     caller.admin || row.profile.id == caller.id || (row.account() == caller.account && !has_all_rights)

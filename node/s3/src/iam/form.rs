@@ -9,13 +9,13 @@ use meridian_policy::Context;
 use super::response::IamError;
 use crate::protocol::wire_values::url_decode;
 
-/// Most fields of a form: enough for 50 tags of two fields each, and all other parameters.
+/// Maximum number of fields in a form: enough for 50 tags of two fields each, and all other parameters.
 const FIELDS_MAX: usize = 256;
-/// Most tags of any entity (IAM).
+/// Maximum number of tags on any entity, as in AWS IAM.
 const TAGS_MAX: usize = 50;
 const TAG_KEY_LENGTH_MAX: usize = 128;
 const TAG_VALUE_LENGTH_MAX: usize = 256;
-/// Longest path (IAM).
+/// Maximum length of a path, as in AWS IAM.
 const PATH_LENGTH_MAX: usize = 512;
 
 pub(super) struct Form(BTreeMap<String, String>);
@@ -102,7 +102,8 @@ impl Form {
         Ok(tags)
     }
 
-    /// Adds the condition keys of a call: the tags that it adds or removes, the policy that it attaches or detaches.
+    /// Adds the condition keys of a call to `context`. These keys describe the tags that the call sets or removes, and
+    /// the policy that the call attaches or detaches.
     ///
     /// Source:
     /// <https://docs.aws.amazon.com/service-authorization/latest/reference/list_awsidentityandaccessmanagementiam.html>
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_decoded_and_stand_once() {
+    fn fields_are_decoded_and_must_be_unique() {
         let parsed = form("Action=CreateUser&UserName=a%40b+c&Path=%2Fx%2F&&Flag");
         assert_eq!(parsed.text("UserName"), Some("a@b c"));
         assert_eq!((parsed.text("Flag"), parsed.text("None")), (Some(""), None));
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_paths_have_their_form() {
+    fn names_and_paths_are_validated() {
         for (text, good) in [("N=ann.b%40c-_%2B%3D", true), ("N=", false), ("N=a%2Fb", false), ("M=a", false)] {
             assert_eq!(form(text).name("N", 64).is_ok(), good, "{text}");
         }

@@ -6,7 +6,7 @@ use super::call::{Call, described, name_of};
 use super::page::page;
 use super::response::IamError;
 
-/// Most groups of one user (IAM).
+/// The maximum number of groups that a user can belong to, as in AWS IAM.
 const GROUPS_MAX: usize = 10;
 
 impl Call<'_> {

@@ -1,4 +1,4 @@
-//! The inline policies of a user, group or role, and the attachment of managed policies to them.
+//! Manages the inline policies and the attached managed policies of a user, group or role.
 
 use meridian_object::{MemberKind, UserChange, UserRow, managed_policy, present};
 use meridian_policy::{DocumentKind, Policy};
@@ -8,9 +8,9 @@ use super::page::page;
 use super::response::{IamError, element, encoded_document};
 use crate::auth::policy_actions::misspelt_action;
 
-/// Longest managed policy, in characters (IAM).
+/// The maximum size of a managed policy, in characters. This is IAM's limit.
 const DOCUMENT_SIZE_MAX: usize = 6144;
-/// Most managed policies that are attached to one user, group or role (IAM).
+/// The maximum number of managed policies that can be attached to one user, group or role. This is IAM's limit.
 const ATTACHED_MAX: usize = 10;
 
 impl Call<'_> {
@@ -107,8 +107,8 @@ pub(super) fn path_and_name(arn: &str) -> (&str, &str) {
 }
 
 /// # Errors
-/// `MalformedPolicyDocument`, also for a misspelt action. AWS accepts such a policy, but the misspelt action has no
-/// effect.
+/// `MalformedPolicyDocument` if the document is invalid or contains a misspelt action. This is stricter than AWS, where
+/// a misspelt action is accepted and has no effect.
 pub(super) fn checked_document(text: &str, kind: DocumentKind<'_>) -> Result<String, IamError> {
     Policy::parse(text, kind).map_err(|failure| IamError::malformed_policy(failure.to_string()))?;
     match misspelt_action(text) {
@@ -119,7 +119,7 @@ pub(super) fn checked_document(text: &str, kind: DocumentKind<'_>) -> Result<Str
     }
 }
 
-/// The size of a policy in characters. White space does not count (IAM).
+/// The size of a policy in characters. As in IAM, white space does not count.
 pub(super) fn counted(document: &str) -> usize {
     document.chars().filter(|one| !one.is_whitespace()).count()
 }
@@ -137,7 +137,7 @@ pub(super) fn no_such_policy(arn: &str) -> IamError {
     IamError::new("NoSuchEntity", 404, format!("Policy {arn} was not found."))
 }
 
-/// The maximum total size of the inline policies of one user, group or role, in characters (IAM).
+/// The maximum total size of the inline policies of one user, group or role, in characters. These are IAM's limits.
 fn inline_size_max(kind: MemberKind) -> usize {
     match kind {
         MemberKind::User => 2048,

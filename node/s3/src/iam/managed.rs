@@ -1,4 +1,4 @@
-//! Managed policies. An account can create its own, and every account can use the built-in ones.
+//! Managed policies. An account can create its own policies, and every account can use the built-in policies.
 
 use meridian_object::{
     MANAGED_ARN, MANAGED_POLICIES, ManagedPolicy, MemberKind, Profile, UserChange, UserRow, managed_policy, policy_arn,
@@ -12,7 +12,7 @@ use super::page::page;
 use super::response::{IamError, element, time};
 use super::versions::Versions;
 
-/// The creation time of built-in policies in responses.
+/// The creation time that responses show for built-in policies.
 const MANAGED_SINCE_UNIX_MS: u64 = 1_423_242_000_000;
 
 /// A managed policy as responses show it. It is either an account's own policy or a built-in one.
@@ -96,8 +96,8 @@ impl Call<'_> {
         Ok(rows.into_iter().find(|row| policy_arn(row) == arn))
     }
 
-    /// Looks up the policy that the form names in the caller's account, and checks that the caller may perform `action`
-    /// on it.
+    /// Searches the caller's account for the policy given by the parameter `PolicyArn`. Checks that the caller may
+    /// perform `action` on that policy.
     ///
     /// # Errors
     /// `AccessDenied`, `NoSuchEntity`; `AccessDenied` also for built-in policies, which can't be changed.
@@ -193,7 +193,7 @@ impl Call<'_> {
         Ok(format!("{lists}{}", element("IsTruncated", "false")))
     }
 
-    /// The members of the caller's account that a policy is attached to.
+    /// The users, groups and roles to which the policy `arn` is attached. Only the caller's account is searched.
     async fn attachments(&self, arn: &str) -> Result<Vec<UserRow>, IamError> {
         let mut rows = self.objects.all_members().await?;
         rows.retain(|row| row.account() == self.account() && present(&row.attached).any(|(known, ())| known == arn));

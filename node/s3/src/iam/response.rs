@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_to_the_second_and_documents_encoded() {
+    fn times_are_truncated_to_seconds_and_documents_are_percent_encoded() {
         assert_eq!(time(1_440_938_160_123), "2015-08-30T12:36:00Z");
         assert_eq!(encoded_document("{\"a\": 1}"), "%7B%22a%22%3A%201%7D");
     }

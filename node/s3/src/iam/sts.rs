@@ -26,7 +26,7 @@ const ROOT_S_MAX: u32 = 3600;
 /// Longest session policy, in characters (STS).
 const POLICY_SIZE_MAX: usize = 2048;
 const SESSION_NAME_LENGTH_MAX: usize = 64;
-/// Most managed policies that may restrict one session (STS).
+/// The maximum number of managed policies that may restrict one session (STS).
 const POLICY_ARNS_MAX: usize = 10;
 /// The maximum total size of a session's policies, in bytes. They are stored in the session token.
 const PACKED_SIZE_MAX: usize = 4096;
@@ -136,8 +136,8 @@ impl Call<'_> {
         Ok(format!("<Credentials>{}</Credentials>", parts.concat()))
     }
 
-    /// Finds a role by its ARN. The role may belong to any account, because its trust policy decides whether the caller
-    /// may assume it.
+    /// Finds a role by its ARN. The role may belong to any account, because the role's trust policy decides who may
+    /// assume the role.
     async fn role_by_arn(&self, arn: &str) -> Result<Option<UserRow>, IamError> {
         let invalid = || IamError::invalid("roleArn", "must be the ARN of a role");
         let rest = arn.strip_prefix("arn:aws:iam::").ok_or_else(invalid)?;
@@ -157,8 +157,8 @@ impl Call<'_> {
         checked_document(text, DocumentKind::Identity).map(Some)
     }
 
-    /// Merges the session policy with the managed policies that the form names. The result allows what any of them
-    /// allows.
+    /// Merges the session policy with the managed policies that the request names. The result allows everything that at
+    /// least one of these policies allows.
     async fn with_policies(&self, account: &str, policy: Option<String>) -> Result<Option<String>, IamError> {
         let arns = (1..).map_while(|number| self.form.text(&format!("PolicyArns.member.{number}.arn")));
         let arns: Vec<&str> = arns.collect();
@@ -246,7 +246,7 @@ mod tests {
     use crate::protocol::testing::{identity, principal};
 
     #[test]
-    fn sessions_call_what_aws_lets_them() {
+    fn sessions_may_call_the_same_actions_as_in_aws() {
         let limits = || Some(SessionLimits { policy: None, source: None });
         let own = Principal { session: limits(), ..principal("ann", false) };
         let identity = Identity { role_session: Some("job".to_owned()), ..identity("reader", false) };
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_of_a_session_allow_together_what_any_allows() {
+    fn a_merged_session_policy_contains_the_statements_of_all_policies() {
         let one =
             r#"{"Version":"2012-10-17","Statement":{"Sid":"a","Effect":"Allow","Action":"s3:Get*","Resource":"*"}}"#;
         let two = r#"{"Statement":[{"Sid":"a","Effect":"Allow","Action":"s3:List*","Resource":"*"}]}"#;
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn lives_stay_within_their_bounds() {
+    fn session_durations_outside_the_limits_are_refused() {
         let life = |text: &str| life_s(&Form::parse(text.as_bytes()).ok().unwrap(), 3600, 7200);
         assert_eq!(life("").unwrap(), 3600);
         assert_eq!(life("DurationSeconds=7200").unwrap(), 7200);

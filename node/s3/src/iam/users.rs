@@ -11,11 +11,12 @@ impl Call<'_> {
         Ok(format!("<User>{}</User>", described(&row, true)))
     }
 
-    /// Creates a user, group, role or managed policy in the caller's account, as the form describes it.
+    /// Creates a user, group, role or managed policy in the caller's account, from the parameters in the request's
+    /// form.
     ///
     /// # Errors
     /// `ValidationError`, `AccessDenied`, `EntityAlreadyExists`; `NotImplemented` if the form sets a
-    /// permissions boundary, because Meridian would not enforce it.
+    /// permissions boundary, because Meridian does not enforce permissions boundaries.
     pub async fn create(
         &self,
         kind: MemberKind,
@@ -43,8 +44,8 @@ impl Call<'_> {
         }
     }
 
-    /// Whether the account has a user of this name. The account's own name and users created by administrators count
-    /// too, because policies name all of them as `user/NAME`.
+    /// Whether the account has a user of this name. The check includes the name of the account itself, and the names of
+    /// users that administrators have created. Policies refer to all these names in the same form, `user/NAME`.
     pub async fn is_user_name_taken(&self, name: &str) -> Result<bool, IamError> {
         let rows = self.objects.all_members().await?;
         let mut users =
@@ -52,7 +53,8 @@ impl Call<'_> {
         Ok(users.any(|row| name_of(row).eq_ignore_ascii_case(name)))
     }
 
-    /// Describes the caller if no user is named. An account is described like IAM's root user.
+    /// Describes the user that the request names, or the caller if the request names no user. An account is described
+    /// like IAM's root user.
     pub async fn get_user(&self) -> Result<String, IamError> {
         if self.form.text("UserName").is_none() {
             let identity = &self.principal.identity;

@@ -1,7 +1,8 @@
 //! Versions of a managed policy. A policy has up to five versions, and its default version is in force.
 //!
 //! The versions are stored in the policy's own catalog row, in the map `UserRow::policies`. (Users, groups and roles
-//! keep their inline policies in that map.) The entries of the map are called registers. A managed policy uses these:
+//! keep their inline policies in that map.) The entries of the map are called registers. A managed policy uses the
+//! following registers:
 //!
 //! ```text
 //! default   "3 7"           the number of the default version, and the highest number assigned so far
@@ -172,12 +173,13 @@ impl Call<'_> {
         }
         match versions.places.get(&number) {
             Some(place) => self.set(&row, place, None).await.map(|()| String::new()),
-            // This is not expected: only the default version can be without a register, and it was refused above.
+            // This is not expected: only the default version can be without a register, and a request to delete the
+            // default version was refused above.
             None => Err(no_such_policy(id)),
         }
     }
 
-    /// Copies the version in force to a register of its own, so that another one can become the default.
+    /// Copies the version in force to a register of its own, so that another version can become the default.
     async fn keep_default(&self, row: &UserRow, versions: &mut Versions) -> Result<(), IamError> {
         let number = versions.default;
         if versions.places.contains_key(&number) {

@@ -13,8 +13,8 @@ use crate::protocol::version_ids::{plain_read, version_id};
 use crate::protocol::wire_values::object_key;
 
 impl Gateway {
-    /// Adds the owner and the ACL to the attributes of a new object. Also refuses the request if its retention date is
-    /// not in the future, or if it has an `x-amz-object-lock-event-hold` header, which is not supported.
+    /// Adds the owner and the ACL to the attributes of a new object. Also refuses a request whose retention date is not
+    /// in the future, and a request with the unsupported header `x-amz-object-lock-event-hold`.
     ///
     /// # Errors
     /// The errors of `check_future` and `written_access`; `NotImplemented` for an event hold header.

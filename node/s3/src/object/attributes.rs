@@ -17,7 +17,7 @@ use crate::protocol::wire_values::{format_timestamp, header_text, single, url_de
 
 /// The content type that S3 reports for an object that was stored without one.
 pub(crate) const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
-/// Most tags of an object (S3).
+/// The maximum number of tags on an object (S3).
 const TAGS_MAX: usize = 10;
 /// Longest tag name and value, in characters (S3).
 const TAG_NAME_LENGTH_MAX: usize = 128;
@@ -99,7 +99,8 @@ impl AttributeHeaders {
     }
 }
 
-/// Removes `aws-chunked` from a `Content-Encoding` header, because it describes the transfer and not the object.
+/// Removes `aws-chunked` from a `Content-Encoding` header, because this value describes the transfer and not the
+/// object.
 fn stored_encoding(header: &str) -> Option<String> {
     if !header.to_ascii_lowercase().contains("aws-chunked") {
         return Some(header.to_owned());
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_and_expiry_come_back_as_they_went() {
+    fn metadata_and_expires_are_returned_unchanged() {
         let pairs = [("b", "2"), ("a", "1 é")].map(|(name, value)| (name.to_owned(), value.to_owned()));
         let date = "Sun, 30 Aug 2015 12:36:00 GMT";
         let headers = AttributeHeaders {
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_come_in_two_encodings_and_are_kept_in_one() {
+    fn headers_in_utf8_or_latin1_are_stored_as_utf8() {
         let names =
             [CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES, REDIRECT];
         for value in [b"/\xc3\xbc.txt".as_slice(), b"/\xfc.txt"] {
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_and_redirects_are_those_of_s3() {
+    fn storage_classes_and_redirects_are_validated_as_in_s3() {
         let class = |class: &str| checked_storage_class(class.to_owned());
         assert_eq!((class("STANDARD").unwrap(), class("GLACIER").unwrap().as_deref()), (None, Some("GLACIER")));
         assert_eq!(class("COLD").unwrap_err().code().as_str(), "InvalidStorageClass");

@@ -42,8 +42,8 @@ impl Gateway {
         };
         let expected_owner = input.expected_source_bucket_owner.as_deref();
         let source = self.copy_source(&extensions, &input.copy_source, conditions, expected_owner).await?;
-        // An object may be copied onto itself only if the copy changes something. As in S3, this is always the case in
-        // a bucket with default encryption, because the copy is encrypted.
+        // An object may be copied onto itself only if the copy changes something. As in S3, a copy in a bucket with
+        // default encryption always counts as a change, because the copy is encrypted.
         let row = context_of(&extensions).and_then(|context| context.bucket());
         let encrypts = row.is_some_and(|row| row.settings.documents.contains_key(&DocumentKind::Encryption));
         let changes = input.storage_class.is_some() || headers.contains_key(REDIRECT) || is_requested(&headers);
@@ -83,7 +83,7 @@ impl Gateway {
     }
 
     /// Converts `x-amz-copy-source` to a `CopySource`. Checks that the source bucket exists and has the expected owner.
-    /// The guard has already checked the permission to read the source.
+    /// The access check (the guard) has already checked the permission to read the source.
     pub(crate) async fn copy_source(
         &self,
         extensions: &Extensions,
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_objects_of_buckets() {
+    fn a_copy_source_names_a_bucket_a_key_and_optionally_a_version() {
         let parse = |header: &str| dto::CopySource::parse(header).unwrap();
         assert_eq!(source_names(&parse("/photos/a%20b/..")).unwrap(), ("photos", "a b/..", None));
         let (_, _, version) = source_names(&parse("photos/a?versionId=null")).unwrap();

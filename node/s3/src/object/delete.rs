@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_key_is_its_own_failure() {
+    fn an_invalid_key_is_reported_as_an_error_for_that_key() {
         let parse = |object| parse(object, false);
         assert_eq!(parse(identifier("../a//b")).1.unwrap().key.as_str(), "../a//b");
         let (named, refused) = parse(identifier(&"k".repeat(1025)));

@@ -1,7 +1,7 @@
 //! Uploads from an HTML form in a browser (PostObject). This module parses the form, checks its policy and signature,
 //! and stores its file in the same way as a PUT.
 //!
-//! s3s supports such forms, but holds the whole file in memory, so forms bypass s3s.
+//! Forms bypass the s3s library. It supports them, but would hold the whole file in memory.
 //!
 //! Invariants: policy, signature and permissions are checked before any byte of the file is stored; a file that is
 //! larger or smaller than the policy allows is not stored; a form field has the same meaning as the corresponding
@@ -61,7 +61,7 @@ pub(crate) struct Forms {
     pub signature_v2: bool,
 }
 
-/// Whether a request is a form. A request with a query is another operation, whatever its content type.
+/// Whether a request is a form. A request with a query string is a different operation, whatever its content type.
 pub(crate) fn is_form(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     method == Method::POST && names_form(headers) && uri.query().is_none_or(str::is_empty)
 }
@@ -221,7 +221,7 @@ fn with_sizes(refused: S3Error, size: u64, min: u64, max: u64) -> S3Error {
     with_details(refused, [("ProposedSize", &size.to_string()), (name, &allowed.to_string())])
 }
 
-/// Accepts the file if the policy allows its size and it matches the form's checksum.
+/// Accepts the file if its size is within the policy's limits and its content matches the form's checksum.
 fn within(min: u64, max: u64, size: Arc<AtomicU64>, checksum: Option<BodyFinish>) -> BodyFinish {
     Box::new(move || {
         let size = size.load(Ordering::Relaxed);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_are_posts_of_their_type_without_a_query() {
+    fn only_a_multipart_post_without_a_query_is_a_form() {
         let is_form = |method: Method, uri: &str, content_type: &str| {
             is_form(
                 &method,
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_body_explains_why_its_form_could_not_be_read() {
+    fn a_failed_body_transfer_is_reported_instead_of_the_parse_error() {
         let context = RequestContext::new("1".to_owned(), None);
         let code = |failure: FormError| form_error(&failure, &context).code().as_str().to_owned();
         assert_eq!(code(FormError::Malformed(None)), "MalformedPOSTRequest");

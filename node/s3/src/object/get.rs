@@ -299,9 +299,9 @@ fn tag_count(info: &ObjectInfo) -> Option<i32> {
     i32::try_from(info.attributes.tags.len()).ok().filter(|count| *count > 0)
 }
 
-/// The checksum in the response, if the client requests it. It is the object's checksum when the whole object is sent,
-/// and a part's checksum when that part is sent. As in S3, a part's checksum is returned only if the object's checksum
-/// is composite, or if the object has only one part.
+/// Returns the checksum for the response, if the client requests a checksum. A read of the whole object gets the
+/// object's checksum, and a read of one part gets that part's checksum. As in S3, a part's checksum is returned only if
+/// the object's checksum is composite, or if the object has only one part.
 pub(crate) fn requested_checksums(
     info: &ObjectInfo,
     range: &Range<u64>,
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn only_requested_ranges_are_in_the_response() {
+    fn content_range_is_set_only_for_a_non_empty_partial_read() {
         assert_eq!(content_range(true, &(2..5), 10).as_deref(), Some("bytes 2-4/10"));
         assert_eq!(content_range(false, &(0..10), 10), None);
         assert_eq!(content_range(true, &(0..0), 0), None);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_parts_is_returned_with_a_part() {
+    fn the_number_of_parts_is_returned_only_when_a_part_is_requested() {
         assert_eq!(parts_count(&info(3, 3, true), Some(1)), Some(3));
         assert_eq!(parts_count(&info(3, 3, true), None), None);
         assert_eq!(parts_count(&info(3, 0, true), Some(1)), None);

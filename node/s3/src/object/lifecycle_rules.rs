@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn enabled_rules_are_read_whole() {
+    fn all_fields_of_enabled_rules_are_parsed() {
         let text = "<LifecycleConfiguration>\
             <Rule><ID>a</ID><Status>Enabled</Status><Filter><And><Prefix>p/</Prefix>\
             <Tag><Key>k</Key><Value>v</Value></Tag>\

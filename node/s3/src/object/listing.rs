@@ -1,8 +1,8 @@
 //! ListObjects and ListObjectsV2. Both return the same pages, in different response formats.
 //!
-//! Invariants: a page has at most 1000 keys and prefixes together. The continuation tokens of ListObjectsV2 are opaque.
-//! Like S3, the response repeats the request's parameters, even an empty prefix, and URL-encodes them if the client
-//! requests that.
+//! Invariants: a page has at most 1000 entries, counting both keys and prefixes. The continuation tokens of
+//! ListObjectsV2 are opaque. As in S3, the response repeats the request's parameters, even an empty prefix. They are
+//! URL-encoded if the client requests URL encoding.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectsV2.html>
 
@@ -65,8 +65,8 @@ impl Gateway {
             limit,
         };
         let page = self.page(&extensions, list).await?;
-        // S3 sends `NextMarker` only with a delimiter. Without one, the client continues after the last key of the
-        // page.
+        // S3 sends `NextMarker` only with a delimiter. Without a delimiter, the client continues after the last key of
+        // the page.
         let next_marker = page.next.as_deref().filter(|_| delimiter.is_some()).map(|next| encoding.text(next));
         let output = dto::ListObjectsOutput {
             name: Some(input.bucket),
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_goes_before_start_after() {
+    fn a_continuation_token_takes_precedence_over_start_after() {
         let start = |token: Option<&str>, after: Option<&str>| start_of_page(token, after).unwrap();
         assert_eq!(start(None, None), None);
         assert_eq!(start(None, Some("")), None);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_url_is_an_encoding() {
+    fn url_is_the_only_valid_encoding_type() {
         let of = |text: &'static str| Encoding::of(Some(&dto::EncodingType::from_static(text)));
         assert_eq!(Encoding::of(None).unwrap(), Encoding::Plain);
         assert_eq!(of("url").unwrap(), Encoding::Url);

@@ -1,7 +1,7 @@
 //! ListObjectVersions: versions and delete markers of a bucket, sorted by key, then newest first.
 //!
 //! Invariants: versions and delete markers are written interleaved, in the order of the page, because clients read them
-//! as one list. s3s would group them by kind, so the XML is written here.
+//! as one list. The `s3s` crate would group them by kind, so the XML is written here.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_ListObjectVersions.html>
 

@@ -1,7 +1,8 @@
 //! The Object Lock operations. They get and set the lock configuration of a bucket, and the retention and legal hold of
 //! a version.
 //!
-//! Whether a lock allows a change or a removal is decided when the change is applied, not here.
+//! This module does not decide whether a lock allows a version to be changed or removed. That is decided when the
+//! change is applied.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html>
 
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_default_retention_is_of_days_or_of_years() {
+    fn a_default_retention_has_either_days_or_years() {
         let read = |mode, days, years| object_lock(configuration(mode, days, years));
         let lock = read("GOVERNANCE", Some(3), None).unwrap();
         assert_eq!(lock.default, Some(DefaultRetention { mode: RetentionMode::Governance, days: 3, years: 0 }));
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_headers_come_together() {
+    fn the_mode_and_date_headers_require_each_other() {
         let until = timestamp(5000);
         let retention = retention_of_headers(Some("COMPLIANCE"), Some(&until)).unwrap().unwrap();
         assert_eq!((retention.mode, retention.until_unix_ms), (RetentionMode::Compliance, 5000));

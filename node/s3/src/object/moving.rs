@@ -1,5 +1,5 @@
-//! RenameObject, and two kinds of CopyObject that need not copy bytes: a rename, and a change of an object's metadata
-//! in place (docs/adr/0208).
+//! Handles RenameObject. Also handles two variants of CopyObject that copy no bytes: one renames an object, and the
+//! other changes an object's metadata in place (docs/adr/0208).
 //!
 //! A standard CopyObject must create a copy and a new version, so a client must select these two variants explicitly,
 //! with the header `x-meridian-move` or `x-meridian-in-place`. Other S3 stores ignore these headers and make a normal
@@ -151,8 +151,8 @@ impl Gateway {
     }
 }
 
-/// Finds a header that sets an attribute of the object. Such a request must not become a rename. The rename would
-/// ignore the header, although a policy may have allowed the request only because of it.
+/// Finds a header that sets an attribute of the object. A request with such a header must not become a rename. A policy
+/// may have allowed the request only because the header is present, but a rename would ignore the header.
 fn attribute_header(headers: &HeaderMap) -> Option<&HeaderName> {
     const NAMES: [&str; 8] = [
         "acl",

@@ -41,8 +41,9 @@ impl Gateway {
             xml.part("Owner", &owner);
             xml.text("StorageClass", storage_class(&page.attributes));
             xml.value("PartNumberMarker", marker);
-            // Like S3, send the next marker with the last page too. Unlike S3, omit it from an empty page: S3 sends 0
-            // there, and libraries that check only this field would start again from the beginning.
+            // Like S3, send the next marker with the last page too. Unlike S3, omit the marker from an empty page. S3
+            // sends the marker 0 in that case. Some libraries check only the marker, and 0 would make them restart the
+            // listing from the first part.
             if let Some(last) = page.parts.last() {
                 xml.value("NextPartNumberMarker", last.number);
             }
@@ -121,7 +122,7 @@ impl Gateway {
 }
 
 impl Gateway {
-    /// The owner of the object that an upload creates: the bucket's owner, unless the upload records another one.
+    /// The owner of the object that an upload creates: the bucket's owner, unless the upload records a different owner.
     fn owner_of_upload(&self, extensions: &Extensions, attributes: &Attributes) -> dto::Owner {
         let row = context_of(extensions).and_then(|context| context.bucket());
         let owner = attributes.owner.as_deref().or(row.map(|row| row.owner.as_str()));

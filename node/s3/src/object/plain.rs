@@ -1,5 +1,5 @@
-//! The fast path for ordinary ("plain") GETs and PUTs of objects. It bypasses the library s3s, whose generic parsing of
-//! requests and writing of responses costs more than the transfer of a small object.
+//! The fast path for ordinary ("plain") GETs and PUTs of objects. It bypasses the library s3s. The generic code in s3s
+//! that parses requests and writes responses costs more than the transfer of a small object.
 //!
 //! A request is left to s3s if it has a header or parameter that changes the meaning of the request, such as `Range` or
 //! `versionId`. This is decided before any data is read or written.
@@ -12,9 +12,9 @@ use http::request::Parts;
 mod get;
 pub(crate) mod put;
 
-/// Whether a request can bypass s3s. Its query must be absent or equal to `query`, the `x-id` parameter that AWS's
-/// libraries add. No header may be repeated. Each must be one that all clients send (`is_common`), or one that the
-/// caller allows for this operation (`is_allowed`).
+/// Whether a request can bypass s3s. The query string must be absent or equal to `query`, which is the `x-id` parameter
+/// that AWS's libraries add. No header may be repeated. Each header must be common to all clients (`is_common`) or
+/// allowed for this operation (`is_allowed`).
 fn is_plain(parts: &Parts, query: &str, is_allowed: impl Fn(&str) -> bool) -> bool {
     let headers = &parts.headers;
     parts.uri.query().is_none_or(|it| it == query)
@@ -46,7 +46,7 @@ mod tests {
     use http::Request;
 
     #[test]
-    fn only_what_changes_nothing_is_plain() {
+    fn only_requests_without_special_headers_or_parameters_are_plain() {
         let plain = |uri: &str, headers: &[(&'static str, &'static str)]| {
             let request =
                 headers.iter().fold(Request::get(uri), |request, (name, value)| request.header(*name, *value));

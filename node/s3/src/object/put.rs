@@ -73,7 +73,7 @@ impl Gateway {
         if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.bucket())) {
             let text = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with \
                         Object Lock parameters";
-            // The digest is required because a locked object that was corrupted in transit could not be replaced later.
+            // The digest detects corruption in transit. It is required because a locked object can't be replaced later.
             return Err(invalid_request(text));
         }
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn checksums_are_of_an_object_or_of_its_parts() {
+    fn the_checksum_type_is_full_object_or_composite() {
         let checksum = Checksum { algorithm: ChecksumAlgorithm::Crc64Nvme, value: vec![0; 8], composite: false };
         assert_eq!(checksum_type(std::slice::from_ref(&checksum)).unwrap().as_str(), "FULL_OBJECT");
         let composite = Checksum { composite: true, ..checksum };

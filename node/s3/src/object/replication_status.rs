@@ -4,8 +4,8 @@
 //!
 //! Invariants: COMPLETED means that every datacenter has the object's metadata, and that the bytes are wherever the
 //! replica code requires a copy. This is the case if the object is not newer than the time that `DurableEverywhere`
-//! returns (stable-data). An object that was written in another datacenter is a REPLICA. Objects of buckets without
-//! copies in other datacenters have no status.
+//! returns (stable-data). An object that was written in another datacenter is a REPLICA. If a bucket keeps no copies in
+//! other datacenters, its objects have no status.
 
 use meridian_object::{BucketRow, DocumentKind, ObjectInfo, Objects};
 use s3s::dto;
@@ -59,7 +59,7 @@ mod tests {
     use meridian_types::{DatacenterId, Stamp, Timestamp};
 
     #[test]
-    fn enabled_rules_cover_by_prefix_and_tag() {
+    fn enabled_rules_select_objects_by_prefix_and_tag() {
         let info = |key: &str, tags: &[(&str, &str)]| ObjectInfo {
             key: key.parse().unwrap(),
             size: 0,

@@ -15,7 +15,7 @@ use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, not_implemented};
 use crate::protocol::version_ids::plain_read;
 
-/// Classes whose objects S3 has to restore before they can be read.
+/// The archive storage classes. In S3, an object in one of these classes must be restored before it can be read.
 const ARCHIVES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
 impl Gateway {

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_have_a_name_and_a_value_and_each_name_once() {
+    fn each_tag_needs_a_unique_name_and_a_value() {
         assert_eq!(tags(vec![tag(Some("a"), Some(""))]).unwrap(), [("a".to_owned(), String::new())]);
         assert!(tags(Vec::new()).unwrap().is_empty());
         let many = (0..11).map(|n| tag(Some(&n.to_string()), Some("v"))).collect();

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_client_is_given_up_and_a_slow_server_is_not_blamed_on_it() {
+    async fn the_idle_timeout_counts_pauses_of_the_client_but_not_of_the_server() {
         let context = context();
         let (send, receive) = futures::channel::mpsc::unbounded::<Result<http_body::Frame<Bytes>, std::io::Error>>();
         let mut body = InboundBody::new(StreamBody::new(receive), IDLE_MAX, BodyForm::Plain, Arc::clone(&context));

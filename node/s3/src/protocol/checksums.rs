@@ -1,9 +1,9 @@
 //! The checksums that clients send with bodies, in headers or trailers. A checksum is verified while the body is read.
 //! It is then stored with the object and returned in responses.
 //!
-//! s3s supports only half of the algorithms and computes none, so checksums are parsed and formatted here. Values on
-//! the wire are base64; a composite checksum (one that is computed from the checksums of an object's parts) ends in
-//! `-N`, where N is the number of parts.
+//! s3s supports only half of the algorithms and does not compute checksums, so checksums are parsed and formatted here.
+//! Values on the wire are base64. A composite checksum is computed from the checksums of an object's parts. Its value
+//! ends in `-N`, where N is the number of parts.
 //!
 //! Invariants: a trailer that was announced but not sent is an error. Nothing is committed before the checksum has been
 //! compared (`BodyFinish`).
@@ -43,14 +43,14 @@ pub(crate) const ALGORITHMS: [ChecksumAlgorithm; 10] = [
 ];
 
 const HEADER_PREFIX: &str = "x-amz-checksum-";
-/// The suffixes of `x-amz-checksum-` headers that carry no checksum.
+/// An `x-amz-checksum-` header with one of these suffixes carries no checksum.
 const NO_CLAIMS: [&str; 3] = ["algorithm", "mode", "type"];
 
 const SEVERAL: &str = "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.";
 
 /// The algorithm for uploads without a checksum (S3).
 pub(crate) const ALGORITHM_DEFAULT: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
-/// Names the checksum that the client's library computes.
+/// The header that names the checksum algorithm of the client's SDK.
 pub(crate) const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
 const SDK_ALGORITHM_NAME: HeaderName = HeaderName::from_static(SDK_ALGORITHM);
 const TRAILER: HeaderName = HeaderName::from_static("x-amz-trailer");
@@ -209,7 +209,8 @@ pub(crate) fn of_whole_object(headers: &HeaderMap) -> S3Result<Vec<Checksum>> {
 /// The checksum of a part in the body of a CompleteMultipartUpload request.
 ///
 /// # Errors
-/// `InvalidArgument` for an invalid value, and for several checksums, because only one of them would be verified.
+/// `InvalidArgument` for an invalid value or for several checksums. Several checksums are refused because only one of
+/// them would be verified.
 pub(crate) fn of_part(given: &[(ChecksumAlgorithm, String)]) -> S3Result<Option<Checksum>> {
     let checksum = match given {
         [] => return Ok(None),
@@ -332,7 +333,7 @@ pub(crate) fn verified(
     VerifiedBody { stream: Box::pin(stream), finish: Some(finish_with(promised, of_trailers, computed)) }
 }
 
-/// Adds S3's default checksum to a body for which the client sends none.
+/// Computes S3's default checksum for a body, unless the client sends a checksum.
 pub(crate) fn with_default(body: VerifiedBody) -> VerifiedBody {
     if body.finish.is_some() {
         return body;

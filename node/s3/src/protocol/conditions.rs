@@ -41,7 +41,7 @@ fn etag_match(condition: ETagCondition) -> EtagMatch {
     }
 }
 
-/// s3s parses `"a", "b"` as one ETag with quotes inside; RFC 9110 defines it as a list.
+/// s3s parses `"a", "b"` as one ETag with quotes inside; RFC 9110 defines this value as a list.
 fn listed(etag: &ETag) -> Vec<String> {
     let trimmed = |part: &str| part.trim().trim_start_matches("W/").trim_matches('"').to_owned();
     etag.value().split("\",").map(trimmed).collect()
@@ -50,7 +50,7 @@ fn listed(etag: &ETag) -> Vec<String> {
 /// The condition of a write.
 ///
 /// # Errors
-/// `NotImplemented` for `If-None-Match` with an ETag, and for both conditions at once (S3).
+/// `NotImplemented`, as in S3, if `If-None-Match` has an ETag or if both headers are present.
 pub(crate) fn write_condition(
     if_match: Option<ETagCondition>,
     if_none_match: Option<ETagCondition>,
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn etags_lose_their_quotes_and_lists_are_lists() {
+    fn etags_are_unquoted_and_etag_lists_are_split() {
         for (header, expected) in [
             ("*", EtagMatch::Any),
             ("\"abc\"", one_of(&["abc"])),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_modification_date_in_the_future_is_ignored() {
+    fn a_future_date_is_ignored_only_in_if_modified_since() {
         let at = |now_unix_ms| {
             let date = Some(timestamp(5000));
             let conditions =
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_and_dates_that_are_none_are_ignored() {
+    fn invalid_ranges_and_dates_are_ignored() {
         let of = |name: HeaderName, value: &'static str| {
             let headers = HeaderMap::from_iter([(name.clone(), value.parse().unwrap())]);
             (range_of(&headers).unwrap().is_some(), date_of(&headers, &name).unwrap().is_some())

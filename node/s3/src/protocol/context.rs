@@ -1,5 +1,5 @@
-//! The state of one request, from the arrival of its headers to its access-log line. It is passed in the request's
-//! extensions, through s3s, to the operation.
+//! The state of one request, from the arrival of its headers to its access-log line. The state is stored in the
+//! request's extensions, and the library s3s passes the extensions to the operation.
 //!
 //! Invariants: each field is set once, by the stage that determines it; the first fault of a body is kept.
 
@@ -65,8 +65,8 @@ pub(crate) struct RequestContext {
     pub secure: bool,
     /// Records what the request reads and writes.
     trace: OnceLock<RequestTrace>,
-    /// The request's position in a distributed trace. It is this gateway's span if the request is sampled here, and
-    /// otherwise the span that the client sent.
+    /// The span that identifies the request in a distributed trace. If the request is sampled here, this is the
+    /// gateway's own span. Otherwise it is the span that the client sent.
     trace_parent: OnceLock<TraceParent>,
     /// The XML body, for decisions that depend on it.
     xml: OnceLock<Bytes>,
@@ -92,10 +92,10 @@ pub(crate) struct RequestContext {
     deletions: OnceLock<Vec<LoggedDeletion>>,
     /// Set if the requester pays.
     charged: AtomicBool,
-    /// Notified once an operation that may take long has begun.
+    /// Notified when a potentially slow operation has begun.
     working: Notify,
-    /// Set if the client's causal token shows that the client has seen writes that have not arrived here yet. The value
-    /// is the datacenter that accepted those writes.
+    /// Set if the client has seen writes that have not arrived here yet, according to its causal token. The value is
+    /// the datacenter that accepted those writes.
     behind: OnceLock<DatacenterId>,
     /// The error of the operation. It is stored here, because s3s would keep only its code and message.
     failure: Mutex<Option<S3Error>>,
@@ -203,8 +203,8 @@ impl RequestContext {
         self.charged.store(true, Ordering::Relaxed);
     }
 
-    /// Signals that the request is authorised and read, and that the operation may take long. `server::keep_alive` may
-    /// then begin the response before the result is known.
+    /// Signals that the request has been authorised and read, and that the operation may take long.
+    /// `server::keep_alive` may then begin the response before the result is known.
     pub fn set_working(&self) {
         self.working.notify_one();
     }
@@ -272,7 +272,8 @@ impl RequestContext {
         let _ = self.unauthenticated.set(place);
     }
 
-    /// Records how many bytes of an unauthenticated body are in memory; false if there is no room for them.
+    /// Records how many bytes of an unauthenticated body are in memory. Returns false if there is no room for these
+    /// bytes.
     pub fn hold(&self, bytes: usize) -> bool {
         self.unauthenticated.get().is_some_and(|place| place.hold(bytes))
     }
@@ -338,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_fault_of_a_body_stays() {
+    fn only_the_first_body_fault_is_kept() {
         let context = RequestContext::new("1".to_owned(), None);
         context.set_body_fault(BodyFault::Idle);
         context.set_body_fault(BodyFault::Incomplete);

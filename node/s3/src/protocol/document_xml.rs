@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_comes_back_as_it_was() {
+    fn a_document_is_unchanged_by_an_xml_round_trip() {
         let rule = dto::CORSRule {
             allowed_headers: Some(vec!["x-*".to_owned()]),
             allowed_methods: vec!["GET".to_owned(), "PUT".to_owned()],

@@ -24,8 +24,8 @@ pub(crate) fn details_of(error: &S3Error) -> &[(&'static str, String)] {
     details.map_or(&[], |details| &details.0)
 }
 
-/// Rewrites the error for a parameter that s3s can't parse, so that it has S3's message and details. `message` is the
-/// original message from s3s.
+/// Rewrites the error that s3s returns when it can't parse a parameter. The new error has the message and the details
+/// that S3 would send. `message` is the original message from s3s.
 pub(crate) fn in_words_of_s3(mut failure: S3Error, message: String) -> S3Error {
     let rest = message.strip_prefix("invalid query: ").or_else(|| message.strip_prefix("invalid header: "));
     let Some((name, value)) = rest.and_then(|rest| rest.split_once(": ")) else {
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_that_s3s_refuses_are_named_as_the_others() {
+    fn parse_errors_of_s3s_get_the_message_and_details_of_s3() {
         let refusal = |message: &str| {
             let failure = in_words_of_s3(S3Error::new(S3ErrorCode::InvalidArgument), message.to_owned());
             let value = details_of(&failure).get(1).map(|(_, value)| value.clone());

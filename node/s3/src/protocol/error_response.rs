@@ -9,8 +9,8 @@ use crate::protocol::context::RequestContext;
 use crate::protocol::error_details::details_of;
 use crate::protocol::xml::Document;
 
-/// The error code, attached to a response for the access log. The log can't take it from the body, because some error
-/// responses have none.
+/// The error code, attached to a response for the access log. The access log can't read the code from the body, because
+/// some error responses have no body.
 #[derive(Clone)]
 pub(crate) struct ErrorCode(pub String);
 
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_what_is_not_there() {
+    fn an_error_includes_the_details_for_its_code() {
         for (path, code, element) in [
             ("/photos/a%20b%3C/c", S3ErrorCode::NoSuchKey, "<Key>a b&lt;/c</Key>"),
             ("/photos/a", S3ErrorCode::NoSuchBucket, "<BucketName>photos</BucketName>"),

@@ -18,7 +18,7 @@ pub(crate) fn error(code: S3ErrorCode, message: impl Into<String>) -> S3Error {
     S3Error::with_message(code, message.into())
 }
 
-/// An error whose code s3s does not know, or maps to another status.
+/// An error with an explicit HTTP status. Use it if s3s does not know the code, or would send another status for it.
 pub(crate) fn error_with_status(code: &'static str, status: StatusCode, message: impl Into<String>) -> S3Error {
     let mut error = error(S3ErrorCode::Custom(code.into()), message);
     error.set_status_code(status);
@@ -61,7 +61,7 @@ pub(crate) fn not_implemented(what: &str) -> S3Error {
     error(S3ErrorCode::NotImplemented, format!("{what} is not implemented here"))
 }
 
-/// The error for a header, or a value of it, that this operation does not support.
+/// The error for a header or header value that this operation does not support.
 pub(crate) fn header_not_implemented(name: &str) -> S3Error {
     let text = "A header you provided implies functionality that is not implemented";
     with_details(error(S3ErrorCode::NotImplemented, text), [("Header", name)])
@@ -79,7 +79,7 @@ pub(crate) fn slow_down(message: impl Into<String>) -> S3Error {
     with_headers(error(S3ErrorCode::SlowDown, message), [(RETRY_AFTER, HeaderValue::from(SLOW_DOWN_S))])
 }
 
-/// The limit of simultaneous requests of one access key is reached.
+/// The error for an access key that has reached its limit of simultaneous requests.
 pub(crate) fn key_is_busy() -> S3Error {
     slow_down("Please reduce your request rate: too many requests of this access key are running.")
 }

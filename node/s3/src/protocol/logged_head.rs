@@ -1,5 +1,5 @@
-//! The fields of a request's head that the access log of a bucket needs. They are kept until the response is known.
-//! `bucket::access_log_lines` then writes the log line.
+//! A bucket's access log needs some fields from the URL and the headers of a request. This module keeps these fields
+//! until the response is known. `bucket::access_log_lines` then writes the log line.
 //!
 //! Invariants: no secret is kept; texts from the client contain no quotes and no control characters.
 
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_can_be_written_between_quotes() {
+    fn client_texts_are_escaped_and_truncated_for_the_log() {
         assert_eq!(quotable(Some("a \"b\"\n")), "a %22b%22 ");
         assert_eq!((quotable(None).as_str(), quotable(Some("")).as_str()), ("-", "-"));
         assert_eq!(quotable(Some(&"é".repeat(TEXT_LENGTH_MAX))).len(), TEXT_LENGTH_MAX);

@@ -27,7 +27,8 @@ const HOME_ELSEWHERE_S: u32 = 2;
 /// `Retry-After` while a bucket is being deleted or moved, which usually takes a second.
 const BUCKET_FENCED_S: u32 = 2;
 
-/// `Retry-After` of a read by a client that has seen writes that this datacenter has not received yet.
+/// `Retry-After` of a read when this datacenter is behind the client's session: the client has already seen writes that
+/// have not arrived here yet.
 const SESSION_BEHIND_S: u32 = 2;
 
 /// Converts the failure of an operation to an S3 error. If the request's body could not be read, the cause is taken
@@ -35,7 +36,8 @@ const SESSION_BEHIND_S: u32 = 2;
 pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext>) -> S3Error {
     use S3ErrorCode as Code;
     match failure {
-        // Name the missing bucket or key explicitly. It may be the source of a copy, not the one in the request's path.
+        // Name the missing bucket or key explicitly. It may belong to the source of a copy, and then it does not appear
+        // in the request's path.
         ObjectError::NoSuchBucket(name) => {
             let error = error(Code::NoSuchBucket, "The specified bucket does not exist");
             with_details(error, [("BucketName", name.as_str())])
@@ -142,8 +144,8 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
     }
 }
 
-/// The error for a read of a delete marker: 404 if the request names no version, 405 if it names the marker's version
-/// (S3).
+/// The error for a read of a delete marker: 404 if the request names no version, and 405 if it names the marker's
+/// version. S3 does the same.
 fn delete_marker(version: &VersionName, named: bool, last_modified_unix_ms: u64) -> S3Error {
     let marker = (HeaderName::from_static("x-amz-delete-marker"), HeaderValue::from_static("true"));
     let version = (HeaderName::from_static("x-amz-version-id"), header_value(version.to_string()));
@@ -157,7 +159,7 @@ fn delete_marker(version: &VersionName, named: bool, last_modified_unix_ms: u64)
     with_details(refused, [("ResourceType", "DeleteMarker")])
 }
 
-/// 304: no body, but the headers with which a cache updates its entry.
+/// A 304 response. It has no body, but it has the headers that a cache needs to update its entry.
 fn not_modified(etag: &str, last_modified_unix_ms: u64) -> S3Error {
     let mut headers = HeaderMap::new();
     headers.insert(ETAG, header_value(format!("\"{etag}\"")));

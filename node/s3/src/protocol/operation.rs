@@ -3,8 +3,9 @@
 //! If a resource does not support the method, S3 returns 405, even to an unauthenticated sender. s3s would ignore the
 //! sub-resource instead: `PUT /bucket?location` would create the bucket, and `DELETE /bucket?acl` would delete it.
 //!
-//! Invariants: routing does not depend on whether a bucket or key exists. The test `routes_agree_with_s3s` compares the
-//! tables in this file with the routing of s3s, which parses the same request after it was authorised.
+//! Invariants: routing does not depend on whether a bucket or key exists. After authorisation, s3s parses and routes
+//! the request again. The test `routes_agree_with_s3s` checks that s3s selects the same operation as the tables in this
+//! file.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_Operations_Amazon_Simple_Storage_Service.html>
 
@@ -91,7 +92,7 @@ const BUCKET: Methods =
 const OBJECT: Methods =
     &[("GET", Op::GetObject), ("HEAD", Op::HeadObject), ("PUT", Op::PutObject), ("DELETE", Op::DeleteObject)];
 
-/// Sub-resources of buckets. If a query has several, the first of this table counts, like in s3s.
+/// Sub-resources of buckets. If a query names several, the one that comes first in this table is used, as in s3s.
 const OF_BUCKETS: &[(&str, Methods)] = &[
     (
         "analytics",
@@ -216,8 +217,8 @@ const OF_OBJECTS: &[(&str, Methods)] = &[
     ),
 ];
 
-/// Sub-resources that exist only for buckets, each with the error message that S3 returns if a GET requests it for an
-/// object.
+/// Sub-resources that a GET can request only for a bucket. If a GET requests one of them for an object, S3 returns the
+/// error message in this table.
 const NOT_OF_OBJECTS: [(&str, &str); 2] = [
     ("uploads", "Key is not expected for the GET method ?uploads subresource"),
     ("versions", "There is no such thing as the ?versions sub-resource for a key"),
@@ -235,7 +236,7 @@ pub(crate) const NOT_OFFERED: [&str; 6] = [
 ];
 
 impl Operation {
-    /// The operation of a request. `query` has its parameters, still encoded.
+    /// The operation of a request. `query` is the query string, still URL-encoded.
     ///
     /// # Errors
     /// `MethodNotAllowed` with the allowed methods; `InvalidRequest` for a GET of an object with a sub-resource in
@@ -352,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn every_other_method_is_refused_with_those_that_there_are() {
+    fn an_unsupported_method_is_refused_with_the_list_of_allowed_methods() {
         let refused = |method, resource, query| of(method, resource, query).unwrap_err();
         assert_eq!(refused("PUT", Resource::Bucket, "location"), (405, "GET".to_owned()));
         assert_eq!(refused("HEAD", Resource::Bucket, "location"), (405, "GET".to_owned()));
@@ -427,8 +428,8 @@ mod tests {
                     let Ok(operation) = of(method, resource, &query) else { continue };
                     let operation = operation.with_headers(request.headers());
                     // Skip the operations that list a bucket's configurations. If the query also has another
-                    // sub-resource, s3s routes by the other one. The difference is harmless, because such a request is
-                    // refused after authorisation.
+                    // sub-resource, s3s routes by that sub-resource. The difference is harmless, because such a request
+                    // is refused after authorisation.
                     let is_list = operation.name().starts_with("ListBucket") && operation != Op::ListBuckets;
                     // s3s does not know RenameObject, and is not called for it.
                     let is_own = operation == Op::RenameObject;

@@ -1,5 +1,5 @@
-//! Reads from a request's head which signature scheme it uses, whether the signature is in a header or in the query,
-//! and the session token of temporary credentials.
+//! Reads three things from the headers and the query of a request: the signature scheme, the location of the signature
+//! (header or query), and the session token of temporary credentials.
 //!
 //! This module verifies nothing: see `auth::authentication`.
 
@@ -15,7 +15,8 @@ const ACCESS_KEY_PARAMETER_V2: &str = "AWSAccessKeyId";
 /// Carries the token of a session, in a header or in the query of a presigned URL.
 pub(crate) const TOKEN_HEADER: &str = "x-amz-security-token";
 
-/// The scheme of a request's signature as policies name it, and whether the signature is in the query.
+/// Returns the request's signature scheme, under the name that policies use. The flag is true if the signature is in
+/// the query.
 pub(crate) fn scheme_of<'a>(headers: &'a HeaderMap, uri: &Uri) -> Option<(&'a str, bool)> {
     if let Some(value) = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()) {
         return value.split([' ', '\t']).next().map(|scheme| (scheme, false));
@@ -54,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn schemes_have_the_names_of_policies() {
+    fn signature_schemes_have_the_names_that_policies_use() {
         let scheme = |uri: &str, authorization| {
             let parts = parts(uri, authorization);
             scheme_of(&parts.headers, &parts.uri).map(|(scheme, in_query)| (scheme.to_owned(), in_query))

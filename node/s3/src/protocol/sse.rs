@@ -66,8 +66,8 @@ impl Sse {
     /// The encryption that a write requests.
     ///
     /// # Errors
-    /// `InvalidArgument`, `InvalidEncryptionAlgorithmError`, `InvalidRequest` for a customer's key over plain HTTP,
-    /// unless that is allowed.
+    /// `InvalidArgument` or `InvalidEncryptionAlgorithmError` for invalid headers. `InvalidRequest` if a customer's key
+    /// arrives over plain HTTP and the configuration does not allow this.
     pub fn requested_encryption(self, headers: &HeaderMap) -> S3Result<RequestedEncryption> {
         if !headers.keys().any(|name| name.as_str().starts_with(SSE.as_str())) {
             // No encryption is requested, because all headers that are read below have this prefix.
@@ -165,13 +165,13 @@ impl Sse {
     }
 }
 
-/// Whether a request has any encryption header. With such a header, a copy of an object onto itself counts as a change
-/// and is allowed.
+/// Whether a request has any encryption header. Copying an object onto itself is allowed only if the copy changes
+/// something, and such a header counts as a change.
 pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with(PREFIX))
 }
 
-/// Adds the object's encryption to a response; `request` has the headers of the request.
+/// Adds the headers that describe the object's encryption to a response; `request` has the headers of the request.
 pub(crate) fn with_encryption<T>(
     mut response: S3Response<T>,
     encryption: Option<&Encryption>,

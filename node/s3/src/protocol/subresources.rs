@@ -1,9 +1,10 @@
 //! S3's sub-resources, which are query parameters that change the meaning of a request.
 //!
-//! s3s ignores a sub-resource that it does not know. A PUT of an object's annotation would then replace the object, and
-//! a DELETE of an unknown part of a bucket's configuration would delete the bucket.
+//! The library s3s ignores a sub-resource that it does not know. Without the checks in this module,
+//! `PUT /bucket/key?annotation` would replace the object. Likewise, a DELETE of an unknown bucket sub-resource would
+//! delete the bucket.
 //!
-//! Invariants: a write whose query may name an unknown sub-resource is refused.
+//! Invariants: a write is refused if one of its query parameters could be an unknown sub-resource.
 
 use http::{Method, Uri};
 use meridian_sigv4::SUBRESOURCES;
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn subresources_do_not_fall_through() {
+    fn unexpected_subresources_are_refused() {
         for (uri, status) in [
             ("/b?replication", 405),
             ("/b?acl=", 405),
@@ -77,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_does_not_pass_over_what_may_be_a_subresource() {
+    fn a_write_with_an_unknown_parameter_without_a_value_is_refused() {
         for uri in ["/b/k?brandNew", "/b/k?brandNew=&name=a"] {
             assert_eq!(refused(Method::PUT, uri, &[]), Some(501), "{uri}");
             assert_eq!(refused(Method::GET, uri, &[]), None, "{uri}");

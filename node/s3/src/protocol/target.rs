@@ -95,7 +95,7 @@ impl Target {
         }
     }
 
-    /// Checks that names of bucket and object are valid.
+    /// Checks that the bucket name and the object key are valid.
     ///
     /// # Errors
     /// `InvalidURI`, `InvalidBucketName`, `KeyTooLongError`.
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_subdomains_of_ours_name_buckets() {
+    fn only_subdomains_of_configured_domains_name_buckets() {
         let domains = Domains::new(&["s3.example.com".to_owned(), "Other.org.".to_owned()]);
         for (host, bucket) in [
             ("photos.s3.example.com", Some("photos")),
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_and_keys_stand_in_host_and_path() {
+    fn bucket_and_key_are_parsed_from_host_and_path() {
         let domains = Domains::new(&["s3.example.com".to_owned()]);
         for (host, path, bucket, key, resource) in [
             ("h", "/", None, "", Resource::Service),

@@ -7,7 +7,7 @@ use meridian_sigv4::SecretKey;
 
 use crate::protocol::principal::Principal;
 
-/// The identity of a user that is its own account. Its display name is its name in capitals.
+/// The identity of a user whose account has the same name as the user. The display name is `name` in capitals.
 pub(crate) fn identity(name: &str, admin: bool) -> Identity {
     Identity {
         name: name.to_owned(),

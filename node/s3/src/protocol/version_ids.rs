@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_ids_are_ours_or_null() {
+    fn null_is_a_valid_version_id_and_malformed_ids_are_refused() {
         assert_eq!(version_id(None).unwrap(), None);
         assert_eq!(version_id(Some("null")).unwrap(), Some(VersionId::Null.into()));
         for text in ["", "x", "Null"] {

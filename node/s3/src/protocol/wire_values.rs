@@ -15,7 +15,8 @@ use crate::protocol::errors::{invalid_argument, invalid_request, invalid_value, 
 /// Pages of objects hold at most this many keys and prefixes.
 pub(crate) const PAGE_MAX: usize = LIST_PAGE_MAX;
 
-/// The format version in the first byte of every token. It distinguishes future formats from malformed tokens.
+/// The format version in the first byte of every token. With this byte, a token of a future format can be distinguished
+/// from a malformed token.
 const TOKEN_VERSION: u8 = b'1';
 
 pub(crate) fn bucket_name(text: &str) -> S3Result<BucketName> {
@@ -156,7 +157,7 @@ pub(crate) fn url_decode(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// The value of a header that may appear once. An empty one counts as absent.
+/// The value of a header that may appear once. A header with an empty value counts as absent.
 ///
 /// # Errors
 /// `InvalidRequest` if the header is repeated.
@@ -168,7 +169,8 @@ pub(crate) fn single<'h>(headers: &'h HeaderMap, name: &HeaderName) -> S3Result<
     }
 }
 
-/// Decodes a header value as UTF-8, which libraries send, or else as ISO-8859-1, which browsers send.
+/// Decodes a header value as UTF-8, or as ISO-8859-1 if it is not valid UTF-8. Client libraries send UTF-8, and
+/// browsers send ISO-8859-1.
 pub(crate) fn header_text(value: &HeaderValue) -> String {
     let bytes = value.as_bytes();
     let text = std::str::from_utf8(bytes).map(str::to_owned);
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_tokens_are_refused() {
+    fn malformed_tokens_and_unknown_token_versions_are_refused() {
         for text in ["x", "MQ==", "Mg", "!", "a key"] {
             assert!(open_token(text).is_err(), "{text:?} opened");
         }
@@ -219,14 +221,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn tokens_round_trip_and_show_nothing_of_a_key(text in "\\PC{1,40}") {
+        fn tokens_round_trip_and_contain_only_url_safe_characters(text in "\\PC{1,40}") {
             let opaque = token(&text);
             prop_assert_eq!(open_token(&opaque).unwrap(), text);
             prop_assert!(opaque.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')));
         }
 
         #[test]
-        fn any_token_is_opened_or_refused(text in ".{0,60}") {
+        fn decoding_arbitrary_text_as_a_token_never_panics(text in ".{0,60}") {
             let _ = open_token(&text);
         }
     }

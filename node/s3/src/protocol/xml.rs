@@ -1,6 +1,6 @@
 //! Writes the XML documents that s3s can't write. These are documents that contain newer checksum algorithms,
-//! interleave versions with delete markers, need S3's namespace, or contain control characters. An operation adds its
-//! `Document` to its response, and `codec` sends it as the body.
+//! interleave versions with delete markers, need S3's namespace, or contain control characters. An operation attaches a
+//! `Document` to its response, and `codec` sends the document as the body.
 //!
 //! Invariants: the client's XML parser reads every text back unchanged. Control characters are written as character
 //! references, because a parser would turn a carriage return into a line feed.
@@ -38,7 +38,7 @@ impl Document {
         Self(Bytes::from(xml.0))
     }
 
-    /// A document without a namespace, as S3 writes errors.
+    /// A document without a namespace. S3 writes errors in this form.
     pub fn bare(root: &str, content: impl FnOnce(&mut Xml)) -> Self {
         let mut xml = Xml(DECLARATION.to_owned());
         xml.element(root, content);
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_parser_gets_back_every_text() {
+    fn markup_and_control_characters_in_text_are_escaped() {
         let document = Document::bare("A", |xml| {
             xml.text("Key", "a\rb\x01\n\té<&>\"'");
             xml.optional("None", None);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_of_s3s_get_the_namespace_and_references() {
+    fn content_from_s3s_gets_the_namespace_and_escaped_control_characters() {
         let tag = s3s::dto::Tag { key: Some("a".to_owned()), value: Some("b\r&".to_owned()) };
         let expected = format!("{DECLARATION}<Tag xmlns=\"{NAMESPACE}\"><Key>a</Key><Value>b&#xD;&amp;</Value></Tag>");
         assert_eq!(Document::of("Tag", &tag).0, expected);

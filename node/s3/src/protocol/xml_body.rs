@@ -1,6 +1,6 @@
 //! Reads small request bodies: the XML documents of DeleteObjects, CompleteMultipartUpload and the bucket settings.
-//! They are read completely, within a shared memory budget, before s3s sees them. s3s itself would read them without a
-//! time limit, accept a DTD, and respond 500 to a wrong hash.
+//! Each body is read completely, within a shared memory budget, before s3s sees it. Left to itself, s3s would read a
+//! body without a time limit, accept a DTD, and respond 500 to a wrong hash.
 //!
 //! Invariants: every buffered byte is counted. Bodies of authenticated requests count against the budget, and other
 //! bodies against the separate limit for unauthenticated requests. A body is passed on only if every digest in the
@@ -32,7 +32,7 @@ const BUDGET_UNIT_BYTES: usize = 1024;
 /// How long a request waits for memory before its response is `SlowDown`.
 const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
-/// The SHA-256 hash of a body without bytes.
+/// The SHA-256 hash of an empty body.
 const HASH_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 /// Administrators have an additional reserve, whose size is the shared budget divided by this number. The reserve is
 /// always large enough for one body of the maximum size.
@@ -56,8 +56,8 @@ impl XmlBudget {
         Self { units: Arc::new(Semaphore::new(units)), reserved: Arc::new(Semaphore::new(reserved)), body_size_max }
     }
 
-    /// Reserves memory for a body of `length` announced bytes. If the shared budget is exhausted, administrators use
-    /// their own reserve.
+    /// Reserves memory for a body whose announced size is `length` bytes. If the shared budget is exhausted,
+    /// administrators use their own reserve.
     ///
     /// # Errors
     /// `MaxMessageLengthExceeded`, `SlowDown`.
@@ -130,7 +130,7 @@ impl UnreadDocument {
     }
 }
 
-/// Reads a body of `length` announced bytes, whose memory is already reserved.
+/// Reads a body whose announced size is `length` bytes. The memory for the body must already be reserved.
 ///
 /// # Errors
 /// `IncompleteBody`, `RequestTimeout`, and those of `check_digests`.
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lengths_are_kept() {
+    async fn a_body_must_match_its_announced_length_and_fit_the_size_limit() {
         let read = async |length, body| read_document(length, &HeaderMap::new(), pieces(body)).await;
         assert_eq!(read(4, &[b"<a", b"/>"]).await.unwrap(), "<a/>");
         let failed = async |length, body| read(length, body).await.err().unwrap().code().as_str().to_owned();
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_without_a_known_sender_needs_a_place_and_has_a_deadline() {
+    async fn reading_an_unauthenticated_body_needs_a_slot_and_has_a_deadline() {
         let budget = XmlBudget::new(1024, 1024);
         let context = RequestContext::new("1".to_owned(), None);
         let read = async || {

@@ -1,6 +1,6 @@
-//! Checks a request before any of it is used. The headers must be within their limits, and the signature must have a
-//! supported form and cover everything that can change the request's meaning. The encoding and the announced length of
-//! the body are checked too.
+//! Checks a request before any of it is used. The headers must be within their limits. The signature must have a
+//! supported form, and must cover everything that can change the request's meaning. The encoding and the announced
+//! length of the body are checked too.
 //!
 //! `authentication` verifies the signature itself.
 //!
@@ -81,9 +81,9 @@ impl Admission {
         }
     }
 
-    /// Creates the body of a request whose head was admitted and whose signature is valid. An upload is returned as a
-    /// stream. An XML document is returned unread, and is read during authorisation. `chunks` verifies the chunks of a
-    /// signed body.
+    /// Prepares the body of a request for reading. The head must have been admitted, and the signature verified. An
+    /// upload is returned as a stream. An XML document is returned unread, and is read during authorisation. `chunks`
+    /// verifies the chunks of a signed body.
     ///
     /// # Errors
     /// The error response.
@@ -119,8 +119,8 @@ impl Admission {
         }
     }
 
-    /// Creates the body of an upload. The body is decoded while it is read, and is verified against its signed hash or
-    /// its chunk signatures.
+    /// Prepares the body of an upload for reading. The body is decoded while it is read, and is verified against its
+    /// signed hash or its chunk signatures.
     ///
     /// # Errors
     /// `MissingContentLength` (411) for an `aws-chunked` body without a decoded length. The same error is returned for
@@ -157,7 +157,7 @@ impl Admission {
 
     /// Reads the body of an IAM, STS or S3 Control request. The body is needed to verify the signature, so it is read
     /// before the sender is authenticated. Memory in the shared XML budget is reserved only once the body is complete,
-    /// so that slow clients hold none of it.
+    /// so that slow clients can't occupy the budget.
     ///
     /// # Errors
     /// The error response.
@@ -177,7 +177,8 @@ impl Admission {
     /// Returns the signature, if it is an ordinary one (see `ordinary_claim`).
     fn check_head<'r>(&self, parts: &'r Parts) -> S3Result<Option<Claim<'r>>> {
         self.check_size_and_path(parts)?;
-        // Check the digest before the signature, which would report an unreadable value as `SignatureDoesNotMatch`.
+        // Check `Content-MD5` first. Otherwise the signature check would report an unreadable `Content-MD5` as
+        // `SignatureDoesNotMatch`.
         check_digest(&parts.headers)?;
         let claim = ordinary_claim(parts);
         match &claim {
@@ -201,7 +202,7 @@ impl Admission {
         Ok(())
     }
 
-    /// Checks the head of a browser's form and creates its body.
+    /// Checks the head of a form upload from a browser, and prepares the body for reading.
     ///
     /// # Errors
     /// The error response.
@@ -259,7 +260,8 @@ fn form_of(parts: &Parts, chunks: Option<ChunkVerifier>) -> S3Result<BodyForm> {
     let frames = match (chunked, chunks) {
         (Chunked::UnsignedWithTrailer, _) => ChunkFrames::new(None),
         (_, Some(chunks)) => ChunkFrames::new(Some(chunks)),
-        // Chunk signatures are chained to the request's signature, and this request has none that can start the chain.
+        // Chunk signatures form a chain that starts with the signature of the request. This request has no signature
+        // that can start such a chain.
         (_, None) => return Err(header_not_implemented(PAYLOAD_HEADER)),
     };
     Ok(BodyForm::Chunked(Box::new(frames)))
@@ -279,7 +281,7 @@ fn is_percent_encoded(path: &str) -> bool {
 
 /// Whether the name of a query parameter percent-encodes a character that needs no encoding, such as a letter. s3s
 /// would decode such a name, while the checks in this crate would miss it. A client could then hide `versionId` or
-/// `X-Amz-SignedHeaders` from them.
+/// `X-Amz-SignedHeaders` from these checks.
 fn is_disguised(name: &str) -> bool {
     let is_needless = |digits: &str| {
         let byte = u8::from_str_radix(digits, 16);
@@ -407,7 +409,7 @@ fn check_expiry(expires_s: u64) -> S3Result<()> {
 }
 
 /// # Errors
-/// `AccessDenied` if the time of the signature is missing, like in S3.
+/// `AccessDenied` if the request does not state when it was signed. S3 returns the same error.
 fn check_date(headers: &HeaderMap, signed: &str) -> S3Result<()> {
     let is_dated = match headers.get(DATE_HEADER) {
         Some(date) => date.to_str().is_ok_and(|text| AmzDate::parse(text).is_ok()),
@@ -433,9 +435,9 @@ fn check_digest(headers: &HeaderMap) -> S3Result<()> {
 
 /// `host` and every `x-amz-*` header change what a request means, so the signature must cover all of them.
 ///
-/// A name in `SignedHeaders` counts only if it is spelled as in the canonical request. The signature might not cover a
-/// name with capitals or spaces, or a header whose value is not UTF-8. Anyone could then add that header to a captured
-/// request.
+/// A name in `SignedHeaders` counts only if it is spelled as in the canonical request. If the name contains capitals or
+/// spaces, the signature might not cover the header. The same is true if the value of the header is not UTF-8. If such
+/// a header were accepted, anyone could add it to a captured request.
 fn check_signed(parts: &Parts, signed: &[&str], exempt: &[&str]) -> S3Result<()> {
     let amz = parts.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
     let unsigned = std::iter::once("host").chain(amz).find(|name| !signed.contains(name) && !exempt.contains(name));
@@ -450,7 +452,7 @@ fn check_signed(parts: &Parts, signed: &[&str], exempt: &[&str]) -> S3Result<()>
     Err(S3Error::new(S3ErrorCode::SignatureDoesNotMatch))
 }
 
-/// Whether the canonical request has a line for this name of `SignedHeaders`.
+/// Whether the canonical request has a line for the header `name`, which is listed in `SignedHeaders`.
 fn is_covered(parts: &Parts, name: &str) -> bool {
     if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
         // Refuse capitals explicitly, because the lookup in `HeaderMap` below ignores case.

@@ -1,10 +1,10 @@
 //! Uses the library s3s as a codec. s3s parses the parameters of an authorised operation, and writes the response's
 //! headers.
 //!
-//! The signature is removed from the request that s3s receives, because s3s would try to verify it. The headers that
-//! operations read themselves are removed too, because s3s refuses some values that S3 accepts. The operation receives
-//! the original headers and URI. If s3s can't write the body of a response, the operation returns it as a `Document`.
-//! Errors bypass s3s, because it would write only their code and message.
+//! The signature is removed from the request that s3s receives, because s3s would try to verify it. The operations
+//! parse some headers without s3s, because s3s refuses some values that S3 accepts. These headers are removed too. The
+//! operation receives the original headers and URI. If s3s can't write the body of a response, the operation returns
+//! the body as a `Document`. Errors bypass s3s, because s3s would write only the code and the message of an error.
 //!
 //! Invariants: an operation can be called only with an `Authorized` value. If s3s routes the request to another
 //! operation than the authorised one, the request is refused.
@@ -33,7 +33,7 @@ use crate::protocol::operation::{Operation, parameters};
 use crate::protocol::wire_values::header_text;
 use crate::protocol::xml::Document;
 
-/// Headers that operations read themselves, and those that only the gateway needs.
+/// Headers that are hidden from s3s: either the operations parse them, or only the gateway needs them.
 const NOT_FOR_S3S: [HeaderName; 12] = [
     AUTHORIZATION,
     HOST,
@@ -104,7 +104,7 @@ impl Codec {
             response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
             *response.body_mut() = Body::from(document);
         }
-        // s3s uses one fixed status per operation, so correct the cases in which S3 responds with another one.
+        // s3s uses one fixed status per operation, but S3 responds with a different status in these two cases.
         if is_head && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
@@ -143,8 +143,8 @@ where
     })
 }
 
-/// The URI for s3s: the path begins with the bucket, and the query has no signature, because s3s would try to verify
-/// it.
+/// Returns the URI for s3s, with the bucket at the beginning of the path. The signature is removed from the query,
+/// because s3s would try to verify the signature.
 fn uri_for_s3s(uri: &Uri, context: &RequestContext) -> S3Result<Uri> {
     let is_signature = |name: &str| name == SIGNATURE_PARAMETER || name == SIGNATURE_PARAMETER_V2;
     let query = uri.query().unwrap_or_default();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn s3s_gets_metadata_of_one_name_as_a_list_and_not_what_operations_read() {
+    fn repeated_metadata_headers_are_joined_and_some_headers_are_hidden_from_s3s() {
         let pairs: [(&'static str, &[u8]); 7] = [
             ("x-amz-meta-a", b"1"),
             ("x-amz-meta-b", b"\xfc"),

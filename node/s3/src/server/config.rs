@@ -17,11 +17,13 @@ const BUCKET_LOGS_INTERVAL: Duration = Duration::from_secs(300);
 #[derive(Clone)]
 pub struct S3Config {
     pub credentials: Arc<dyn CredentialsProvider>,
-    /// Domains whose subdomains are bucket names (virtual-host style), without ports. Other hosts mean path style.
+    /// Domains whose subdomains are bucket names (virtual-host style), without ports. Requests to other hosts are
+    /// treated as path-style requests.
     pub domains: Vec<String>,
     pub limits: GatewayLimits,
     pub observer: Option<Arc<dyn RequestObserver>>,
-    /// Returns the time up to which every datacenter has all writes; without it no replication status is returned.
+    /// Returns the time up to which every datacenter has all writes. If this field is `None`, responses contain no
+    /// replication status.
     pub durable_everywhere: Option<DurableEverywhere>,
     /// Accepts requests, URLs and forms with Signature Version 2.
     pub signature_v2: bool,
@@ -30,7 +32,7 @@ pub struct S3Config {
     /// TLS for clients; without it the port uses plain HTTP.
     pub tls: Option<Arc<ClientTls>>,
     pub counts: Arc<ListenerCounts>,
-    /// Forwards the requests that another datacenter must handle. If it is `None`, such requests are refused.
+    /// Forwards the requests that another datacenter must handle. If this field is `None`, such requests are refused.
     pub forward: Option<Arc<dyn Forward>>,
     /// Receives the requests that other datacenters forward.
     pub door: ForwardedRequests,
@@ -38,7 +40,7 @@ pub struct S3Config {
     pub access: Option<Arc<AccessLog>>,
     /// The limit of simultaneous requests of one access key.
     pub key_limits: Arc<KeyLimits>,
-    /// The limits for requests whose sender is not known yet.
+    /// The limits for requests that are not authenticated yet.
     pub unauthenticated: Arc<Places>,
     /// How long the lines of a bucket's access log are buffered before they are written.
     pub bucket_logs_interval: Duration,

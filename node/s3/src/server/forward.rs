@@ -2,15 +2,16 @@
 //!
 //! - requests about an upload that was begun there (upload-has-one-datacenter);
 //! - writes to a bucket that has its home there (home-takes-all-writes);
-//! - reads by a client whose earlier writes there have not arrived here yet (session-waits-for-token);
+//! - reads by a client that has seen writes that have not arrived here yet (session-waits-for-token);
 //! - all requests, while this datacenter is still copying the metadata of the others.
 //!
-//! This datacenter only authenticates the sender. It refuses a request with an invalid signature, and an anonymous
-//! request that the bucket's ACLs and policies here do not allow. The S3 gateway of the other datacenter decides
-//! everything else. That gateway receives the request through `ForwardedRequests`, not through its S3 port.
+//! This datacenter only authenticates the sender. It refuses a request with an invalid signature. It also refuses an
+//! anonymous request, unless the local copy of the bucket's ACLs and policies allows the request. The S3 gateway of the
+//! other datacenter decides everything else. That gateway receives the request through `ForwardedRequests`, not through
+//! its S3 port.
 //!
-//! The response to a write waits, for a limited time, until this datacenter has applied what the other one has written,
-//! so that the client reads its own writes here (read-your-write-anywhere).
+//! After forwarding a write, this datacenter delays the response for a limited time, until the write has been
+//! replicated back and applied here. The client can then read its own write here (read-your-write-anywhere).
 //!
 //! Invariants: a forwarded request is never forwarded again; a request that can't be parsed is handled here and gets
 //! its usual error.
@@ -64,16 +65,16 @@ pub trait Forward: Send + Sync + 'static {
         client: Option<Peer>,
     ) -> Result<Response<ForwardBody>, RemoteError>;
 
-    /// Waits, for a limited time, until this datacenter has applied what `origin` has written at these log positions.
+    /// Waits, for a limited time, until this datacenter has applied the entries of `origin` that `written` identifies.
     async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces);
 }
 
 /// Why a request belongs to another datacenter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// Its upload was begun there (upload-has-one-datacenter).
+    /// The request is about an upload that was begun there (upload-has-one-datacenter).
     Upload,
-    /// Its bucket's home is there (home-takes-all-writes).
+    /// The home of the bucket is there (home-takes-all-writes).
     Home,
     /// The client has seen writes of that datacenter that have not arrived here yet (session-waits-for-token).
     Session,
@@ -109,8 +110,8 @@ pub(crate) struct Forwarded;
 /// Responds to one request of a client.
 type Respond = Box<dyn Fn(Request<RequestBody>, Option<Peer>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// The entry point into the S3 gateway for requests that do not arrive at the S3 port. They come from other datacenters
-/// or from the console. It handles requests only after `serve` has called `open`.
+/// The entry point into the S3 gateway for requests that do not arrive at the S3 port. Such requests come from other
+/// datacenters or from the console. They are handled only after `serve` has called `open`.
 #[derive(Clone, Default)]
 pub struct ForwardedRequests(Arc<OnceLock<Respond>>);
 
@@ -134,7 +135,7 @@ impl ForwardedRequests {
     }
 }
 
-/// The other datacenter to which the upload of a request belongs.
+/// If the request is about an upload that was begun in another datacenter, returns that datacenter.
 pub(crate) fn upload_elsewhere<B>(forward: &dyn Forward, request: &Request<B>) -> Option<DatacenterId> {
     if request.extensions().get::<Forwarded>().is_some() {
         return None;
@@ -195,8 +196,8 @@ pub(crate) async fn forwarded(
             forward.await_written(to, written).await;
             body
         }
-        // The header is missing if the response began before its result was known, or comes from an older release. In
-        // that case, wait at the end of the response body instead.
+        // `WRITTEN_HEADER` is missing if the other datacenter began its response before it knew the result, or if it
+        // runs an older release. In that case, wait at the end of the response body instead.
         None => {
             let forward = Arc::clone(forward);
             let applied = async move { forward.await_written(to, WrittenPlaces::Many).await };
@@ -206,12 +207,13 @@ pub(crate) async fn forwarded(
     Ok(Response::from_parts(head, Body::http_body_unsync(body)))
 }
 
-/// Removes and parses the response header that lists the partitions that the other datacenter has written to.
+/// Removes and parses `WRITTEN_HEADER`. This response header lists the partitions that the other datacenter has written
+/// to.
 fn written_there(headers: &mut HeaderMap) -> Option<WrittenPlaces> {
     headers.remove(WRITTEN_HEADER)?.to_str().ok()?.parse().ok()
 }
 
-/// A response's body that ends only after this datacenter has applied what was written.
+/// A response body whose end is delayed until this datacenter has applied the forwarded write.
 struct LateEnd {
     body: ForwardBody,
     is_over: bool,
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_response_without_places_ends_after_its_writes_have_arrived() {
+    async fn a_response_without_the_written_header_ends_after_the_writes_have_arrived() {
         let (arrive, arrived) = tokio::sync::oneshot::channel::<()>();
         let applied = Box::pin(async move { arrived.await.unwrap() });
         let body = Body::from(Bytes::from_static(b"<Done/>")).boxed_unsync();
@@ -278,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_places_of_writes_are_not_shown_to_clients() {
+    fn the_written_header_is_not_shown_to_clients() {
         let mut headers = HeaderMap::new();
         assert_eq!(written_there(&mut headers), None);
         headers.insert(WRITTEN_HEADER, "3:5".parse().unwrap());

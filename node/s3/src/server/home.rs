@@ -1,9 +1,9 @@
-//! Writes to a bucket that has its home in another datacenter are forwarded there (home-takes-all-writes). They are
-//! forwarded in the same way as requests about a multipart upload that was begun in another datacenter.
+//! If a bucket has its home in another datacenter, writes to the bucket are forwarded there (home-takes-all-writes).
+//! The same mechanism forwards the requests of a multipart upload to the datacenter where the upload was begun.
 //!
 //! A write is recognised by its method: every change of a bucket, its objects or its configuration is a PUT, POST or
-//! DELETE. Three kinds of writes are not forwarded to the home. The creation of a bucket and browser forms are handled
-//! in the local datacenter. Requests about an existing upload have their own rule (upload-has-one-datacenter).
+//! DELETE. Three kinds of writes are not forwarded to the home. Browser forms and requests that create a bucket are
+//! handled in the local datacenter. Requests about an existing upload have their own rule (upload-has-one-datacenter).
 //!
 //! Invariants: a request from another datacenter is never forwarded again. This node's catalog only decides where a
 //! request goes. The index partition that applies the write decides whether it is accepted.
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changes_a_bucket_or_its_objects_is_a_write_and_its_creation_is_none() {
+    fn changes_to_a_bucket_or_its_objects_count_as_writes_but_bucket_creation_does_not() {
         let is_write = |method: Method, uri: &str, key: &str| {
             is_write(&Request::builder().method(method).uri(uri).body(()).unwrap(), key)
         };

@@ -27,7 +27,7 @@ use crate::bucket::cors::CrossOrigin;
 use crate::protocol::context::RequestContext;
 use crate::server::respond::{Responder, add_ids, may_send_body};
 
-/// A document must begin with the XML declaration, so it is sent before the spaces.
+/// The XML declaration is sent before the spaces, because a document must begin with the declaration.
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// A response whose result is not known yet.
@@ -85,7 +85,7 @@ async fn in_time(
     Err(response)
 }
 
-/// A body that sends a space every `interval` until the response is ready, and then its document.
+/// A body that sends a space every `interval`. When the response is ready, the body sends the response's XML document.
 fn late_document(response: Pending, interval: Duration) -> Body {
     let declaration = stream::once(future::ready(Ok(Bytes::from_static(DECLARATION))));
     let rest = stream::unfold(Some(response), move |response| async move {

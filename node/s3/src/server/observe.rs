@@ -1,5 +1,5 @@
-//! The report about each request, from which metrics are computed. The gateway creates it when the response headers are
-//! ready.
+//! The report about each request, from which metrics are computed. The gateway creates the report when the response
+//! headers are ready.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! (remote-ack-needs-bytes).
 //!
 //! Invariants: only successful writes wait. If the wait times out, the response is an error. The write remains stored,
-//! and the error response contains its ETag and version id.
+//! and the error response contains the ETag and the version id of the write.
 
 use http::header::ETAG;
 use http::{HeaderMap, HeaderName, Method, Response, StatusCode};
@@ -30,7 +30,7 @@ pub(crate) fn requested_ack(objects: Option<&Objects>, method: &Method, headers:
     }
 }
 
-/// Waits until other datacenters have the write, and then returns its response.
+/// Waits until other datacenters have the write, and then returns `response`.
 ///
 /// # Errors
 /// `RemoteAckTimeout` (503).

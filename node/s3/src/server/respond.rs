@@ -1,12 +1,13 @@
-//! Handles one request that hyper has received: assigns its id, runs the steps that lead to its operation, and adds the
-//! headers that all responses have.
+//! Handles one request that hyper has received: assigns its id, runs the steps below, and adds the headers that are
+//! common to all responses.
 //!
 //! A request is parsed (`target`, `admission`), verified (`authentication`), routed to an `Operation`, authorised
 //! (`access`) and executed. Each step runs once. `codec` uses s3s to parse the parameters and to write the response.
 //!
-//! Invariants: every request gets a response with its id. A panic becomes a 500 and a log entry, never a lost
-//! connection. If the client may still send an unread body, the response has `Connection: close`. The access log has
-//! the operation, path and status, but not the query, which can contain a presigned signature.
+//! Invariants: every request gets a response that contains the request id. A panic becomes a 500 and a log entry, never
+//! a lost connection. If the request body was not read to its end and the client may still send the rest, the response
+//! has `Connection: close`. The access log has the operation, path and status, but not the query, which can contain a
+//! presigned signature.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -53,8 +54,8 @@ use crate::server::unauthenticated::is_proven_by_head;
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-request-id");
 /// S3's extended request id, for support cases. Here it equals the request id.
 const HOST_ID_HEADER: HeaderName = HeaderName::from_static("x-amz-id-2");
-/// The causal token of the response. A client sends it to another datacenter, which then waits until it has the writes
-/// that this response reflects (session-waits-for-token).
+/// The causal token of the response. A client can send the token with a request to another datacenter. That datacenter
+/// then waits until it has the writes that this response reflects (session-waits-for-token).
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-meridian-token");
 
 /// The position of the request in a distributed trace (W3C).
@@ -72,12 +73,12 @@ pub(crate) struct Responder {
     pub ids: RequestIds,
     /// The slots for requests whose sender is not authenticated yet.
     pub unauthenticated: Arc<Places>,
-    /// How long copying an object or completing an upload may take before the response head is sent early.
+    /// If copying an object or completing an upload takes longer than this, the response head is sent early.
     pub keep_alive_interval: Duration,
     pub observer: Option<Arc<dyn RequestObserver>>,
     /// Whether the listener writes a line for each request.
     pub has_access_log: bool,
-    /// Forwards requests that another datacenter must handle.
+    /// Forwards requests that must be handled by another datacenter.
     pub forward: Option<Arc<dyn Forward>>,
     pub tracer: Tracer,
     /// `None` in tests that implement the operations with an in-memory map.
@@ -90,7 +91,7 @@ pub(crate) struct Store {
     pub gateway: Gateway,
     /// Handles IAM and STS calls, which are forms posted to `/`.
     pub iam: Iam,
-    /// Handles S3 Control requests for a bucket's tags, which Terraform sends.
+    /// Handles S3 Control requests for a bucket's tags. Terraform sends such requests.
     pub control: ControlTags,
     /// Handles uploads from browser forms. s3s is not used for them, because it would hold the whole form in memory.
     pub forms: Forms,
@@ -150,8 +151,8 @@ impl Responder {
             if let Some(objects) = self.objects() {
                 add_bucket_headers(response.headers_mut(), context, objects);
             }
-            // A refused client gets no causal token. The token reflects the rows that were read for the decision, so it
-            // would reveal something about them.
+            // A 403 response has no causal token. The token reflects the rows that were read to check the permissions,
+            // so it would reveal information about these rows.
             if let Some(token) = trace.token_text().filter(|_| response.status() != StatusCode::FORBIDDEN) {
                 let token = HeaderValue::from_str(&token).expect("a token is hex digits");
                 response.headers_mut().insert(TOKEN_HEADER, token);
@@ -392,7 +393,7 @@ impl Responder {
     }
 
     /// Refuses requests that must not be forwarded to another datacenter: those with an invalid signature, and
-    /// anonymous ones that are not allowed. Only authenticated clients may occupy the slots for forwarding.
+    /// anonymous ones that are not allowed. Such requests must not occupy the slots for forwarding.
     async fn check_sender(&self, parts: &Parts, context: &Arc<RequestContext>) -> S3Result<()> {
         let (operation, claim) = self.admission.admit_head(parts, context.target.resource())?;
         let mut head = parts.clone();
@@ -413,9 +414,8 @@ impl Responder {
         (is_read && came_here && is_in_session).then(|| Box::new(parts.clone()))
     }
 
-    /// Forwards a read whose causal token names writes that did not arrive here within the time limit
-    /// (session-waits-for-token). The read goes to the datacenter that made these writes. Returns `None` if the read
-    /// can't be forwarded.
+    /// Forwards a read that has timed out while waiting for the writes in its causal token (session-waits-for-token).
+    /// The read goes to the datacenter that made these writes. Returns `None` if the read can't be forwarded.
     async fn read_elsewhere(&self, parts: Parts, context: &RequestContext) -> Option<Response<Body>> {
         let (forward, to) = (self.forward.as_ref()?, context.behind()?);
         if !forward.is_other_member(to) || context.principal().is_none() {
@@ -424,8 +424,9 @@ impl Responder {
         forwarded(forward, to, Why::Session, bodiless(parts), context).await.ok()
     }
 
-    /// Builds the note that the listener receives with the response. It holds the request's slot in the concurrency
-    /// limit of its access key. If there is an access log, it also contains the fields of the log line.
+    /// Builds the note that the listener receives with the response. The note holds the slot that counts this request
+    /// against the concurrency limit of the access key. If there is an access log, the note also contains the fields of
+    /// the log line.
     pub(crate) fn note_of(&self, context: &RequestContext, response: &mut Response<Body>) -> AccessNote {
         let error_code = response.extensions_mut().remove::<ErrorCode>().map(|ErrorCode(code)| code);
         let place = context.place();
@@ -499,10 +500,10 @@ fn may_take_long<B>(request: &Request<B>) -> bool {
     }
 }
 
-/// Whether the client may still send body bytes on this connection. That is also assumed for an empty body with
-/// `Expect: 100-continue`. If such a client gets the final response first, it can't know whether the server still waits
-/// for the body. botocore then mistakes the next response on the connection for the response to this request. HTTP/2 is
-/// not affected, because each request has its own stream.
+/// Whether the client may still send body bytes on this connection. Also returns true for an empty body with
+/// `Expect: 100-continue`. If such a client gets the final response without a `100 Continue`, it can't know whether the
+/// server still waits for the body. botocore then mistakes the next response on the connection for the response to this
+/// request. HTTP/2 is not affected, because each request has its own stream.
 pub(crate) fn may_send_body(request: &Request<RequestBody>) -> bool {
     let expects = request.headers().contains_key(EXPECT);
     request.version() <= Version::HTTP_11 && (expects || !request.body().is_end_stream())
@@ -528,7 +529,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn panics_are_named() {
+    fn the_message_of_a_panic_is_extracted() {
         assert_eq!(panic_text(&"a"), "a");
         assert_eq!(panic_text(&"b".to_owned()), "b");
         assert_eq!(panic_text(&5), "a panic without a text");

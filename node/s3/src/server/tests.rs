@@ -210,8 +210,8 @@ fn now_unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
-/// Builds a signed request with `payload` as its body. If `claim` is set, it is sent and signed as
-/// `x-amz-content-sha256` instead of the payload's hash.
+/// Builds a signed request with `payload` as its body. The signed header `x-amz-content-sha256` contains `claim` if
+/// that is set, and the payload's hash otherwise.
 struct Signed {
     secret: &'static str,
     unix_ms: u64,
@@ -396,7 +396,7 @@ async fn ambiguous_framing_gets_400_and_the_connection_is_closed() {
 }
 
 #[tokio::test]
-async fn a_panic_is_one_requests_own() {
+async fn a_panic_fails_only_the_request_that_caused_it() {
     let server = Server::start(GatewayLimits::default()).await;
     let mut client = server.connect().await;
     let response = client.send(Signed::new("").request("DELETE", "/photos/a", &[])).await;
@@ -406,7 +406,7 @@ async fn a_panic_is_one_requests_own() {
 }
 
 #[tokio::test]
-async fn an_error_of_head_has_no_body() {
+async fn an_error_response_to_a_head_request_has_no_body() {
     let server = Server::start(GatewayLimits::default()).await;
     let mut client = server.connect().await;
     let response = client.send(Signed::new("").request("HEAD", "/photos/a", &[])).await;
@@ -432,7 +432,7 @@ async fn documents_are_checked_before_they_are_parsed() {
 }
 
 #[tokio::test]
-async fn names_and_operations_that_are_not_offered_are_refused() {
+async fn invalid_names_and_unsupported_operations_are_refused() {
     let server = Server::start(GatewayLimits::default()).await;
     for (path, status, code) in [
         ("/A/k", 400, "InvalidBucketName"),
@@ -452,7 +452,7 @@ fn copy(source: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_copy_that_takes_long_begins_its_response_and_ends_it_with_its_document() {
+async fn a_slow_copy_sends_200_early_and_reports_its_result_in_the_body() {
     let limits = GatewayLimits { keep_alive_interval: Duration::from_millis(1), ..Default::default() };
     let server = Server::start(limits).await;
     for (source, body, code) in [("good", "bytes", None), ("bad", "broken", Some("NoSuchBucket"))] {
@@ -488,7 +488,7 @@ async fn a_copy_that_takes_long_begins_its_response_and_ends_it_with_its_documen
 }
 
 #[tokio::test]
-async fn a_copy_that_is_fast_has_its_headers_and_its_status() {
+async fn a_fast_copy_reports_its_result_in_the_status_and_headers() {
     let server = Server::start(GatewayLimits::default()).await;
     for (source, body, status) in [("good", "bytes", 200), ("bad", "broken", 404)] {
         assert_eq!(server.send(put(&format!("/photos/{source}"), body)).await.status, 200);
@@ -519,7 +519,8 @@ async fn a_body_of_unknown_length_is_stored() {
     assert_eq!(client.send(get("/photos/a")).await.body, "hello");
     assert_eq!(client.send(chunked(unsigned, "0\r\n\r\n")).await.status, 200);
     assert_eq!(client.send(get("/photos/a")).await.body, "");
-    // With a signed hash, the length is required, because a client that has hashed the body knows its length.
+    // A request that signs the hash of its body must have a `Content-Length`. A client that has hashed the body also
+    // knows how long the body is.
     let refused = server.send(chunked(None, "5\r\nhello\r\n0\r\n\r\n")).await;
     assert_eq!((refused.status, refused.code()), (411, "MissingContentLength"));
     server.stop().await;
@@ -560,7 +561,7 @@ async fn a_connection_with_an_unread_body_is_closed_after_the_response() {
 }
 
 #[tokio::test]
-async fn requests_beyond_the_limits_get_slow_down() {
+async fn requests_beyond_the_limits_get_a_slowdown_error() {
     let limits = GatewayLimits { connections_max: 1, ..Default::default() };
     let server = Server::start(limits).await;
     let mut first = server.connect().await;
@@ -579,7 +580,7 @@ async fn requests_beyond_the_limits_get_slow_down() {
 }
 
 #[tokio::test]
-async fn a_running_request_ends_before_the_server_does() {
+async fn shutdown_waits_for_a_running_request() {
     let server = Server::start(GatewayLimits::default()).await;
     let request = put("/photos/a", "hello");
     let mut client = server.connect().await;
@@ -596,7 +597,7 @@ async fn a_running_request_ends_before_the_server_does() {
 }
 
 #[test]
-fn the_refusal_announces_its_length() {
+fn the_response_to_a_refused_connection_has_the_correct_content_length() {
     let text = std::str::from_utf8(REFUSAL).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     assert!(head.contains(&format!("Content-Length: {}", body.len())), "{}", body.len());

@@ -1,10 +1,10 @@
 //! Requests whose sender is not known yet: how they are recognised, and the limited slots that they share.
 //!
-//! Most requests have a signature in their head, which the server verifies before it waits for the body. That is not
-//! possible for anonymous requests, which have no signature. It is also not possible for browser forms and for calls to
-//! IAM, STS and S3 Control, because their signature is in the body or covers the body. Each of these requests acquires
-//! one of a limited number of slots (`Places`), which also limit the memory for their bodies. When all slots are in
-//! use, a new request replaces the oldest one.
+//! Most requests have a signature in the request head. The server verifies this signature before it waits for the body.
+//! That is not possible for anonymous requests, which have no signature. It is also not possible for browser forms and
+//! for calls to IAM, STS and S3 Control, because their signature is in the body or covers the body. Each of these
+//! requests acquires one of a limited number of slots (`Places`). The slots also limit the memory for the request
+//! bodies. When all slots are in use, a new request takes the slot of the oldest request.
 //!
 //! Invariant: the server waits for the body of such a request only if the request has a slot.
 
@@ -18,8 +18,8 @@ pub(crate) fn is_proven_by_head<B>(request: &Request<B>) -> bool {
     let query = request.uri().query().unwrap_or_default();
     let is_signature = |pair: &str| pair.starts_with("X-Amz-Signature=") || pair.starts_with("Signature=");
     let is_signed = request.headers().contains_key(AUTHORIZATION) || query.split('&').any(is_signature);
-    // A POST of this shape is a browser form, or a call to IAM or STS. S3 Control requests also need their body, and
-    // are recognised by `ACCOUNT_HEADER` below.
+    // A POST without a query, or to the path `/`, is a browser form or a call to IAM or STS. S3 Control requests can't
+    // be verified without their body either. They are recognised by `ACCOUNT_HEADER` below.
     let is_form = request.method() == Method::POST && (query.is_empty() || request.uri().path() == "/");
     is_signed && !is_form && !request.headers().contains_key(ACCOUNT_HEADER)
 }
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_proves_its_sender_where_the_signature_does_not_need_the_body() {
+    fn recognises_signatures_that_can_be_verified_without_the_body() {
         let proven = |method: Method, uri: &str, headers: &[&'static str]| {
             let request = Request::builder().method(method).uri(uri);
             is_proven_by_head(

@@ -145,7 +145,7 @@ fn unsigned_extra_headers_are_rejected() {
 }
 
 #[test]
-fn bodies_that_differ_from_the_signed_one_are_rejected() {
+fn a_body_that_differs_from_the_signed_body_is_rejected() {
     let parts = admin_request();
     let (verifier, claim, secret) = (Verifier::new("s3"), Claim::parse(&parts).unwrap(), SecretKey::new(S3_SECRET));
     let verify = |body: &[u8]| verifier.verify(&parts, &claim, &secret, Some(&PayloadHash::of(body)), S3_TIME_UNIX_MS);

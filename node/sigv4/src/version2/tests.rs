@@ -68,8 +68,8 @@ fn the_published_examples_hold() {
     }
 }
 
-/// A URL as created by boto3. It contains `query` unchanged. `signed` is the query as it appears in the signed text,
-/// with its values decoded.
+/// Builds a presigned URL in the same way as boto3. The URL contains `query` unchanged. `signed` is the query as it
+/// appears in the signed text, with its values decoded.
 fn url(query: &str, signed: &str) -> String {
     let resource = format!("/b/k{query}");
     let text = format!("PUT\n\ntext/plain\n1175139620\nx-amz-meta-a:1 2\n/b/k{signed}");

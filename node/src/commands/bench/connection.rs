@@ -1,5 +1,5 @@
-//! The persistent connections of one client: HTTP/1.1, plain or over TLS, without a pool, so that the load generator
-//! uses little CPU compared with the server.
+//! The persistent connections of one client. They use HTTP/1.1, plain or over TLS. There is no connection pool, so that
+//! the load generator uses little CPU compared with the server.
 //!
 //! Invariants: one request at a time; a failed connection is dropped, and the next request opens a new one; every
 //! exchange has a deadline.

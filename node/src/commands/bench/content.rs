@@ -2,7 +2,7 @@
 //! detected.
 //!
 //! A client must use little CPU compared with the server that it measures. So bodies of one size differ only in their
-//! last `OWN_SIZE_MAX` bytes; the bytes before them are generated and hashed once, and sent without a copy.
+//! last `OWN_SIZE_MAX` bytes. The shared prefix is generated and hashed once, and is sent without being copied.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn any_other_body_is_noticed() {
+    async fn wrong_truncated_and_corrupt_bodies_are_detected() {
         for size in [0, 1, 8, 1024, 1029, OWN_SIZE_MAX, OWN_SIZE_MAX + 1, 3 * OWN_SIZE_MAX + 5] {
             let (contents, longer) = (Contents::new(size), Contents::new(size + 1));
             let body = async |contents: &Contents, number| contents.of(number).collect().await.unwrap().to_bytes();

@@ -1,5 +1,5 @@
-//! The clients of a benchmark: signed S3 requests and blob requests over persistent connections; the content of each
-//! read is verified.
+//! The clients of a benchmark. They send signed S3 requests and blob requests over persistent connections, and verify
+//! the content of each read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -98,7 +98,7 @@ impl Load {
         bail!("create bucket {BUCKET}: {} {}", response.status, String::from_utf8_lossy(&response.body))
     }
 
-    /// Probes the blob API. Returns the reason if it is not available.
+    /// Probes the blob API. Returns `None` if the API is available, and otherwise the reason why it is unavailable.
     pub async fn no_blob_api(&self) -> Option<String> {
         self.assign(&mut Connections::new(&self.endpoints.tls)).await.err().map(|failure| format!("{failure:#}"))
     }
@@ -144,7 +144,8 @@ impl Load {
         connections.call(Request::from_parts(parts, body)).await
     }
 
-    /// Requests a new fid. Returns its URL, and the token that authorises the write if the server sent one.
+    /// Requests a new fid. Returns the URL of the fid. If the server sent a token that authorises the write, that token
+    /// is returned too.
     async fn assign(&self, connections: &mut Connections) -> Result<(String, Option<http::HeaderValue>)> {
         let rest = self.endpoints.rest.as_ref().context("the target has no REST endpoint")?;
         let request = Request::get(format!("{rest}/dir/assign")).body(Content::default())?;

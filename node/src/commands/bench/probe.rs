@@ -10,8 +10,8 @@ use serde::Serialize;
 const SYNCS: usize = 200;
 const LARGE_BYTES: usize = 4 << 20;
 /// The probe writes as many bytes as the `large-put` workload does by default, so that both grow the page cache by the
-/// same amount. This keeps them comparable: on a virtual machine whose host allocates memory on demand, growing the
-/// page cache is the largest cost of a write.
+/// same amount. This keeps their results comparable. The host of a virtual machine may allocate memory on demand, and
+/// growing the page cache is then the largest cost of a write.
 const LARGE_WRITES: usize = 64;
 
 #[derive(Debug, Clone, Copy, Serialize)]

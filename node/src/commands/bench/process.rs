@@ -19,10 +19,10 @@ pub fn cpu_of(process: u32) -> Result<Duration> {
     let path = format!("/proc/{process}/stat");
     let stat = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     // `utime` and `stime` are fields 14 and 15. The command name (field 2) may contain spaces, so split only the text
-    // after its closing bracket.
+    // after the `)` that ends the name.
     let behind = stat.rsplit_once(')').context("parse the stat file of a process")?.1;
     let fields: Vec<&str> = behind.split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).context("read its ticks");
+    let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<u64>().ok()).context("read the CPU time");
     Ok(Duration::from_millis((ticks(11)? + ticks(12)?) * TICK_MS))
 }
 
@@ -37,7 +37,7 @@ pub fn memory_of(process: u32) -> Result<Memory> {
     let path = format!("/proc/{process}/status");
     let status = std::fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let of = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)).context("read its memory")?;
+        let line = status.lines().find_map(|line| line.strip_prefix(name)).context("read the memory size")?;
         let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
         anyhow::Ok(kib * 1024)
     };

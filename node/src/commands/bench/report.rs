@@ -1,5 +1,5 @@
-//! The report of a benchmark: JSON with stable field names, Markdown, a table. It formats measurements that other
-//! modules have made.
+//! Formats the report of a benchmark as a table, as Markdown, or as JSON with stable field names. Other modules make
+//! the measurements.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -32,13 +32,13 @@ pub struct Row {
     pub max_ms: f64,
     /// CPU time of all server processes per operation, in microseconds; none if no process is known.
     pub server_cpu_us: Option<f64>,
-    /// The same for each process.
+    /// CPU time of each server process per operation, in microseconds.
     pub server_cpu_us_by_process: Vec<ProcessCpu>,
     /// CPU time of the load generator per operation.
     pub client_cpu_us: f64,
     pub verified: u64,
-    /// The first target's operations per second divided by this target's. It is set only in rows of the `--compare`
-    /// target.
+    /// The first target's operations per second divided by this target's operations per second. The ratio is set only
+    /// in rows of the `--compare` target.
     pub first_to_this: Option<f64>,
 }
 
@@ -71,8 +71,8 @@ pub struct Storage {
     /// Bytes of all written objects, overwritten ones included.
     pub data_bytes: u64,
     pub objects_written: u64,
-    /// The overhead per written object: the growth in disk usage that exceeds the size of the data. Write-ahead logs
-    /// are not counted.
+    /// The overhead per written object: the growth in disk usage minus the size of the data, divided by the number of
+    /// objects. Write-ahead logs are not counted.
     pub beyond_data_bytes_per_object: f64,
 }
 
@@ -100,8 +100,8 @@ pub struct Report {
     pub build: &'static str,
     pub machine: String,
     pub cores: usize,
-    /// The machine's one-minute load average at the start. A value above `cores` means that other processes competed
-    /// for the CPU.
+    /// The machine's one-minute load average when the benchmark starts. A value above `cores` means that other
+    /// processes competed for the CPU.
     pub load_average: f64,
     pub size_bytes: u64,
     pub objects: u64,
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_beyond_the_data_leaves_logs_out() {
+    fn disk_overhead_excludes_write_ahead_logs() {
         let disk = |bytes, wal_bytes| Disk { bytes, wal_bytes };
         let storage = Storage::of(
             disk(1000, 500),

@@ -1,4 +1,5 @@
-//! The target of a benchmark: a given cluster, another S3 endpoint, or a cluster of one datacenter started for the run.
+//! The target of a benchmark: an existing cluster, another S3 endpoint, or a temporary cluster. The temporary cluster
+//! has one datacenter and is started for the run.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -35,7 +36,7 @@ struct Hosted {
 }
 
 impl Target {
-    /// Opens the main target, as opposed to the one of `--compare`. With `--self-hosted`, it starts a temporary
+    /// Opens the main target (not the target of `--compare`). With `--self-hosted`, this function starts a temporary
     /// cluster.
     pub async fn open(connection: &ConnectionArgs, args: &BenchArgs) -> Result<Self> {
         let processes = args.server_pid.clone();
@@ -134,7 +135,7 @@ impl Hosted {
     }
 }
 
-/// Finds a base port at which five consecutive ports are free. It stays below the range that the kernel uses for
+/// Finds a base port at which five consecutive ports are free. The ports are below the range that the kernel uses for
 /// outgoing connections.
 fn free_port_base() -> Result<u16> {
     for base in (10_000..32_000).step_by(100).rev() {

@@ -9,7 +9,7 @@ pub enum Workload {
     Put,
     /// S3 GET of the objects that `put` wrote.
     Get,
-    /// Three PUTs to seven GETs.
+    /// A mix of 30% S3 PUTs and 70% S3 GETs.
     Mixed,
     /// S3 LIST with pages of 1,000 keys.
     List,
@@ -25,7 +25,7 @@ pub enum Workload {
 
 impl Workload {
     pub fn name(self) -> String {
-        self.to_possible_value().expect("none is hidden").get_name().to_owned()
+        self.to_possible_value().expect("no workload is hidden").get_name().to_owned()
     }
 
     pub fn is_large(self) -> bool {

@@ -1,4 +1,5 @@
-//! Predicts what clients will see while a datacenter is cut off, and what would be lost if it were destroyed now.
+//! Predicts what clients will see while a datacenter is cut off, and what would be lost if that datacenter were
+//! destroyed now.
 //!
 //! This module does no I/O. It derives everything from the replication status and the settings of the buckets.
 
@@ -20,10 +21,11 @@ pub struct Forecast {
     pub is_degraded: bool,
     /// An upper bound on the number of acknowledged writes that have no complete copy in another datacenter.
     pub writes_without_copy: u64,
-    /// Bytes whose replica code requires no copy in another datacenter.
+    /// The number of bytes that are stored only in the drill's datacenter, because their replica code requires no
+    /// remote copy.
     pub unmirrored_bytes: u64,
-    /// Buckets whose home is the datacenter that is cut off. All other datacenters refuse writes to them during the
-    /// drill.
+    /// Buckets whose home is the datacenter that is cut off. All other datacenters refuse writes to these buckets
+    /// during the drill.
     pub homes: Vec<String>,
     /// What clients will see, and what would be lost, in sentences.
     pub expected: Vec<String>,
@@ -44,11 +46,11 @@ impl Forecast {
         let with_budget = named(&|bucket| bucket.max_loss.is_some() && !homes.contains(&bucket.name));
         let others = survivors.join(" and ");
         let mut expected = vec![
-            format!("Clients of {others} read and write as before. What {lost} writes meanwhile arrives later."),
+            format!("Clients of {others} read and write as before. New writes in {lost} reach them later."),
             match is_silent {
                 true => format!("{lost} is already unreachable. If it is running, its clients are still served."),
                 false => {
-                    format!("Clients of {lost} are still served: its links are closed, but not its client ports.")
+                    format!("Clients of {lost} are still served: only its links to other datacenters are closed.")
                 }
             },
         ];
@@ -58,11 +60,11 @@ impl Forecast {
         }
         if !with_budget.is_empty() {
             let (list, alone) = (list(&with_budget), if survivors.len() == 1 { &others } else { lost });
-            expected.push(format!("When their loss budget is used up, writes in {alone} wait or get 503: {list}."));
+            expected.push(format!("When a bucket's loss budget runs out, writes in {alone} wait or get 503: {list}."));
         }
         expected.push(format!(
-            "Writes with x-meridian-ack: remote get 503 if {lost} has to store a copy; they are kept. Parts of uploads \
-             that began in {lost} get 503 in {others}."
+            "Writes with x-meridian-ack: remote get 503 if {lost} has to store a copy, but they are not rolled back. \
+             If a multipart upload began in {lost}, uploading a part in {others} gets 503."
         ));
         expected.push("No bucket can be deleted, and no home can be moved.".to_owned());
         expected.push(match (writes_without_copy, unmirrored_bytes) {

@@ -1,18 +1,18 @@
-//! Determines which acknowledged writes would be lost with a datacenter. A write survives only if both its log entry
-//! and all of its bytes are stored in other datacenters.
+//! Determines which acknowledged writes would be lost if a datacenter were destroyed. A write survives only if both its
+//! log entry and all of its bytes are stored in other datacenters.
 //!
-//! This module does no I/O. Invariant: data that one surviving datacenter has counts for all survivors, because they
-//! pass entries and bytes on to each other.
+//! This module does no I/O. Invariant: data counts as saved if at least one surviving datacenter has it, because the
+//! survivors pass entries and bytes on to each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_replication::{DrillPlace, DrillPosition, DrillWrite};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of lost writes that a report lists. All are counted.
+/// Maximum number of lost writes that a report lists. Further lost writes are counted but not listed.
 const LISTED_MAX: usize = 100_000;
 
-/// The data that the survivors have together.
+/// The combined data of all surviving datacenters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Saved {
     /// The last applied sequence of each partition.
@@ -126,14 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_saved_if_the_survivors_have_its_entry_and_its_bytes_together() {
+    fn a_write_is_saved_even_if_its_entry_and_its_bytes_are_on_different_survivors() {
         // One survivor has the entries, and the other has the bytes.
         let positions = [position(8, 4, 100), position(5, 3, 700)];
         assert_eq!(doubtful_from(&positions), [(0, 0, 3)]);
         let mut losses = Losses::default();
         losses.add(&Saved::new(&positions), vec![write(4, 600), write(7, 700), write(8, 701), write(9, 50)]);
         let listed: Vec<&str> = losses.listed.iter().map(|lost| lost.key.as_str()).collect();
-        assert_eq!(listed, ["key 2", "key 0"], "the bytes of the first are missing, and the entry of the second");
+        assert_eq!(listed, ["key 2", "key 0"], "write 8 is missing bytes, and write 9 is missing its log entry");
         assert_eq!((losses.writes, losses.objects, losses.bytes), (2, 2, 20));
         assert_eq!((losses.oldest_ms, losses.newest_ms), (Some(1008), Some(1009)));
         losses.add(&Saved::new(&positions), vec![write(12, 50)]);

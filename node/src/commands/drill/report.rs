@@ -46,14 +46,14 @@ pub struct DrillResult {
     pub losses: Losses,
     /// One for each datacenter.
     pub datacenters: Vec<DatacenterResult>,
-    /// The largest `Sample::behind_ms` of the drill. The lag is based on the last report of the disconnected
-    /// datacenter.
+    /// The largest replication lag (`Sample::behind_ms`) during the drill. The lag is based on the last report of the
+    /// disconnected datacenter.
     pub behind_ms_max: u64,
     /// The time from the opening of the links until every datacenter had every write. `None` if they did not catch up
     /// within an hour.
     pub caught_up_after_ms: Option<u64>,
-    /// The number of conflicts between writes in the disconnected datacenter and writes in the survivors. In each, the
-    /// older write lost.
+    /// The number of conflicts between writes in the disconnected datacenter and writes in the survivors. In each
+    /// conflict, the newer write won.
     pub conflicts: u64,
     pub samples: Vec<Sample>,
 }
@@ -64,7 +64,8 @@ pub struct DatacenterResult {
     pub name: String,
     /// Mutations that the datacenter accepted itself.
     pub writes_accepted: u64,
-    /// Client requests that were served. `requests_refused` counts those that got a status of 500 or higher.
+    /// The number of client requests that were served. The next field counts the client requests that got a status of
+    /// 500 or higher.
     pub requests_served: u64,
     pub requests_refused: u64,
     pub refusals: Vec<Refusals>,

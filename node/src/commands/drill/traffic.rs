@@ -1,6 +1,7 @@
-//! Counts the requests of clients that a datacenter served and refused, from the `/metrics` of its nodes.
+//! Counts how many client requests a datacenter served and how many it refused. The counts come from the `/metrics`
+//! endpoints of its nodes.
 //!
-//! Invariants: requests of operators and health checks do not count. If a node restarts, its counters begin at zero.
+//! Invariants: health checks and operator requests are not counted. If a node restarts, its counters begin at zero.
 //! Only the requests that it handled between the last sample and the restart are missing from the counts.
 
 use std::collections::BTreeMap;
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 const METRIC: &str = "meridian_requests_total{";
-/// Operations of the REST port that clients of files and blobs use.
+/// The REST operations that clients use for files and blobs.
 const CLIENT_OPERATIONS: [&str; 6] = ["files", "blob-read", "blob-write", "blob-delete", "blob-assign", "blob-lookup"];
 /// This HTTP status and higher ones mean that the cluster could not serve the request.
 const REFUSED_FROM: u16 = 500;
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_count_from_the_first_look_and_across_a_restart() {
+    fn requests_are_counted_from_the_first_sample_and_across_a_restart() {
         let mut traffic = Traffic::default();
         traffic.look(metrics(100, 5));
         assert_eq!((traffic.served(), traffic.refused()), (0, 0));

@@ -1,5 +1,5 @@
-//! `meridian import quotas`: imports the quotas of MinIO's buckets from an export file, because the S3 API can't read
-//! them.
+//! `meridian import quotas`: imports the quotas of MinIO's buckets from an export file. The quotas are not available
+//! through the S3 API.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ struct QuotasReport {
     missing_buckets: Vec<String>,
 }
 
-/// Sets the quotas that are in the export. Running it again is safe.
+/// Sets the quotas that are in the export. It is safe to run the command again.
 pub async fn import_quotas(connection: &ConnectionArgs, export: &Path) -> Result<ExitCode> {
     let archive = std::fs::read(export).with_context(|| format!("read {}", export.display()))?;
     let quotas = bucket_quotas(&archive).with_context(|| format!("read {}", export.display()))?;

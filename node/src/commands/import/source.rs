@@ -1,5 +1,5 @@
-//! Reads the source of an import (the "other store") for the `meridian import` commands: its contents, and the settings
-//! of its buckets.
+//! Reads the contents and the bucket settings of the "other store", which is the source of an import. The
+//! `meridian import` commands use this module.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::client::AdminClient;
 use crate::output::table;
 use crate::tls_client::read_ca;
 
-/// Settings that both stores have, in the order in which they are set.
+/// Settings that both stores have, in the order in which the import applies them.
 const SETTINGS: [&str; 7] = ["versioning", "object-lock", "policy", "cors", "tagging", "encryption", "lifecycle"];
 /// Settings that are not imported because they refer to other systems. Each entry has the name of the setting, an XML
-/// fragment that shows that the setting is in use, and a description for the user.
+/// fragment, and a description for the user. The fragment is used to detect whether a bucket uses the setting.
 const LEFT_OUT: [(&str, &str, &str); 2] = [
     ("notification", "Configuration>", "its notifications: their targets belong to the other store"),
     ("replication", "<Rule>", "its replication to another store"),
@@ -48,7 +48,7 @@ pub struct Count {
     pub delete_markers: u64,
     /// Settings that can't be imported.
     pub left_out: Vec<String>,
-    /// Keys and version ids of some objects. They are read to measure the speed of the other store.
+    /// Keys and version ids of some objects. These objects are read to measure the speed of the other store.
     #[serde(skip)]
     samples: Vec<(String, Option<String>)>,
 }
@@ -176,12 +176,12 @@ impl Plan {
     }
 }
 
-/// The settings of a bucket that can't be imported.
+/// Describes the bucket's settings that can't be imported.
 async fn left_out(source: &Source, bucket: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for (setting, mark, what) in LEFT_OUT {
         match source.text("", setting).await {
-            // An empty configuration has only its outer element, which accounts for at most two matches.
+            // Even an empty configuration can match twice: in the start and end tags of its outer element.
             Ok(text) if text.matches(mark).count() > 2 || (mark == "<Rule>" && text.contains(mark)) => {
                 found.push(format!("{bucket}: {what}"));
             }
@@ -192,8 +192,8 @@ async fn left_out(source: &Source, bucket: &str) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// Creates a bucket in this cluster with the settings that it has in the other store. Returns descriptions of the
-/// settings that could not be copied.
+/// Creates a bucket in this cluster with the settings of the same bucket in the other store. Returns descriptions of
+/// the settings that could not be copied.
 pub async fn copy_settings(client: &AdminClient, store: &Store, bucket: &str) -> Result<Vec<String>> {
     let source = store.bucket(bucket)?;
     let mut settings = Vec::new();
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_says_how_much_there_is_and_what_is_left_out() {
+    fn a_plan_shows_the_totals_and_what_is_not_imported() {
         let amount = Amount { versions: 3, bytes: 4096 };
         let left_out = vec!["photos: its notifications".to_owned()];
         let count = Count { bucket: "photos".to_owned(), amount, delete_markers: 1, left_out, samples: Vec::new() };

@@ -28,7 +28,8 @@ struct UsersReport {
     left_out: Vec<String>,
 }
 
-/// Creates the items in the export. It may be repeated, because existing items are not changed.
+/// Creates the users, groups and policies that the export contains. The command may be repeated, because existing items
+/// are not changed.
 pub async fn import_users(connection: &ConnectionArgs, export: &Path, dry_run: bool) -> Result<ExitCode> {
     let archive = std::fs::read(export).with_context(|| format!("read {}", export.display()))?;
     let iam = MinioIam::read(&archive).with_context(|| format!("read {}", export.display()))?;
@@ -86,8 +87,9 @@ impl Creation<'_> {
         };
         let created: Result<Created> = self.client.send(Method::POST, "/admin/v1/users", Some(&request)).await;
         if !self.keep_existing(&format!("user {}", user.name), created)? {
-            // The user exists. Continue only if it has the same first access key, which shows that an earlier import
-            // created it. Otherwise it is another user with the same name.
+            // The user exists. Continue only if the existing user has the first access key of the exported user. That
+            // key shows that an earlier import created the user. Otherwise the two are different users with the same
+            // name.
             let known: Vec<KeyInfo> = self.client.get(&format!("{path}/keys")).await.unwrap_or_default();
             if !known.iter().any(|known| first.is_some_and(|first| first.access_key == known.access_key)) {
                 return Ok(());

@@ -1,7 +1,7 @@
 //! Tests the cache of empty key ranges, which lets scans skip deleted rows. The tests compare the results of scans with
-//! a model that has no such cache, and count the deleted rows that scans step over. In tests a range is recorded as
-//! empty after a scan has stepped over four deleted rows, and only a few ranges are kept, so that ranges are often
-//! recorded and evicted.
+//! a model that has no such cache. They also count the deleted rows that scans step over. In test builds, a range is
+//! recorded as empty after a scan has stepped over four deleted rows, and the cache keeps only a few ranges. With these
+//! low limits, ranges are often recorded and evicted.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -200,7 +200,7 @@ fn concurrent_scans_see_every_row() {
 }
 
 #[test]
-fn a_queue_is_scanned_without_passing_what_was_deleted() {
+fn repeated_scans_of_a_queue_step_over_few_deleted_rows() {
     let directory = tempfile::tempdir().unwrap();
     let store = store(directory.path());
     let row = |number: u32| [b"queue/".as_slice(), &number.to_be_bytes()].concat();

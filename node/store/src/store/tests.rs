@@ -271,7 +271,8 @@ fn lookups_in_a_large_table_do_not_read_the_whole_filter() {
         store.write(batch).unwrap();
     }
     let engine = &store.inner.engine;
-    // Force a rewrite. A table that is only moved to another level keeps its pinned filter blocks.
+    // Force the compaction to rewrite the table. If the table were only moved to another level, its filter blocks would
+    // stay pinned in the cache.
     let mut anew = CompactOptions::default();
     anew.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     engine.database.compact_range_cf_opt(engine.handle(Column::State), None::<&[u8]>, None::<&[u8]>, &anew);

@@ -51,8 +51,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Creates and closes a store. The first `synced` rows are synced one by one; `more` further rows are synced only by
-/// the close.
+/// Creates and closes a store. `synced` is the number of rows that are written first and synced one by one. `more` is
+/// the number of further rows, which are synced only when the store closes.
 fn closed_store(directory: &Path, synced: u32, more: u32) -> PathBuf {
     let path = directory.join("store");
     let store = Store::open(&path, &memory()).unwrap();
@@ -129,11 +129,11 @@ fn zeros_after_the_last_record_are_a_torn_tail() {
 }
 
 #[test]
-fn a_missing_unsynced_record_before_others_is_a_torn_tail() {
+fn a_damaged_record_of_the_last_sync_is_a_torn_tail_even_if_valid_records_follow() {
     let directory = tempfile::tempdir().unwrap();
     let path = closed_store(directory.path(), 3, 4);
     let log = fs::read(last_log(&path)).unwrap();
-    // Damage row 4, which only the close has synced. Row 5 after it stays intact.
+    // Damage row 4, which was synced only when the store closed. Row 5 after it stays intact.
     let needle = vec![4u8; 900];
     let at = log.windows(needle.len()).position(|window| window == needle).unwrap();
     let mut torn = log;
@@ -148,7 +148,7 @@ fn a_flipped_bit_before_valid_records_prevents_opening() {
     let log = fs::read(last_log(&path)).unwrap();
     // Each sync writes a mark, a record that states how much of the log is already durable. The log ends with the marks
     // of the last sync and of the close. A flipped bit in these marks loses no row, and is treated as a torn end. So
-    // the test skips them.
+    // the test skips these two marks.
     let last = log.len() - 2 * (HEADER_LENGTH + BATCH_HEADER_LENGTH + 2 + MARK_LENGTH);
     for at in (0..last).step_by(997).chain([0, 4, 5, 6, 7, BLOCK_SIZE + 4, BLOCK_SIZE + 6, last - 1]) {
         let mut flipped = log.clone();

@@ -1,9 +1,9 @@
 //! The primary of a volume: decides which batches are sent, and what is committed.
 //!
 //! A session is one run of the primary's process (see `Session`). The primary first starts its session on each
-//! secondary. The volume accepts appends only if all secondaries and the primary's own file end at the same offset;
-//! everything before that offset is then on all replicas, and so committed. If the files end at different offsets, a
-//! batch was in flight when the previous session ended, and the volume has to be sealed.
+//! secondary. The volume accepts appends only if the files of the primary and of all secondaries end at the same
+//! offset. Everything before that offset is then on all replicas, and is therefore committed. If the files end at
+//! different offsets, a batch was in flight when the previous session ended, and the volume has to be sealed.
 //!
 //! Invariants:
 //! - `committed` never exceeds the durable length of the primary or of any secondary. It is always the end offset of a
@@ -24,8 +24,8 @@ use super::{BEGIN_ATTEMPTS_MAX, WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX};
 pub enum Event {
     /// Start the session.
     Start,
-    /// The secondary has started the session; `end` is the durable length of its file. `attempt` is the value from the
-    /// `Effect::Begin` that it responds to.
+    /// The secondary has started the session; `end` is the durable length of its file. `attempt` repeats the value from
+    /// the corresponding `Effect::Begin`.
     Begun { node: NodeId, attempt: u32, end: u64 },
     /// The shell has assigned offsets to a new batch, directly after the previous batch. The new batch ends at `end`.
     Placed { end: u64 },
@@ -33,7 +33,7 @@ pub enum Event {
     Synced { end: u64 },
     /// The batch that ends at `end` is durable on the secondary, with everything before it.
     Acknowledged { node: NodeId, end: u64 },
-    /// The secondary does not know the session: it was restarted.
+    /// The secondary has restarted, so it no longer knows the session.
     SessionLost { node: NodeId, attempt: u32 },
     /// The secondary could not be reached, took too long, or refused.
     LinkFailed { node: NodeId, reason: String },
@@ -41,7 +41,7 @@ pub enum Event {
     LocalFailed { reason: String },
     /// Send the committed length to secondaries that do not have it yet.
     NotifyDue,
-    /// A seal's new epoch is durable here, and no write is in progress.
+    /// The volume is being sealed: its new epoch is durable on the primary, and no write is in progress.
     Fenced,
 }
 
@@ -104,7 +104,7 @@ pub struct Primary {
 }
 
 impl Primary {
-    /// `durable` is the length of the local file, of which `committed` bytes are known to be on all replicas.
+    /// `durable` is the length of the local file. The first `committed` bytes are known to be on all replicas.
     pub fn new(secondaries: impl IntoIterator<Item = NodeId>, durable: u64, committed: u64) -> Self {
         assert!(committed <= durable, "the committed length exceeds the durable length");
         let link = |node| (node, Link { begun: false, attempt: 0, acknowledged: 0, sent: 0 });
@@ -200,7 +200,7 @@ impl Primary {
             end == self.durable
         } else {
             // The secondary restarted during the session. Its file must end at a batch boundary, and contain everything
-            // that it acknowledged.
+            // that the secondary has acknowledged.
             end >= link.acknowledged && (end == link.acknowledged || self.in_flight.contains(&end))
         };
         if !known {
@@ -279,7 +279,7 @@ mod tests {
         let mut primary = open(64);
         let sent = run(&mut primary, Event::Placed { end: 100 });
         assert!(matches!(sent[..], [Effect::Send { node: A, .. }, Effect::Send { node: B, .. }, Effect::Write { .. }]));
-        run(&mut primary, Event::Placed { end: 200 }); // the next is sent before the first is acknowledged
+        run(&mut primary, Event::Placed { end: 200 }); // sent before the first batch is acknowledged
         run(&mut primary, Event::Synced { end: 100 });
         run(&mut primary, Event::Synced { end: 200 });
         assert_eq!(commits(&run(&mut primary, Event::Acknowledged { node: A, end: 200 })), [0; 0]);
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn any_failure_permanently_ends_the_volume() {
+    fn the_primary_commits_nothing_after_a_link_failure_or_local_failure() {
         for event in
             [Event::LinkFailed { node: A, reason: "cut".to_owned() }, Event::LocalFailed { reason: "EIO".to_owned() }]
         {

@@ -1,15 +1,15 @@
 //! Decides the final length of a volume that is being sealed (seal-keeps-acknowledged).
 //!
 //! A seal gives the volume a new epoch and sends a fence request to every replica. The replica makes the new epoch
-//! durable, so that it refuses appends of older epochs, and only then reports its length (`Report`). When all have
-//! responded or timed out, the final length is the smallest length that a complete replica has reported. The caller
-//! then makes the decision durable in the registry, and only then truncates the replicas to that length.
+//! durable, so that it refuses appends of older epochs, and only then reports its length (`Report`). When all replicas
+//! have responded or timed out, the final length is the smallest length that a complete replica has reported. The
+//! caller then makes the decision durable in the registry, and only then truncates the replicas to that length.
 //!
 //! Invariants:
 //! - Only a report of the seal's own epoch counts; a replica without its file, or with an unfinished copy, does not
 //!   count.
-//! - A replica has failed if it is shorter than the greatest committed length that a replica, a mirror or the registry
-//!   knows. Its length is ignored.
+//! - Replicas, mirrors and the registry each know a committed length. A replica that is shorter than the greatest of
+//!   these lengths has failed, and its length is ignored.
 //! - If no complete replica responds, no length is decided, and the volume stays *sealing*.
 
 use std::collections::{BTreeMap, BTreeSet};

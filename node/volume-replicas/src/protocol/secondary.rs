@@ -1,8 +1,8 @@
 //! A secondary of a volume: writes the primary's batches at the offsets that the primary names, and nothing else.
 //!
 //! Several batches may be in flight on several connections, so they can arrive in any order: a batch for a later offset
-//! is held until those before it are durable. There is one write at a time. Success always means that the batch is
-//! durable, with everything before it.
+//! is held until those before it are durable. There is one write at a time. Success always means that the batch and all
+//! earlier batches are durable.
 //!
 //! Invariants:
 //! - A batch is accepted only if it names the current epoch and session. A fenced secondary accepts no batch from any
@@ -107,7 +107,7 @@ pub struct Secondary<P: Plant = Sound> {
     writing: Option<Held>,
     /// Batches that wait for earlier batches, by offset.
     held: BTreeMap<u64, Held>,
-    /// Requests for a new session, which starts when the write in progress has ended.
+    /// Requests to begin a new session. They get their response when the write in progress has ended.
     beginning: Vec<Request>,
     failed: Option<String>,
 }

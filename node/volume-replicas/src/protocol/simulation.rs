@@ -1,11 +1,11 @@
 //! Simulates the primary, secondary and sealing state machines (the cores) with crashes, partitions, reordered messages
-//! and a wiped disk. It checks that bytes that were acknowledged or read are never lost, and that the replicas are
-//! byte-identical in the end.
+//! and a wiped disk. It checks two properties. A byte is never lost after it was acknowledged or read. In the end, the
+//! replicas are byte-identical.
 //!
-//! Each simulated byte is a unique number. Disks keep synced bytes, and randomly keep or lose the write in progress; a
-//! replica's committed length may decrease at a crash. Messages are delivered in any order, even if their sender has
-//! crashed or restarted since. If a message is lost, its sender notices the loss some time later. The simulator in
-//! `chaos/` runs the same cores with deliberate bugs, to show that such checks find them.
+//! Each simulated byte is a unique number. At a crash, a disk keeps its synced bytes, and randomly keeps or loses the
+//! write in progress. The replica's committed length may also decrease at a crash. Messages are delivered in any order,
+//! even if their sender has crashed or restarted since. If a message is lost, its sender notices the loss some time
+//! later. The simulator in `chaos/` runs the same cores with deliberate bugs, to show that such checks find the bugs.
 
 use meridian_types::{Epoch, NodeId};
 
@@ -47,8 +47,8 @@ enum Core {
 
 struct Node {
     core: Core,
-    /// Incremented at each start and crash, so it is even while the node is down. Messages to an earlier process are
-    /// lost.
+    /// Incremented at each start and crash, so it is even while the node is down. A message is lost if it was sent to
+    /// an earlier `life` of the node.
     life: u64,
     file: Option<File>,
     /// The write in progress: its offset and bytes.
@@ -168,7 +168,8 @@ impl World {
         self.send(to.0, Message::Secondary { event: event(request), bytes, attempt });
     }
 
-    /// Delivers the response to the primary's request, if that process is still running.
+    /// Sends the primary the response to a request. The response is lost if the primary has crashed since it sent the
+    /// request.
     fn notify_primary(&mut self, request: u64, event: primary::Event) {
         let life = self.requested[request as usize].1;
         self.mail.push(Envelope { to: PRIMARY, life, message: Message::Primary(event) });
@@ -283,7 +284,7 @@ impl World {
                     secondary::Event::Begin { request, .. }
                     | secondary::Event::Append { request, .. }
                     | secondary::Event::Notify { request, .. } => request,
-                    _ => unreachable!("others are not sent"),
+                    _ => unreachable!("no other event is sent to a secondary"),
                 };
                 if lost || down || matches!(node.core, Core::Down) {
                     if attempt > 0 {
@@ -307,8 +308,8 @@ impl World {
         }
     }
 
-    /// Finishes the write in progress and then records the new epoch, as the shell does. Reports the replica's length
-    /// to the seal.
+    /// Finishes the write in progress and then records the new epoch, as the production code does. Reports the
+    /// replica's length to the `Sealing` state machine.
     fn fence(&mut self, at: u32) {
         while self.nodes[at as usize].writing.is_some() {
             self.finish_write(at); // may start the next held batch
@@ -334,7 +335,7 @@ impl World {
     }
 
     fn end(&mut self, at: u32) {
-        let length = self.sealed.expect("it is ended once decided") as usize;
+        let length = self.sealed.expect("`End` is sent only after the length is decided") as usize;
         if self.nodes[at as usize].file.as_ref().is_some_and(|file| !file.fenced) {
             self.fence(at);
         }
@@ -423,9 +424,10 @@ impl World {
                     let at = self.random.below(u64::from(NODES)) as u32;
                     if !self.nodes[at as usize].life.is_multiple_of(2) {
                         self.crash(at);
-                        // Never wipe a disk during a seal. The seal may have reached only this replica, and chosen a
-                        // length that includes bytes that no other node has. Surviving two such failures at once would
-                        // take one more replica.
+                        // Never wipe a disk during a seal. If the other replicas were unreachable, the seal may have
+                        // chosen its length from this replica alone. That length can include bytes that no other node
+                        // has. To survive both unreachable replicas and a wiped disk, a volume would need one more
+                        // replica.
                         if !wiped && self.sealing.is_none() && self.chance(3) {
                             wiped = true;
                             self.nodes[at as usize].file = None;

@@ -72,7 +72,7 @@ async fn a_primary_knows_the_outcome_of_its_own_writes_until_it_restarts() {
 }
 
 /// After a write, a secondary may need 100 ms to learn that the needle is committed. A delete that arrives earlier must
-/// still delete the needle there.
+/// still delete the needle on that secondary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_right_after_its_write_reaches_every_replica() {
     let mut cluster = Cluster::start(2).await;

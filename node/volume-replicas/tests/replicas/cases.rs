@@ -86,10 +86,12 @@ async fn secondary_killed_during_an_append() {
     end_well(cluster, T).await;
 }
 
-/// Kills the primary with needles in flight, and restarts it. The needles are durable on its disk, but it does not know
-/// whether the other replicas have them. `is_everywhere` decides whether they do: if it is false, the needles are
-/// removed from node `T`. Then calls `close_through` on the primary, and returns the timestamp that it passed. The
-/// primary can't close this timestamp while the outcome of these needles is unknown.
+/// Kills the primary with needles in flight, and restarts it. The needles are durable on the primary's disk, but the
+/// primary does not know whether the other replicas have them. If `is_everywhere` is true, all replicas have the
+/// needles. Otherwise the needles are removed from node `T`.
+///
+/// Then calls `close_through` on the primary with the current time, and returns that timestamp. The primary can't close
+/// this timestamp while the outcome of these needles is unknown.
 async fn with_something_in_flight(cluster: &mut Cluster, is_everywhere: bool) -> meridian_types::Timestamp {
     cluster.nodes[&T].disk.stall(".data");
     let lost = appending(cluster.replicas(P), 50, 9000);
@@ -162,7 +164,8 @@ async fn a_restarted_primary_fails_a_volume_whose_replicas_differ() {
 async fn node_killed_during_a_seal() {
     let mut cluster = started().await;
     let epoch = cluster.begin_seal(1);
-    // The first leader fenced all replicas, decided, and died before it reported the decision; one secondary died too.
+    // The first leader fences all replicas and decides the sealed length. It dies before it reports the decision. One
+    // secondary dies too.
     let decision = cluster.replicas(P).seal(volume(1), epoch, 0).await.unwrap();
     assert_eq!(decision.complete, [P, S, T]);
     cluster.kill(P).await;
@@ -215,8 +218,8 @@ async fn appends_time_out_if_a_secondary_is_unresponsive() {
     end_well(cluster, P).await;
 }
 
-/// The append must fail well before the timeout of 20 s (`acknowledge_max`). The primary waits that long only if no
-/// other node can replace the secondary.
+/// The append must fail well before the timeout of 20 s (`acknowledge_max`). The primary waits for the full timeout
+/// only if no other node can replace the secondary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_secondary_is_replaced_if_another_node_is_available() {
     let mut cluster = started().await;
@@ -328,7 +331,8 @@ async fn failed_sync_on_any_replica() {
         cluster.nodes[&node].disk.plan(Fault::Sync, ".data", 0);
         assert!(cluster.append(P, 1, 50, 5000).await.unwrap_err().take_another());
         cluster.wait_for_report(1).await;
-        // failed-sync-is-final: the failed disk can't record the fence, so its replica counts as silent or failed.
+        // failed-sync-is-final: the failed disk can't record the fence, so its replica counts as unresponsive or
+        // failed.
         let epoch = cluster.begin_seal(1);
         let decision = cluster.replicas(T).seal(volume(1), epoch, 0).await.unwrap();
         assert!(!decision.complete.contains(&node));

@@ -1,5 +1,5 @@
-//! A test cluster: the nodes of one datacenter in this process. Each node has its own directory, fault-injecting disk,
-//! port and `Replicas`. An in-memory volume registry stands in for the control group.
+//! A test cluster: the nodes of one datacenter, all running in this process. Each node has its own directory,
+//! fault-injecting disk, port and `Replicas`. An in-memory volume registry stands in for the control group.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -71,7 +71,7 @@ struct Registry {
     volumes: BTreeMap<VolumeId, Placement>,
     nodes: BTreeMap<NodeId, SocketAddr>,
     failed: BTreeMap<VolumeId, Vec<String>>,
-    /// Nodes that others can replace.
+    /// The nodes that are not needed to place a new volume. See `can_do_without`.
     spared: Vec<NodeId>,
 }
 
@@ -185,7 +185,7 @@ impl Cluster {
         replicas
     }
 
-    /// A node without replicas, known to the others.
+    /// A node that stores no replicas. It is in the registry, so the other nodes know it.
     pub fn gateway(&self, node: NodeId) -> Replicas {
         let identity = self.identity(&server_name(&node_name(node), &datacenter_name()));
         // A dummy address is enough, because no node calls the gateway.
@@ -213,7 +213,7 @@ impl Cluster {
         let path = self.path(node);
         let node = self.nodes.remove(&node).unwrap();
         node.port.kill().await;
-        // Its remaining tasks in this process cannot write any more, because its disk fails.
+        // Some tasks of the node may still run in this process. Make the node's disk fail, so that they cannot write.
         node.disk.plan(Fault::Sync, "", 0);
         node.disk.sync_directory(&path).unwrap_err();
     }
@@ -235,7 +235,7 @@ impl Cluster {
         self.registry.registry.lock().volumes.get_mut(&volume(counter)).unwrap().stage = stage;
     }
 
-    /// Registers a volume whose primary is node 1 and whose secondaries are all others, and creates it on all of them.
+    /// Registers a volume and creates it on every node. Node 1 is the primary, and all other nodes are secondaries.
     pub async fn create(&self, counter: u32) {
         let secondaries: Vec<NodeId> = self.nodes.keys().copied().filter(|node| *node != P).collect();
         let placement = Placement {
@@ -316,8 +316,8 @@ impl Cluster {
         }
     }
 
-    /// Checks that all replicas of all sealed volumes exist, are complete and byte-identical, and that every
-    /// acknowledged needle can be read on every node.
+    /// Checks that the replicas of each sealed volume exist, are complete and are byte-identical. Also checks that
+    /// every acknowledged needle can be read on every node.
     pub async fn check(&self) {
         let placements: Vec<Placement> = self.registry.registry.lock().volumes.values().cloned().collect();
         for placement in placements {

@@ -59,7 +59,7 @@ impl Port {
         Port { address, cut, task }
     }
 
-    /// Stops or resumes responses; requests that arrive while the port is cut are held until it resumes.
+    /// Cuts or restores the port. Requests that arrive while the port is cut are held until the port is restored.
     pub fn cut(&self, cut: bool) {
         self.cut.send_replace(cut);
     }

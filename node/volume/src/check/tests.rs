@@ -1,5 +1,5 @@
-//! Tests that a check finds every kind of damage, that the bytes of another copy repair it, and that repaired damage
-//! does not reappear after a restart.
+//! Tests that a check finds every kind of damage, that the damage can be repaired from another copy, and that repaired
+//! damage does not reappear after a restart.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use super::*;
 use crate::{VolumeHeader, damaged_parts};
 
 const GENERATION: FileGeneration = FileGeneration(0);
-// The bytes of the file that a needle with 100 bytes of data occupies.
+// The size of one needle in the file, in bytes, if the needle has 100 bytes of data.
 const SPAN: usize = 136;
 const NEEDLES: u64 = 50;
 const DELETED: u64 = 7;
@@ -36,7 +36,7 @@ fn open(disk: Arc<dyn Disk>) -> Arc<VolumeSet> {
     VolumeSet::open(Path::new("/volumes"), disk, clock.unwrap()).unwrap()
 }
 
-/// A volume of needles of 100 bytes, one of which is deleted.
+/// Creates a volume with `NEEDLES` needles of 100 bytes each, and deletes one needle.
 async fn filled(disk: Arc<dyn Disk>, is_sealed: bool) -> Arc<VolumeSet> {
     let set = open(disk);
     let code = "100".parse().unwrap();
@@ -81,7 +81,7 @@ async fn assert_reads(set: &VolumeSet) {
 }
 
 #[tokio::test]
-async fn a_check_finds_changed_bytes_of_live_needles_and_no_others() {
+async fn a_check_finds_damage_in_live_needles_and_ignores_deleted_needles() {
     for is_sealed in [true, false] {
         let disk = SimulatedDisk::new();
         let set = filled(disk.clone(), is_sealed).await;
@@ -113,7 +113,7 @@ async fn a_check_finds_changed_bytes_of_live_needles_and_no_others() {
 }
 
 #[tokio::test]
-async fn a_lost_end_is_repaired_whether_or_not_the_node_was_running() {
+async fn a_truncated_file_is_repaired_whether_or_not_the_node_was_running() {
     for restarts in [true, false] {
         let disk = SimulatedDisk::new();
         let mut set = filled(disk.clone(), true).await;
@@ -124,7 +124,7 @@ async fn a_lost_end_is_repaired_whether_or_not_the_node_was_running() {
         disk.corrupt(&path("data"), |bytes| bytes.truncate(64 + 30 * SPAN + 9));
         if restarts {
             for _ in 0..2 {
-                // The first open restores the file's length. The second must still list the damage.
+                // The first open restores the file's length. The second open must still report the damage.
                 set = open(disk.clone());
                 let status = set.state(id()).unwrap();
                 assert_eq!((status.damaged.len(), status.failed), (20, None));
@@ -150,7 +150,7 @@ async fn damaged_and_missing_journals_headers_and_states_are_written_again() {
                 match is_missing {
                     true if ending == "data" => continue,
                     true => disk.remove(&path(ending)).unwrap(),
-                    // Corrupt the first entry of a journal, or the header of the other files.
+                    // In a journal, corrupt the first entry. In any other file, corrupt the header.
                     false if ["index", "deletes"].contains(&ending) => disk.corrupt(&path(ending), |b| b[70] ^= 1),
                     false => disk.corrupt(&path(ending), |bytes| bytes[5] ^= 1),
                 }
@@ -188,7 +188,7 @@ async fn a_bad_sector_damages_only_its_own_needle() {
 }
 
 #[tokio::test]
-async fn a_deleted_file_is_written_again_while_it_is_open() {
+async fn a_data_file_that_is_deleted_while_open_is_restored() {
     let directory = tempfile::tempdir().unwrap();
     let disk = meridian_env::RealDisk::new();
     let clock = HybridClock::open_on(

@@ -65,7 +65,7 @@ fn journal_entries_and_damaged_ranges_round_trip() {
 }
 
 #[test]
-fn a_damaged_block_ends_the_journal_but_later_blocks_prove_the_commit() {
+fn entries_stop_at_a_damaged_block_but_the_recorded_length_includes_later_blocks() {
     let disk = SimulatedDisk::new();
     journal(&*disk, 10);
     disk.corrupt(Path::new(PATH), |bytes| bytes[64 + 4 * 56 + 44] ^= 1);

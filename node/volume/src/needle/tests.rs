@@ -1,4 +1,4 @@
-//! The needle codec: round trip, golden bytes, flipped and truncated input.
+//! Tests of the needle codec: round trips, golden bytes, flipped bits and truncated input.
 
 use meridian_types::DatacenterId;
 use proptest::prelude::*;
@@ -50,7 +50,7 @@ fn golden_bytes_of_a_small_needle() {
 }
 
 #[test]
-fn golden_front_of_a_large_needle() {
+fn golden_header_and_block_table_of_a_large_needle() {
     let data: Vec<u8> = (0..BLOCK_SIZE + 1).map(|n| n as u8).collect();
     let bytes = encode(64, &header(data.len()), &data);
     assert_eq!(bytes.len() as u64, span(data.len() as u32));
@@ -128,7 +128,7 @@ proptest! {
     }
 
     #[test]
-    fn truncated_needles_are_short(length in prop_oneof![0usize..100, 65_537usize..66_000], cut: prop::sample::Index) {
+    fn truncation_is_detected(length in prop_oneof![0usize..100, 65_537usize..66_000], cut: prop::sample::Index) {
         let data: Vec<u8> = (0..length).map(|n| n as u8).collect();
         let bytes = encode(64, &header(length), &data);
         let cut = cut.index(bytes.len());

@@ -52,7 +52,7 @@ fn golden_bytes() {
 }
 
 #[test]
-fn a_flipped_bit_or_a_cut_file_is_noticed() {
+fn a_flipped_bit_or_a_truncated_file_is_detected() {
     let disk = SimulatedDisk::new();
     write(&disk, PATHS[0], None, (0..300).map(entry).collect());
     let whole = disk.content(Path::new(PATHS[0])).unwrap();
@@ -96,7 +96,7 @@ proptest! {
     /// In each round, needles are added, the file is rewritten, and needles are deleted. Lookups in the file must
     /// return the same results as lookups in a map.
     #[test]
-    fn it_equals_an_index_in_memory(
+    fn the_sorted_index_matches_an_index_in_memory(
         rounds in prop::collection::vec(
             (prop::collection::btree_set(0u64..3000, 0..900), prop::collection::vec(0u64..3000, 0..600)),
             1..4,

@@ -1,4 +1,4 @@
-//! Successful appends and reads, the limits, and starts after a clean stop.
+//! Tests of successful appends and reads, of the limits, and of restarts after a clean shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,12 +62,12 @@ async fn small_needles_are_written_to_preallocated_space() {
         assert!(end < grown && file()[end..].iter().all(|byte| *byte == 0));
     }
     append(&set, 1, 100, 4 << 20).await.unwrap();
-    assert_eq!(file().len() as u64, set.state(volume(1)).unwrap().committed, "preallocated after a large needle");
+    assert_eq!(file().len() as u64, set.state(volume(1)).unwrap().committed, "a large needle must not preallocate");
     append(&set, 1, 101, 100).await.unwrap();
     assert!(file().len() as u64 > set.state(volume(1)).unwrap().committed);
 
     let before = set.states();
-    drop(set); // as after a kill
+    drop(set); // no shutdown, as if the process were killed
     let set = open(&disk, &clock);
     assert_eq!((set.states(), file().len() as u64), (before, set.state(volume(1)).unwrap().committed));
     append(&set, 1, 102, 100).await.unwrap();
@@ -147,7 +147,7 @@ async fn deleted_needles_stay_deleted_after_a_restart() {
     let before = set.states();
     assert_eq!((before[0].needles, before[0].bytes), (10, 1000));
     drop(set);
-    disk.restore(1); // power cut: deletes were durable
+    disk.restore(1); // simulates a power cut; the deletes must survive it
     let set = open(&disk, &clock);
     assert_eq!(set.states()[0].needles, 10);
     assert!(matches!(set.read(fid(1, 3), 0..1).await, Err(VolumeError::NoSuchNeedle(_))));
@@ -208,7 +208,7 @@ async fn futures_poll<F: Future + Unpin>(future: &mut F) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_appends_reads_and_a_mirror_agree() {
+async fn readers_and_a_mirror_get_correct_bytes_during_concurrent_appends() {
     const TASKS: u64 = 16;
     const EACH: u64 = 60;
     let directory = tempfile::tempdir().unwrap();
@@ -261,7 +261,7 @@ async fn concurrent_appends_reads_and_a_mirror_agree() {
                     let key = (step >> 33) % (acknowledged.load(Ordering::SeqCst) + 1);
                     match set.read(fid(1, key), 0..length(key) as u32).await {
                         Ok(bytes) => assert!(bytes == content(key, length(key))),
-                        Err(VolumeError::NoSuchNeedle(_)) => {} // this writer has not appended it yet
+                        Err(VolumeError::NoSuchNeedle(_)) => {} // the key has not been appended yet
                         Err(error) => panic!("{error}"),
                     }
                     tokio::task::yield_now().await;

@@ -215,7 +215,7 @@ async fn data_reported_as_committed_at_startup_is_durable() {
         append(&set, 1, 1, 100).await.unwrap();
         disk.plan(Fault::Sync, ".data", 0);
         append(&set, 1, 2, 3000).await.unwrap_err(); // written, not synced, not acknowledged
-        drop(set); // a kill: the page cache stays
+        drop(set); // simulates a killed process: unsynced bytes stay in the page cache
         let shown = open(&inner, &clock).state(volume(1)).unwrap().committed;
         assert!(shown > 3000, "an intact needle was truncated");
         inner.restore(seed); // a power cut must not lose the committed bytes: a mirror may have copied them

@@ -10,10 +10,10 @@ use meridian_volume::{VolumeError, VolumeSet};
 
 use crate::setup::{append, assert_reads, clock, fid, header, open, path, volume};
 
-// The bytes of the file that a needle with 100 bytes of data occupies.
+// A needle with 100 bytes of data occupies this many bytes in the file.
 const SPAN: usize = 136;
 
-/// A volume of `count` needles of 100 bytes, each its own group commit.
+/// Creates a volume with `count` needles of 100 bytes. Each needle is written in a separate group commit.
 async fn filled(disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, count: u64) -> Arc<VolumeSet> {
     let set = open(disk, clock);
     set.create(header(1)).unwrap();
@@ -133,7 +133,7 @@ async fn damage_in_the_last_acknowledged_needle_is_not_truncated() {
         if clean {
             set.shutdown().await;
         }
-        // Without a shutdown this simulates a kill, after which the page cache still has all data.
+        // Dropping the set without a shutdown simulates a killed process. The page cache still has all data.
         drop(set);
         flip(&disk, 64 + 2 * SPAN + 60);
         if clean {
@@ -171,7 +171,7 @@ async fn an_invalid_tail_is_truncated_and_appends_continue() {
 }
 
 #[tokio::test]
-async fn a_file_without_its_acknowledged_tail_fails_the_volume_but_is_readable() {
+async fn a_volume_that_lost_its_acknowledged_tail_is_marked_failed_but_stays_readable() {
     const KEPT: usize = 64 + 2 * SPAN;
     let losses: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(KEPT + 8), |bytes| bytes[KEPT..].fill(0)];
     for lose in losses {
@@ -200,7 +200,7 @@ async fn needles_that_contain_a_volume_file_do_not_confuse_a_rebuild() {
     set.append(volume(1), NeedleKey(50), crate::setup::COOKIE, copy.clone()).await.unwrap();
     append(&set, 1, 51, 100).await.unwrap();
     drop(set);
-    // Damage the outer needle's header, so that the rebuild searches its data for needles.
+    // Damage the outer needle's header, so that the rebuild searches the data of that needle for further needles.
     flip(&disk, 64 + 10 * SPAN + 4);
     disk.remove(&path(1, "index")).unwrap();
     let set = open(&disk, &clock);

@@ -1,4 +1,4 @@
-//! Disks that fail, are full or hang: what is acknowledged, and which operations continue.
+//! Tests with disks that fail, are full or hang. The tests check what is acknowledged, and which operations continue.
 
 use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
 use meridian_env::{Disk, RealDisk};
@@ -43,7 +43,7 @@ async fn a_failed_sync_stops_acknowledgements_of_all_volumes_on_the_disk() {
 }
 
 #[tokio::test]
-async fn appends_waiting_for_a_failed_sync_fail() {
+async fn a_failed_sync_fails_all_waiting_appends() {
     let disk = FaultDisk::new(SimulatedDisk::new());
     let set = open(&disk, &clock());
     set.create(header(1)).unwrap();
@@ -64,7 +64,7 @@ async fn appends_waiting_for_a_failed_sync_fail() {
 }
 
 #[tokio::test]
-async fn a_failed_or_short_write_fails_the_volume_until_the_next_start() {
+async fn a_failed_or_short_write_fails_the_volume_until_it_is_reopened() {
     for fault in [Fault::Write, Fault::ShortWrite { bytes: 1 }, Fault::ShortWrite { bytes: 70 }] {
         let inner = SimulatedDisk::new();
         let (disk, clock) = (FaultDisk::new(inner.clone()), clock());
@@ -98,7 +98,7 @@ async fn a_full_disk_rejects_the_append_and_keeps_the_volume_intact() {
         assert_eq!(inner.content(&path(1, "data")).unwrap().len(), 64 + 136);
         append(&set, 1, 2, 100).await.unwrap(); // there is space again
         disk.plan(Fault::NoSpace { bytes }, ".index", 0);
-        // The append succeeds, because a missing journal entry only slows the next start.
+        // The append succeeds, because a missing journal entry only slows down the next start of the node.
         append(&set, 1, 3, 100).await.unwrap();
         append(&set, 1, 4, 100).await.unwrap();
         disk.plan(Fault::NoSpace { bytes }, ".deletes", 0);

@@ -1,5 +1,5 @@
 //! A volume and its mirror compute the same fingerprints (sums) over their live needles. There is one sum for each
-//! range of offsets. If one copy misses a delete, the sum that differs shows which range contains the deleted needle.
+//! range of offsets. If one copy misses a delete, the sums differ only for the range that contains the deleted needle.
 
 use meridian_env::disk::SimulatedDisk;
 use meridian_types::NeedleKey;
@@ -8,7 +8,7 @@ use meridian_volume::VolumeError;
 use crate::setup::{GENERATION, append, clock, fid, header, open, volume};
 
 #[tokio::test]
-async fn sums_of_live_needles_are_equal_until_one_copy_lacks_a_delete() {
+async fn sums_of_live_needles_are_equal_until_one_copy_misses_a_delete() {
     let (source, mirror) = (open(&SimulatedDisk::new(), &clock()), open(&SimulatedDisk::new(), &clock()));
     source.create(header(1)).unwrap();
     mirror.create_mirror(header(1)).unwrap();

@@ -1,4 +1,4 @@
-//! Volumes through their public interface: on real files, on disks with faults, and across power cuts.
+//! Tests volumes through their public interface: on real files, on disks with faults, and across power cuts.
 
 mod append;
 mod close;

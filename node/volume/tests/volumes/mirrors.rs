@@ -91,7 +91,8 @@ async fn corrupt_needles_are_rejected_and_preceding_ones_kept() {
         let mut bytes = good.to_vec();
         bytes[third - 64 + at] ^= 1;
         let refused = mirror.mirror_append(volume(1), GENERATION, 64, Bytes::from(bytes)).await;
-        // A flipped length may also make the needle look incomplete; it is not written either way.
+        // A flipped bit in the length may make the needle look incomplete instead of corrupt. In both cases, the needle
+        // is not written.
         match refused {
             Err(VolumeError::CorruptNeedle { offset, .. }) => assert_eq!(offset, third as u64),
             other => assert_eq!(other.unwrap(), third as u64),
@@ -125,7 +126,7 @@ async fn gaps_wrong_generations_and_wrong_roles_are_rejected() {
 }
 
 #[tokio::test]
-async fn a_mirror_seals_only_at_a_length_it_contains() {
+async fn a_mirror_cannot_be_sealed_beyond_its_end() {
     let clock = clock();
     let source = source(&SimulatedDisk::new(), &clock, 3).await;
     let disk = SimulatedDisk::new();

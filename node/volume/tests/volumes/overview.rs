@@ -6,7 +6,7 @@ use meridian_volume::{VolumeSet, VolumeStatus};
 
 use crate::setup::{append, clock, fid, header, open, volume};
 
-/// `deletes` has a pair for each volume with deletes: the counter part of its id, and its number of deletes.
+/// `deletes` has a pair for each volume with deletes: the counter within the volume id, and the number of deletes.
 #[track_caller]
 fn assert_lists(set: &VolumeSet, deletes: &[(u32, u64)]) {
     let states = set.states();
@@ -23,7 +23,7 @@ fn assert_lists(set: &VolumeSet, deletes: &[(u32, u64)]) {
 }
 
 #[tokio::test]
-async fn lists_follow_creations_appends_deletes_seals_and_removals() {
+async fn cached_volume_lists_are_updated_after_every_kind_of_change() {
     let (disk, clock) = (SimulatedDisk::new(), clock());
     let set = open(&disk, &clock);
     for counter in [3, 1, 2] {

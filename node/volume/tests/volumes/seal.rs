@@ -131,7 +131,7 @@ async fn sealing_waits_for_the_pending_append_and_includes_it() {
 }
 
 #[tokio::test]
-async fn a_copy_takes_the_deletes_before_the_bytes_and_is_removed_with_all_its_files() {
+async fn a_volume_copy_accepts_deletes_before_its_data_and_removal_leaves_no_files() {
     let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
     let source = open(&source_disk, &clock);
     source.create(header(1)).unwrap();

@@ -13,8 +13,8 @@ pub const DIRECTORY: &str = "/volumes";
 pub const COOKIE: Cookie = Cookie(0x00c0_ffee);
 pub const GENERATION: FileGeneration = FileGeneration(0);
 
-/// A hybrid clock that stores its upper bound on a simulated disk of its own, so that the faults of a test do not
-/// affect it.
+/// A hybrid clock that stores its upper bound on a simulated disk of its own, so that disk faults injected by a test do
+/// not affect the clock.
 pub fn clock() -> Arc<HybridClock> {
     let config = ClockConfig { skew_ms_max: 500 };
     HybridClock::open_on(&*SimulatedDisk::new(), Path::new("/clock.bound"), Arc::new(SystemClock::new()), config)
@@ -78,7 +78,7 @@ pub async fn assert_reads(set: &VolumeSet, counter: u32, key: u64, length: usize
     assert!(read == content(key, length), "needle {key} of {length} bytes has other content");
 }
 
-/// A seeded SplitMix64 generator. It does not print its seed, so assertion messages must include it.
+/// A seeded SplitMix64 generator. It does not print its seed, so assertion messages must include the seed.
 pub struct Random(pub u64);
 
 impl Random {

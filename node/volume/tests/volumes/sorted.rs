@@ -39,7 +39,7 @@ async fn a_needle_of_a_sealed_volume_takes_at_most_2_bytes_of_memory() {
 }
 
 #[tokio::test]
-async fn a_needle_is_found_with_one_more_read_and_a_start_reads_no_needles() {
+async fn startup_reads_no_index_entries_and_a_lookup_reads_one_index_page() {
     let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
     fill(&open(&disk, &clock), 5000, 8).await;
     drop(open(&disk, &clock)); // opening a sealed volume sorts its index
@@ -51,7 +51,8 @@ async fn a_needle_is_found_with_one_more_read_and_a_start_reads_no_needles() {
         let set = open(&disk, &clock);
         assert_eq!(set.read_prefix(fid(1, 4000), 8).await.unwrap().1, 8);
         assert_eq!(disk.pending(), 2, "more reads than expected");
-        // The next read of each file fails. The failed read of the sorted index costs time, but loses no needle.
+        // The next read of each file fails. The direct read below triggers the fault of the index journal. The first
+        // needle read then triggers the fault of the sorted index, and must still find the needle.
         disk.open(&path(1, "index")).unwrap().read_at(&mut [0; 8], 0).unwrap_err();
         for key in [0, 1, 4999] {
             assert_reads(&set, 1, key, 8).await;
@@ -136,7 +137,7 @@ async fn an_open_volume_keeps_its_index_in_memory() {
 }
 
 #[tokio::test]
-async fn deletes_that_came_before_their_needles_survive_a_restart_with_a_sorted_index() {
+async fn a_mirror_with_a_sorted_index_keeps_deletes_of_unreceived_needles_across_a_restart() {
     let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
     let (source, mirror) = (open(&source_disk, &clock), open(&disk, &clock));
     source.create(header(1)).unwrap();

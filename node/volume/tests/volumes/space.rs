@@ -1,5 +1,5 @@
-//! The space of deleted needles: deleted needles are gone and their space is freed, and live needles stay readable,
-//! whatever the order of deletes, seals, holes, copies and power cuts.
+//! Tests that the space of deleted needles is freed. Deleted needles must be gone and live needles must stay readable,
+//! whatever the order of deletes, seals, hole punches, copies and power cuts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ async fn pack(set: &VolumeSet, counter: u32) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// Copies the bytes that the mirror in `to` is missing from the volume in `from`, in pieces of `piece` bytes.
+/// Brings the mirror in `to` up to date with the volume in `from`. Copies in pieces of `piece` bytes.
 async fn follow(from: &VolumeSet, to: &VolumeSet, piece: usize) {
     let (mut piece, length) = (piece, from.state(volume(1)).unwrap().committed);
     let mut offset = to.state(volume(1)).unwrap().committed;
@@ -43,8 +43,8 @@ async fn follow(from: &VolumeSet, to: &VolumeSet, piece: usize) {
         match to.mirror_append(volume(1), GENERATION, offset, bytes).await {
             Ok(end) if end > offset => (offset, attempts) = (end, 0),
             Ok(_) => piece = NEEDLE_SPAN_MAX as usize,
-            // The piece contained a deleted needle whose space was partly freed. The mirror has kept the needles before
-            // it. The next read starts at that needle, so the source returns a gap header in its place.
+            // The piece contained a deleted needle whose space was partly freed. The mirror has kept the preceding
+            // needles. The next read starts at the deleted needle, so the source returns a gap header in its place.
             Err(VolumeError::CorruptNeedle { .. }) => {
                 attempts += 1;
                 offset = to.state(volume(1)).unwrap().committed;
@@ -122,7 +122,7 @@ async fn deletes_may_arrive_before_their_needles_and_more_than_once() {
 }
 
 #[tokio::test]
-async fn a_needle_is_not_damaged_because_its_space_was_returned_while_it_was_read() {
+async fn a_deleted_needle_is_not_reported_as_damaged_after_its_space_is_freed() {
     let (disk, clock) = (FaultDisk::new(SimulatedDisk::new()), clock());
     let set = open(&disk, &clock);
     set.create(header(1)).unwrap();
@@ -257,7 +257,7 @@ async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts()
 }
 
 #[tokio::test]
-async fn small_needles_that_stand_alone_are_packed() {
+async fn small_live_needles_between_deleted_needles_are_packed() {
     const COUNT: u64 = 30_000;
     let directory = tempfile::tempdir().unwrap();
     let (disk, clock) = (RealDisk::new(), clock());
@@ -327,7 +327,7 @@ async fn a_damaged_needle_of_a_packed_volume_is_repaired() {
 }
 
 #[tokio::test]
-async fn a_copy_of_a_volume_with_gaps_is_whole() {
+async fn a_copy_of_a_volume_with_gaps_has_all_live_needles() {
     let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
     let source = open(&source_disk, &clock);
     source.create(header(1)).unwrap();
@@ -356,7 +356,7 @@ async fn a_copy_of_a_volume_with_gaps_is_whole() {
 }
 
 #[tokio::test]
-async fn a_damaged_needle_that_was_deleted_elsewhere_is_repaired_as_deleted() {
+async fn repair_deletes_a_damaged_needle_if_the_source_has_deleted_it() {
     let (source_disk, disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
     let source = open(&source_disk, &clock);
     source.create(header(1)).unwrap();
@@ -389,7 +389,7 @@ async fn a_damaged_needle_that_was_deleted_elsewhere_is_repaired_as_deleted() {
 }
 
 #[tokio::test]
-async fn a_replica_that_found_no_space_returns_its_own_once_it_is_sealed() {
+async fn a_replica_that_failed_on_a_full_disk_can_free_space_once_it_is_sealed() {
     let disk = FaultDisk::new(SimulatedDisk::new());
     let set = open(&disk, &clock());
     set.create(VolumeHeader { code: "001".parse().unwrap(), ..header(1) }).unwrap();

@@ -1,4 +1,5 @@
-//! `unknown_needles` lists the live needles whose keys are not in a given list, in both open and sealed volumes.
+//! `unknown_needles` returns the live needles whose keys are not among the given keys. It works for both open and
+//! sealed volumes.
 
 use meridian_env::disk::SimulatedDisk;
 use meridian_types::{Epoch, NeedleKey};
@@ -23,7 +24,7 @@ fn keys(needles: &[UnknownNeedle]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn live_needles_that_are_not_known_are_listed_in_their_order() {
+async fn live_needles_that_are_not_known_are_listed_in_offset_order() {
     let disk = SimulatedDisk::new();
     let set = open(&disk, &clock());
     set.create(header(1)).unwrap();

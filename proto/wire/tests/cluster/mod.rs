@@ -26,7 +26,7 @@ use tonic::{Request, Response, Status};
 
 /// The certificate name of the server node.
 pub const NAME: &str = "n1.dc-a.meridian";
-/// The certificate name that the tests use as clients.
+/// The certificate name of the clients in the tests.
 pub const CALLER_NAME: &str = "n2.dc-a.meridian";
 /// A message body that the server node accepts only from a client with the certificate of `CALLER_NAME`.
 pub const CERTIFIED: &[u8] = b"certified";
@@ -158,8 +158,8 @@ pub async fn serve(identity: &Identity) -> Served {
     Served { address, calls, task }
 }
 
-/// Forwards connections to a target. While `swallow` is on, it drops the bytes of every connection; a connection that
-/// has lost bytes stays dead afterwards, as after a partition in which a router lost its state.
+/// Forwards connections to a target. While `swallow` is on, the proxy drops the bytes of every connection. A connection
+/// that has lost bytes stays dead afterwards. This simulates a network partition in which a router lost its state.
 pub struct Proxy {
     pub address: String,
     swallow: watch::Sender<bool>,

@@ -1,5 +1,5 @@
-//! Tests of copying a partition's rows from another datacenter, and of truncating a log before every datacenter has its
-//! entries.
+//! Tests of copying a partition's rows from another datacenter, and of truncating a log whose entries have not yet
+//! reached every datacenter.
 
 use bytes::Bytes;
 use meridian_replicator::{OriginCursor, StableTimes};
@@ -97,8 +97,8 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
     let last = OriginCursor::from(c.cursor(2).position);
     assert_eq!(queries::entry_stamp_at(&c.kv, dc(2), last), queries::entry_stamp_at(&b.kv, dc(2), last));
 
-    // After the copy, both datacenters accept writes. The new one has copied the bucket's home too, so it refuses
-    // writes until that home is removed.
+    // The copy is complete, so both datacenters can accept writes. The new datacenter has also copied the setting that
+    // makes `b` the bucket's home. So it refuses writes to this bucket until the setting is removed.
     b.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
     assert_eq!(c.propose(put("d", 9)), Outcome::HomeElsewhere { home: dc(2) });
     c.apply(&Command::Settle { bucket: BUCKET, attempt: attempt(1, 5), home: home(10, 1, None) });
@@ -114,7 +114,7 @@ fn a_new_datacenter_gets_all_rows_and_then_the_logs() {
 }
 
 #[test]
-fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
+fn after_a_long_disconnection_rows_are_merged_and_deleted_objects_do_not_reappear() {
     let (mut a, mut b) = (Group::new(1), Group::new(2));
     for (number, name) in ["a", "b", "c"].into_iter().enumerate() {
         a.propose(put(name, number as u64));
@@ -154,7 +154,7 @@ fn after_a_long_absence_both_sides_are_merged_and_no_delete_returns() {
 }
 
 #[test]
-fn a_copy_continues_with_another_view_and_the_cursors_move_to_the_lowest() {
+fn a_copy_from_two_snapshots_adopts_the_cursors_of_the_older_snapshot() {
     let (mut a, mut b, mut c) = (Group::new(1), Group::new(2), Group::new(3));
     for number in 0..6 {
         a.propose(put(["a", "b", "c", "d"][number % 4], number as u64));
@@ -195,7 +195,7 @@ fn a_tombstone_stays_while_an_older_view_is_merged() {
 }
 
 #[test]
-fn late_parts_and_other_copies_change_nothing() {
+fn repeated_parts_and_parts_of_another_copy_are_ignored() {
     let (mut a, mut c) = (Group::new(1), Group::new(3));
     a.propose(put("a", 1));
     a.propose(put("b", 2));
@@ -243,7 +243,7 @@ fn a_lost_datacenter_gets_the_end_of_its_own_log_back() {
 }
 
 #[test]
-fn rows_that_no_partition_can_have_are_refused_together() {
+fn a_part_with_an_invalid_row_is_refused_as_a_whole() {
     let (mut a, mut c) = (Group::new(1), Group::new(3));
     a.propose(put("a", 1));
     start(&mut c, CopyReason::Joining);
@@ -270,7 +270,8 @@ fn rows_that_no_partition_can_have_are_refused_together() {
     assert_eq!(copied(c.apply(&Command::Adopt(Box::new(good)))).1, None);
 }
 
-/// If the source is itself merging a copy, its rows may be newer than everything in its logs.
+/// The source may itself be copying rows from another datacenter. The source's rows may then be newer than all entries
+/// in its logs.
 #[test]
 fn later_writes_are_stamped_above_all_copied_rows() {
     let (mut a, mut b, mut c) = (Group::new(1), Group::new(2), Group::new(3));
@@ -282,7 +283,7 @@ fn later_writes_are_stamped_above_all_copied_rows() {
 }
 
 #[test]
-fn a_partition_knows_without_its_copy_row_that_it_is_incomplete() {
+fn the_partition_state_records_whether_the_partition_is_incomplete() {
     let (mut a, mut c) = (Group::new(1), Group::new(3));
     a.propose(put("a", 1));
     let is_incomplete = |group: &Group| queries::state(&group.kv).unwrap().is_incomplete;
@@ -297,7 +298,7 @@ fn a_partition_knows_without_its_copy_row_that_it_is_incomplete() {
 }
 
 #[test]
-fn uploads_stay_where_they_are() {
+fn multipart_uploads_are_not_copied() {
     let (mut a, mut c) = (Group::new(1), Group::new(3));
     a.propose(crate::testing::create_upload("a", upload_id(1, 1)));
     copy(&mut c, &a, CopyReason::Joining);
@@ -305,7 +306,7 @@ fn uploads_stay_where_they_are() {
 }
 
 #[test]
-fn the_catalog_is_copied_with_users_and_earlier_buckets() {
+fn the_catalog_is_copied_with_users_and_deleted_buckets() {
     let (mut a, mut c) = (Group::catalog(1), Group::catalog(3));
     let create = |name: &str| Operation::CreateBucket {
         name: name.parse().unwrap(),
@@ -327,13 +328,13 @@ fn the_catalog_is_copied_with_users_and_earlier_buckets() {
     assert_eq!(copied(refused).0.unwrap().phase, CopyPhase::Done);
 }
 
-/// One step of a test with two datacenters. It names the datacenter that acts, and its action.
+/// One step of a test with two datacenters. It names an action and the datacenter that performs the action.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Put(usize, &'static str),
     Delete(usize, &'static str),
     PutVersion(usize, &'static str),
-    /// Removes the newest version, or the null one.
+    /// Removes the newest version of the key, which may be the null version.
     Remove(usize, &'static str),
     Pull(usize),
     Cut(usize),
@@ -372,7 +373,8 @@ fn act(groups: &mut [Group; 2], number: u64, step: Step) {
     }
 }
 
-/// Fetches all changes of the other datacenter from its log, or by a copy if the log no longer reaches back far enough.
+/// Fetches all changes from the log of the other datacenter. If entries that are needed have been truncated, copies the
+/// rows first.
 fn pull_or_copy(groups: &mut [Group; 2], by: usize) {
     let (first, second) = groups.split_at_mut(1);
     let (to, from) = if by == 0 { (&mut first[0], &second[0]) } else { (&mut second[0], &first[0]) };
@@ -401,8 +403,8 @@ fn copy_at(to: &mut Group, from: &Group, began: Timestamp) {
     }
 }
 
-/// All versions and tombstones of a partition, each with its row key minus the first byte. That byte differs for
-/// tombstones that are stored separately.
+/// All versions and tombstones of a partition, each with its row key. The first byte of the key is omitted, because it
+/// depends on whether a tombstone is stored with the versions or separately.
 fn versions(group: &Group) -> Vec<(Vec<u8>, Stamp, VersionKind)> {
     let rows = group.kv.rows().iter().filter(|(row, _)| matches!(row[0], b'o' | b'z'));
     let version = |(row, value): (&Vec<u8>, &Bytes)| {

@@ -26,7 +26,7 @@ fn id(deletions: u32) -> BucketId {
 }
 
 #[test]
-fn bucket_creation_is_idempotent_and_found_by_name_and_id() {
+fn bucket_creation_is_idempotent_and_the_bucket_is_found_by_name_and_id() {
     let mut catalog = Group::catalog(1);
     assert_eq!(catalog.propose(create()), Outcome::BucketCreated { bucket: id(0), existed: false });
     assert_eq!(catalog.propose(create()), Outcome::BucketCreated { bucket: id(0), existed: true });
@@ -39,7 +39,7 @@ fn bucket_creation_is_idempotent_and_found_by_name_and_id() {
 }
 
 #[test]
-fn a_deleted_bucket_keeps_its_row_and_its_name_gets_a_new_id() {
+fn a_deleted_bucket_keeps_its_row_and_a_recreated_bucket_gets_a_new_id() {
     let mut catalog = Group::catalog(1);
     let delete = |bucket| Operation::DeleteBucket { name: name(), bucket };
     assert_eq!(catalog.propose(delete(id(0))), Outcome::NoSuchBucket);
@@ -139,8 +139,8 @@ fn concurrent_setting_changes_merge_per_setting_and_record_losses() {
         assert_eq!((*winner, *loser), (stamp(2, 2), stamp(2, 1)));
     }
     assert_eq!(queries::bucket(&a.kv, &name()).unwrap(), queries::bucket(&b.kv, &name()).unwrap());
-    // A change that is made after both concurrent changes were applied is not a conflict. Removing a document counts as
-    // a change.
+    // Both concurrent changes have been applied, so a further change is not a conflict. Removing a document counts as a
+    // change.
     a.propose(document(DocumentKind::Policy, ""));
     b.pull(&a);
     let row = queries::bucket(&b.kv, &name()).unwrap().unwrap();

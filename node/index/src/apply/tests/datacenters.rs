@@ -21,7 +21,7 @@ fn refused(refusal: DatacenterRefusal) -> Outcome {
 }
 
 #[test]
-fn a_datacenter_joins_everywhere_and_its_changes_follow_each_other() {
+fn datacenter_rows_are_replicated_and_a_change_must_name_the_previous_stamp() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
     let joining = row(4, "dc-d", DatacenterState::Joining);
     assert_eq!(a.propose(change(joining.clone(), None)), Outcome::DatacenterStored);
@@ -66,7 +66,7 @@ fn a_forgotten_datacenter_stays_forgotten_and_its_name_is_not_used_again() {
 }
 
 #[test]
-fn only_the_catalog_has_datacenters() {
+fn only_the_catalog_stores_datacenter_rows() {
     let mut partition = Group::new(1);
     let joining = row(4, "dc-d", DatacenterState::Joining);
     assert_eq!(partition.propose(change(joining.clone(), None)), Outcome::Misdirected);

@@ -1,5 +1,5 @@
-//! Tests of home datacenters. If a bucket has a home, only that datacenter accepts its mutations
-//! (home-takes-all-writes). The home moves under a write freeze (freeze-bucket-everywhere).
+//! Tests of home datacenters. If a bucket has a home, only that datacenter accepts mutations of the bucket
+//! (home-takes-all-writes). The home moves only while the bucket's writes are frozen (freeze-bucket-everywhere).
 
 use meridian_types::{BucketId, BucketName};
 
@@ -62,12 +62,12 @@ fn the_later_home_change_wins_in_any_order() {
 }
 
 /// Two datacenters concurrently move one bucket to different homes. Whatever the order of the steps, at most one
-/// accepts writes.
+/// datacenter accepts writes.
 #[test]
 fn concurrent_moves_never_leave_two_homes() {
     let moves = [(attempt(1, 1), home(5, 1, Some(1))), (attempt(2, 1), home(6, 2, Some(2)))];
     // Each datacenter gets both write freezes before either move is committed. It then applies the two `Settle`
-    // commands in its own order. Each command sets the home and lifts the freeze of one move.
+    // commands in its own order. Each command completes one move: it sets the home and lifts that move's freeze.
     for orders in 0..4 {
         let mut members = [Group::new(1), Group::new(2)];
         for group in &mut members {
@@ -85,7 +85,7 @@ fn concurrent_moves_never_leave_two_homes() {
 }
 
 #[test]
-fn conditions_at_the_new_home_see_writes_of_the_old_one() {
+fn conditional_writes_at_the_new_home_see_writes_of_the_old_home() {
     let (mut a, mut b) = (Group::new(1), Group::new(2));
     for group in [&mut a, &mut b] {
         settle(group, attempt(1, 1), home(5, 1, Some(1)));
@@ -93,7 +93,7 @@ fn conditions_at_the_new_home_see_writes_of_the_old_one() {
     assert!(matches!(a.propose(put_if("k", 1, Condition::Absent)), Outcome::Stored { .. }));
     write_freeze(&mut a, attempt(1, 2), true);
     write_freeze(&mut b, attempt(1, 2), true);
-    // A real move waits until the new home has all writes of the old one.
+    // A real move waits until the new home has all writes of the old home.
     b.pull(&a);
     for group in [&mut a, &mut b] {
         settle(group, attempt(1, 2), home(7, 1, Some(2)));
@@ -162,7 +162,8 @@ fn a_bucket_is_created_with_its_home_under_a_write_freeze() {
     assert_eq!(created, Outcome::BucketCreated { bucket: id(), existed: false });
     let row = queries::bucket(&catalog.kv, &name()).unwrap().unwrap();
     assert_eq!(row.home(), Some(BucketHome { changed: row.created, datacenter: Some(dc(2)) }));
-    // A concurrent creation of the same name without a home, in another datacenter, does not remove the home.
+    // Another datacenter concurrently creates a bucket with the same name and no home. The merged bucket keeps its
+    // home.
     let mut other = Group::catalog(2);
     let plain = BucketSettings::default();
     other.propose(Operation::CreateBucket { name: name(), settings: plain, owner: "bob".to_owned() });

@@ -41,7 +41,7 @@ fn group(datacenter: u8) -> Group {
 }
 
 #[test]
-fn imported_versions_take_their_places_below_all_writes() {
+fn imported_versions_keep_their_order_and_are_older_than_all_client_writes() {
     let (mut one, mut two) = (group(1), group(2));
     one.propose(put_in(VersionMode::Versioned, "a", 9));
     // Import the versions out of order, and each of them twice.
@@ -61,7 +61,7 @@ fn imported_versions_take_their_places_below_all_writes() {
 }
 
 #[test]
-fn an_import_follows_its_source_until_a_client_writes() {
+fn an_import_updates_an_object_until_a_client_changes_the_object() {
     let mut one = group(1);
     let stored = |outcome| matches!(outcome, Outcome::Stored { .. });
     assert!(stored(one.propose(import(VersionMode::Null, 1, MODIFIED_MS))));
@@ -75,7 +75,7 @@ fn an_import_follows_its_source_until_a_client_writes() {
 }
 
 #[test]
-fn a_write_elsewhere_wins_over_a_later_import() {
+fn a_write_in_another_datacenter_wins_over_a_later_import() {
     let (mut one, mut two) = (group(1), group(2));
     two.propose(put_in(SUSPENDED, "a", 5));
     one.apply(&Command::Close(time(1 << 61)));
@@ -90,7 +90,7 @@ fn a_write_elsewhere_wins_over_a_later_import() {
 }
 
 #[test]
-fn versions_that_were_removed_during_an_import_never_return() {
+fn a_version_that_a_client_removed_is_never_imported_again() {
     let (mut one, mut two) = (group(1), group(2));
     let mode = at(MODIFIED_MS, 1);
     let version = VersionId::Stamp(imported_place(MODIFIED_MS, 1));
@@ -121,11 +121,11 @@ fn release_all(group: &mut Group) {
 }
 
 #[test]
-fn an_older_write_elsewhere_wins_over_what_an_import_removes() {
+fn a_write_in_another_datacenter_wins_over_a_later_removal_by_an_import() {
     let removals: [fn(&mut Group); 2] = [
         // The source no longer has the object.
         |group| assert!(matches!(group.propose(import(VersionMode::Null, 1, MODIFIED_MS)), Outcome::Stored { .. })),
-        // The import has ended, and needs no delete marker any more.
+        // The import has ended, so the delete marker is no longer needed.
         |group| assert!(matches!(group.propose(delete_in(SUSPENDED, "a")), Outcome::Deleted { .. })),
     ];
     for prepare in removals {
@@ -146,7 +146,7 @@ fn an_older_write_elsewhere_wins_over_what_an_import_removes() {
 }
 
 #[test]
-fn what_an_import_has_removed_can_come_back() {
+fn a_version_that_an_import_removed_can_be_imported_again() {
     for mode in [VersionMode::Null, at(MODIFIED_MS, 1)] {
         let (mut one, version) = (group(1), mode.version_id(crate::testing::stamp(1, 1)));
         for _ in 0..2 {
@@ -159,7 +159,7 @@ fn what_an_import_has_removed_can_come_back() {
         assert_eq!(
             queries::version_row(&one.kv, BUCKET, &key("a"), version).unwrap(),
             None,
-            "its tombstone must be released"
+            "the tombstone must be released"
         );
     }
 }
@@ -178,7 +178,7 @@ fn an_import_removes_nothing_that_clients_have_changed() {
 }
 
 #[test]
-fn imported_versions_of_one_time_are_found_together() {
+fn imported_at_finds_all_versions_with_the_same_modification_time() {
     let mut one = group(1);
     for (rank, time) in [(1, 5), (2, 5), (1, 6)] {
         one.propose(import(at(MODIFIED_MS + time, rank), u64::from(rank), MODIFIED_MS + time));
@@ -193,9 +193,9 @@ fn imported_versions_of_one_time_are_found_together() {
 }
 
 #[test]
-fn places_have_the_order_of_the_source() {
+fn imported_places_are_ordered_by_modification_time_and_rank() {
     let places = [(0, 1), (MODIFIED_MS, 0), (MODIFIED_MS, 1), (MODIFIED_MS, u16::MAX), (MODIFIED_MS + 1, 0)];
     let places: Vec<_> = places.into_iter().map(|(modified_ms, rank)| imported_place(modified_ms, rank)).collect();
     assert!(places.is_sorted_by(|one, other| one < other), "{places:?}");
-    assert!(imported_place(u64::MAX, u16::MAX).timestamp.unix_ms() < 1_722_500_000_000, "not before August 2024");
+    assert!(imported_place(u64::MAX, u16::MAX).timestamp.unix_ms() < 1_722_500_000_000, "later than August 2024");
 }

@@ -100,7 +100,7 @@ fn proposals_with_a_stale_stamp_are_stamped_again() {
 }
 
 #[test]
-fn no_stamp_is_at_or_below_a_closed_timestamp() {
+fn a_stamp_at_or_below_the_closed_timestamp_is_refused() {
     let mut group = Group::new(1);
     assert_eq!(group.apply(&Command::Close(time(50))), Response::Closed(time(50)));
     assert_eq!(group.apply(&Command::Close(time(40))), Response::Closed(time(50)));
@@ -212,7 +212,7 @@ fn misdirected_proposals_are_rejected() {
 }
 
 #[test]
-fn objects_with_too_many_chunks_are_rejected_without_a_trace() {
+fn objects_with_too_many_chunks_are_neither_stored_nor_logged() {
     let mut group = Group::new(1);
     let mut large = body(1);
     large.chunks = vec![chunk(1, 1); meridian_types::limits::CHUNKS_IN_ROW_MAX + 1];

@@ -71,7 +71,7 @@ fn open_renames(group: &Group) -> Vec<crate::OpenRename> {
 }
 
 #[test]
-fn a_survivor_that_has_only_the_new_name_removes_the_old_one() {
+fn a_datacenter_that_received_only_the_new_name_can_remove_the_old_name() {
     let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
     let (mut other_old, mut other_new) = (Group::new(2), Group::of(2, PartitionId(1)));
     old.propose(put("a", 1));
@@ -139,7 +139,7 @@ fn an_object_has_a_limited_number_of_old_names() {
 }
 
 #[test]
-fn a_write_of_the_old_name_wins_against_its_removal() {
+fn a_write_to_the_old_key_during_a_rename_is_kept() {
     let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
     old.propose(put("a", 1));
     let (version, outcome) = lend(&mut old, "a", "b");
@@ -168,7 +168,7 @@ fn a_rename_that_was_given_up_can_not_happen_later() {
 }
 
 #[test]
-fn a_decision_is_certain_however_late_it_is_requested() {
+fn a_late_request_for_a_loan_decision_never_gets_a_wrong_outcome() {
     let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
     let mut names = Vec::new();
     for from in ["a", "b"] {
@@ -191,7 +191,7 @@ fn a_decision_is_certain_however_late_it_is_requested() {
 }
 
 #[test]
-fn the_loans_of_a_frozen_bucket_end() {
+fn a_loan_can_end_while_its_bucket_is_frozen() {
     for is_taken in [true, false] {
         let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
         old.propose(put("a", 1));
@@ -210,7 +210,7 @@ fn the_loans_of_a_frozen_bucket_end() {
 
 /// A put is applied twice, because the outcome of its first attempt was no longer remembered.
 #[test]
-fn a_repeated_write_does_not_take_the_bytes_of_a_renamed_object_with_it() {
+fn reclaiming_a_repeated_write_keeps_the_chunks_of_a_renamed_object() {
     for is_moved_first in [true, false] {
         let (mut old, mut new) = (Group::new(1), Group::of(1, PartitionId(1)));
         old.propose(put("a", 1));

@@ -1,4 +1,5 @@
-//! Tests of removing reclaim queue rows and log entries once every member has them, and of where tombstones are stored.
+//! Tests that log entries and rows of the reclaim queue are removed once every member has them. Also tests where
+//! tombstones are stored.
 
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Sequence};
@@ -25,7 +26,7 @@ fn trim(group: &mut Group, origin: u8, through: u64) -> bool {
 }
 
 #[test]
-fn reclaimed_rows_are_dropped_only_past_the_stable_data_time() {
+fn reclaimed_rows_are_dropped_only_after_the_stable_data_time_has_passed_them() {
     let mut group = Group::new(1);
     for number in 1..=3 {
         group.propose(put("a", number));
@@ -44,8 +45,8 @@ fn reclaimed_rows_are_dropped_only_past_the_stable_data_time() {
     assert!(group.rows_of(b'q').is_empty());
 }
 
-/// A request is retried when the partition no longer remembers its outcome. The retry is therefore applied as a second
-/// write that refers to the same chunks.
+/// A request is retried so late that the partition no longer remembers the outcome of the first attempt. The retry is
+/// therefore applied as a second write that refers to the same chunks.
 #[test]
 fn chunks_that_a_second_attempt_refers_to_are_live() {
     for mode in [VersionMode::Null, VersionMode::Versioned] {
@@ -63,11 +64,12 @@ fn chunks_that_a_second_attempt_refers_to_are_live() {
     }
 }
 
-/// A put is applied twice and then overwritten. Its chunks must be queued with the version of the second attempt, not
-/// the first. If they were queued with the first, they could be deleted as soon as every datacenter has the second
-/// attempt. A datacenter that has not received the overwrite yet would still need them.
+/// A put is applied twice and then overwritten. Both attempts create a version, and the two versions share their
+/// chunks. The chunks must enter the reclaim queue with the second version. If they entered it with the first version,
+/// they could be deleted as soon as every datacenter has the second version. But a datacenter that has not received the
+/// overwrite yet would still need the chunks.
 #[test]
-fn chunks_of_a_repeated_request_wait_for_the_successor_of_its_second_attempt() {
+fn chunks_of_a_repeated_put_are_queued_only_when_the_second_attempt_is_overwritten() {
     let mut group = Group::new(1);
     for number in [1, 1, 2] {
         group.propose(put("a", number));
@@ -106,7 +108,7 @@ fn chunks_of_a_repeated_part_are_live_after_its_upload_is_completed() {
 }
 
 #[test]
-fn logs_are_trimmed_behind_what_is_released_and_keep_their_last_entry() {
+fn trimming_removes_only_released_log_entries_and_keeps_the_last_entry() {
     let mut group = Group::new(1);
     for number in 1..=5 {
         group.propose(put("a", number));
@@ -153,7 +155,7 @@ fn one_command_trims_a_bounded_number_of_entries() {
 }
 
 #[test]
-fn tombstones_move_out_of_the_way_of_listings() {
+fn new_tombstones_are_stored_separately_from_objects() {
     let mut group = Group::new(1);
     let versioned = VersionMode::Versioned;
     for name in ["early", "late", "again"] {
@@ -170,7 +172,8 @@ fn tombstones_move_out_of_the_way_of_listings() {
         assert!(group.row(name).is_some_and(|row| row.kind == VersionKind::Tombstone), "{name}");
     }
     // A tombstone is stored either among the objects (`o`) or separately (`z`). A new object replaces a tombstone in
-    // either location. A new tombstone is stored separately, and replaces an older one among the objects.
+    // either location. A new tombstone is stored separately, and any older tombstone of the same key is removed from
+    // among the objects.
     group.propose(delete("early"));
     group.propose(put("again", 2));
     assert_eq!((group.rows_of(b'o').len(), group.rows_of(b'z').len()), (1, 2));
@@ -190,9 +193,10 @@ fn tombstones_move_out_of_the_way_of_listings() {
     assert_eq!(group.rows_of(b'o').len(), 1);
 }
 
-/// horizon-before-sweep: unreferenced needles older than the horizon are deleted, so no later row may refer to one.
+/// horizon-before-sweep: unreferenced needles older than the horizon are deleted, so a new row must not refer to a
+/// needle of that age.
 #[test]
-fn new_rows_refer_to_no_needle_behind_the_horizon() {
+fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
     let mut group = Group::new(1);
     let (upload, needles) = (upload_id(1, 1), body(1).chunks[0].stamp);
     let part = |number: u16| {
@@ -218,7 +222,7 @@ fn new_rows_refer_to_no_needle_behind_the_horizon() {
         Operation::CompleteUpload { bucket: BUCKET, key: key("b"), upload, parts, mode, condition, checksums };
     assert!(matches!(group.propose(complete), Outcome::Completed { .. }));
 
-    // The deleted object waits in the reclaim queue: its needles are in use too.
+    // The deleted object is still in the reclaim queue, so its needles also count as used.
     let mut used = Vec::new();
     queries::visit_chunks(&group.kv, &mut |chunk| used.push(chunk.fid.key)).unwrap();
     assert_eq!(used, [body(2).chunks[0].fid.key, body(1).chunks[0].fid.key]);

@@ -190,10 +190,10 @@ fn a_batch_with_an_invalid_entry_is_rejected_entirely() {
 }
 
 #[test]
-fn the_own_log_takes_back_what_only_another_datacenter_has() {
+fn lost_entries_of_the_local_log_are_recovered_from_another_datacenter() {
     let (mut a, mut b, mut c) = (Group::new(1), Group::new(2), Group::new(3));
     a.propose(put("x", 1));
-    let mut last = a.clone(); // the only replica that survives; it misses everything below
+    let mut last = a.clone(); // the only replica that survives; it does not receive the following commands
     a.propose(put("x", 2));
     a.propose(create_upload("big", upload_id(1, 1)));
     a.apply(&Command::Close(time(90)));
@@ -208,8 +208,8 @@ fn the_own_log_takes_back_what_only_another_datacenter_has() {
     assert_eq!((last.row("x"), last.row("y"), last.rows_of(b'l')), (a.row("x"), a.row("y"), a.rows_of(b'l')));
     assert!(queries::conflicts(&last.kv, None, 9).unwrap().is_empty());
 
-    // The log of the surviving replica continues under a new incarnation. `b` has the end of the old log and `c` does
-    // not. Both must be able to pull the new incarnation.
+    // The log of the surviving replica continues under a new incarnation. `b` has the last entries of the old
+    // incarnation, and `c` does not. Both `b` and `c` must be able to pull the new incarnation.
     last.apply(&Command::RaiseIncarnation { to: Incarnation(1) });
     last.propose(put("z", 3));
     for group in [&mut b, &mut c] {
@@ -219,7 +219,7 @@ fn the_own_log_takes_back_what_only_another_datacenter_has() {
 }
 
 #[test]
-fn another_history_of_the_own_log_is_not_taken_back() {
+fn a_batch_from_a_diverged_copy_of_the_local_log_is_rejected() {
     let (mut a, mut last) = (Group::new(1), Group::new(1));
     a.propose(put("x", 1));
     last.propose(put("x", 2));
@@ -231,7 +231,7 @@ fn another_history_of_the_own_log_is_not_taken_back() {
 }
 
 #[test]
-fn an_upload_whose_complete_is_taken_back_gives_its_parts_to_the_object() {
+fn recovering_the_completion_of_an_upload_moves_its_parts_to_the_object() {
     let (mut a, mut b, upload) = (Group::new(1), Group::new(2), upload_id(1, 1));
     a.propose(create_upload("x", upload));
     for number in 1..=2 {

@@ -1,4 +1,5 @@
-//! Tests of which rows are released when the stable times advance, and which are kept.
+//! Tests what is released when the stable times advance, and what is kept. Releasing a row deletes data that is no
+//! longer needed: a tombstone, or the cursors that the row keeps to detect concurrent writes.
 
 use bytes::Bytes;
 use meridian_replicator::StableTimes;
@@ -24,7 +25,7 @@ fn tombstones(group: &Group) -> u64 {
 }
 
 #[test]
-fn tombstones_are_removed_when_settled_not_when_only_stable() {
+fn tombstones_are_kept_until_the_settled_time_reaches_them() {
     let mut group = Group::new(1);
     group.propose(put("a", 1));
     group.propose(delete("a"));
@@ -65,7 +66,7 @@ fn older_stable_times_change_nothing() {
 }
 
 #[test]
-fn a_rewritten_row_is_released_by_its_latest_entry_only() {
+fn a_rewritten_row_is_kept_until_its_latest_change_is_settled() {
     let mut group = Group::new(1);
     group.propose(delete("a"));
     group.propose(put("a", 1));

@@ -36,7 +36,7 @@ fn refused(refusal: UserRefusal) -> Outcome {
 }
 
 #[test]
-fn users_are_found_by_access_key_until_either_is_deleted() {
+fn a_user_is_found_by_access_key_until_the_key_or_the_user_is_deleted() {
     let mut catalog = Group::catalog(1);
     assert_eq!(catalog.propose(create("bob", "K1")), Outcome::UserStored);
     assert_eq!(catalog.propose(add_key("bob", "K2")), Outcome::UserStored);
@@ -99,7 +99,7 @@ fn names_ids_addresses_and_access_keys_are_unique() {
 }
 
 #[test]
-fn a_reused_name_restores_nothing_of_the_deleted_user() {
+fn a_new_user_inherits_nothing_from_a_deleted_user_of_the_same_name() {
     let mut catalog = Group::catalog(1);
     catalog.propose(create("bob", "K1"));
     let policy = UserChange::Policy { name: "p".to_owned(), document: Some("{}".to_owned()) };
@@ -130,7 +130,7 @@ fn concurrently_created_access_keys_are_both_kept() {
 }
 
 #[test]
-fn an_access_key_created_twice_concurrently_converges_to_one_user() {
+fn an_access_key_given_to_two_users_concurrently_resolves_to_the_same_user_everywhere() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
     a.propose(create("bob", "K"));
     b.propose(create("al", "K"));
@@ -204,7 +204,7 @@ fn member_names_are_unique_within_an_account_only() {
 }
 
 #[test]
-fn policies_attach_and_detach_and_groups_are_joined_within_the_account() {
+fn an_account_member_can_join_groups_and_have_policies_attached_and_detached() {
     let (mut a, mut b) = (Group::catalog(1), Group::catalog(2));
     a.propose(member("A1", "acme", "ann", MemberKind::User));
     a.propose(member("G1", "acme", "ops", MemberKind::Group));

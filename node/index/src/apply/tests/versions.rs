@@ -275,7 +275,7 @@ fn compliance_retention_is_never_shortened_not_even_by_a_merge() {
 }
 
 #[test]
-fn annotations_and_deletions_of_anything_but_an_older_version_are_rejected() {
+fn a_replicated_annotation_or_deletion_must_refer_to_an_older_version() {
     let mut source = Group::new(2);
     source.propose(put_in(ENABLED, "a", 1));
     let row = source.object("a").unwrap();

@@ -1,6 +1,7 @@
-//! Tests of write freezes (freeze-bucket-everywhere). An attempt is one try of a datacenter, the coordinator, to make a
-//! change that needs a frozen bucket, such as deleting the bucket or moving its home. The tests cover several attempts
-//! that freeze one bucket at once, and how the outcome of an attempt is found after its coordinator is gone.
+//! Tests of write freezes (freeze-bucket-everywhere). Some changes need a frozen bucket, such as deleting the bucket or
+//! moving its home. Each try to make such a change is called an attempt, and the datacenter that runs the attempt is
+//! its coordinator. The tests cover concurrent attempts that freeze the same bucket. They also cover how the outcome of
+//! an attempt is found after the coordinator is gone.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -104,9 +105,10 @@ fn the_catalog_reports_the_outcome_of_an_attempt() {
     assert_eq!(outcome(&catalog, id(1), 3), WriteFreezeOutcome::Over { home: None });
 }
 
-/// Datacenter c learns of the second bucket of this name before it learns of the first one and its deletion.
+/// A bucket is created and deleted, and a second bucket is created with the same name. Datacenter c learns of the
+/// second bucket before it learns of the first bucket.
 #[test]
-fn a_bucket_that_was_never_current_here_counts_as_deleted() {
+fn a_deleted_bucket_is_reported_as_deleted_even_if_its_successor_arrives_first() {
     let (mut a, mut b, mut c) = (Group::catalog(1), Group::catalog(2), Group::catalog(3));
     b.propose(create());
     b.propose(delete(id(0)));
@@ -119,7 +121,7 @@ fn a_bucket_that_was_never_current_here_counts_as_deleted() {
 }
 
 #[test]
-fn agreed_changes_apply_only_to_the_bucket_that_was_frozen() {
+fn a_change_under_a_write_freeze_applies_only_to_the_frozen_bucket() {
     let mut catalog = Group::catalog(1);
     write_freeze(&mut catalog, id(0), attempt(1, 1), true);
     // While the members were being frozen, another datacenter created and deleted a bucket of this name.
@@ -195,8 +197,8 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     assert_eq!(look(&group), (0, 1));
     assert!(deleted.iter().all(|bucket| queries::is_frozen(&group.kv, *bucket).unwrap()), "the freezes must remain");
 
-    // The write freezes of deleted buckets are permanent, and no longer count as open. Finding a single open freeze
-    // among them takes three reads: the count of open freezes, its key in the index of open freezes, and its row.
+    // The write freezes of deleted buckets are permanent, and no longer count as open. So finding the only open freeze
+    // takes three reads: the count of open freezes, one key in the index of open freezes, and the freeze's row.
     write_freeze(&mut group, BUCKET, attempt(2, 1), true);
     assert_eq!(look(&group), (1, 3));
     assert_eq!(group.propose(put("k", 1)), Outcome::Frozen);
@@ -211,7 +213,7 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
 }
 
 #[test]
-fn write_freezes_of_older_versions_are_found_and_marked() {
+fn write_freezes_written_by_older_releases_are_found_and_indexed() {
     let mut group = Group::new(1);
     let held: Vec<BucketId> = (0..5).map(|number| BucketId([number; 16])).collect();
     for bucket in &held {

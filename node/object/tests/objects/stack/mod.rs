@@ -1,7 +1,7 @@
 //! Runs a datacenter with one node inside the test process. It uses RocksDB, single-member raft groups and real
 //! volumes, all in a temporary directory.
 //!
-//! `Elsewhere` simulates the other datacenters, with the responses that a test sets.
+//! `Elsewhere` simulates the other datacenters. A test sets their responses.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! Tests that a lagging member receives a snapshot over a slow link that breaks repeatedly, while the group keeps
-//! running.
+//! Tests that a lagging member receives a snapshot while the group keeps running. The link to the member is slow and
+//! breaks repeatedly.
 
 use super::*;
 
@@ -11,7 +11,7 @@ const LARGE_COMMANDS: u32 = 70;
 const LARGE_COMMAND_BYTES: usize = 200_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_goes_on_after_its_link_broke_and_the_log_is_held_for_it() {
+async fn a_snapshot_transfer_resumes_after_link_failures_while_the_leader_retains_its_log() {
     let mut cluster = Cluster::start().await;
     cluster.propose(Bytes::from_static(b"first")).await;
     cluster.applied_everywhere().await;
@@ -40,7 +40,7 @@ async fn a_copy_goes_on_after_its_link_broke_and_the_log_is_held_for_it() {
             link.reset();
             breaks += 1;
         }
-        assert!(breaks < 10, "the copy begins anew after each break");
+        assert!(breaks < 10, "the transfer must resume after a break instead of starting over");
     }
     assert!(breaks >= 2, "the link broke {breaks} times");
     cluster.applied_everywhere().await;

@@ -179,7 +179,7 @@ async fn a_group_grows_from_one_node_to_five_and_shrinks_to_three_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_is_deleted_once_its_group_has_changed_and_can_return() {
+async fn a_removed_node_deletes_its_replica_and_can_rejoin_the_group() {
     let mut cluster = Cluster::start().await;
     let writers = Writers::start(&cluster);
     let wanted = voters([1, 2, 4]);

@@ -1,12 +1,12 @@
-//! Tests that leadership moves away from a node that stops, and that it returns to the group's preferred leader. The
-//! tests also call the preferred leader the first voter, or the home.
+//! Tests that leadership moves away from a node that stops, and that leadership returns to the group's preferred
+//! leader. The tests also call the preferred leader the first voter, or the home.
 
 use std::time::Duration;
 
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_gives_its_lead_away_without_an_election_timeout() {
+async fn a_stopping_node_transfers_leadership_without_an_election_timeout() {
     let cluster = Cluster::start().await;
     cluster.propose(Bytes::from_static(b"before")).await;
     cluster.applied_everywhere().await;
@@ -21,7 +21,7 @@ async fn a_node_that_stops_gives_its_lead_away_without_an_election_timeout() {
     cluster.stop().await;
 }
 
-/// Starts three nodes. The third is the preferred leader (the home). It was down and has just caught up, so another
+/// Starts three nodes. Node 3 is the preferred leader (the home). Node 3 was down and has just caught up, so another
 /// node leads. Returns the cluster and that leader.
 async fn led_away_from_home() -> (Cluster, u32) {
     let at_home = || GroupMembers::new(members(1..=3), NodeId(3));
@@ -44,7 +44,7 @@ async fn led_away_from_home() -> (Cluster, u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_gives_its_lead_to_the_home() {
+async fn a_stopping_node_transfers_leadership_to_the_preferred_leader() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
     host.hand_over().await;
@@ -55,7 +55,7 @@ async fn a_node_that_stops_gives_its_lead_to_the_home() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lead_that_the_chosen_one_does_not_take_goes_to_the_next() {
+async fn leadership_goes_to_another_voter_if_the_preferred_leader_is_unreachable() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
     // Make the home unreachable. It has responded recently, so it is still tried first.
@@ -69,7 +69,7 @@ async fn a_lead_that_the_chosen_one_does_not_take_goes_to_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_first_voter_gets_the_lead_back_once_it_keeps_up() {
+async fn leadership_returns_to_the_preferred_leader_once_it_has_caught_up() {
     let mut cluster = Cluster::start().await;
     assert_eq!(cluster.leader().await, 1);
     cluster.propose(Bytes::from_static(b"one")).await;

@@ -1,4 +1,5 @@
-//! Tests that a group that has permanently lost its majority continues from its one remaining replica.
+//! Tests the recovery of a group that has permanently lost its majority. The group continues from its one remaining
+//! replica.
 
 use super::*;
 use crate::StoppedReplica;
@@ -20,7 +21,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_replica_restarts_its_group_which_then_grows_again() {
+async fn a_group_restarts_from_its_last_replica_and_grows_again() {
     let mut cluster = Cluster::start().await;
     for command in commands(0..200) {
         cluster.propose(command).await;

@@ -13,7 +13,7 @@ fn skipping(view: &dyn KvRead, reverse: bool) -> Rows {
         if !rows.len().is_multiple_of(7) {
             return Step::Next;
         }
-        // The skip is sometimes long enough to go past the rows of the current reply.
+        // A remote view fetches rows in batches. Some skips are long enough to go past the current batch.
         let count = u64::from_be_bytes(key[b"entry/".len()..].try_into().unwrap());
         let step = 1 + count % 90;
         Step::Seek(journal_row(if reverse { count.saturating_sub(step) } else { count + step }))
@@ -68,7 +68,7 @@ async fn a_node_without_a_replica_reads_what_the_leader_has() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_replica_reads_what_was_acknowledged_before() {
+async fn every_replica_reads_all_acknowledged_writes() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let route = |node: u32| {
@@ -89,7 +89,7 @@ async fn every_replica_reads_what_was_acknowledged_before() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_is_let_in_and_follows_without_a_vote() {
+async fn a_learner_joins_and_replicates_without_voting() {
     let mut cluster = Cluster::empty();
     let members = GroupMembers::new(members([1]), NodeId(1)).with_learners([NodeId(1), NodeId(2)]);
     assert_eq!(members.learners(), &self::members([2]));
@@ -118,7 +118,7 @@ async fn a_learner_is_let_in_and_follows_without_a_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_of_one_reads_what_was_acknowledged_before_and_nothing_once_it_has_stopped() {
+async fn a_single_node_group_reads_all_acknowledged_writes_and_refuses_reads_after_it_stops() {
     let directory = tempfile::tempdir().unwrap();
     for round in 0..3u64 {
         let (host, group) = alone(directory.path()).await;

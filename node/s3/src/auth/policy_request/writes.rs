@@ -1,5 +1,5 @@
-//! Condition keys of writes. They describe whether the request creates an object, its preconditions and its Object Lock
-//! settings. CreateBucket also has a condition key for the requested region.
+//! Condition keys of writes. They describe the request's preconditions, its Object Lock settings, and whether it
+//! creates an object. CreateBucket also has a condition key for the requested region.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>,
 //! <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>
@@ -81,8 +81,8 @@ impl PolicyRequest<'_> {
         self.add_remaining_days(until, context);
     }
 
-    /// Adds the number of days until the retention ends. It is rounded up, so that a lock for ten days still counts as
-    /// ten days when the request arrives a moment after the client computed the date.
+    /// Adds the number of days until the retention ends. The request arrives a moment after the client computed the
+    /// date. The number is rounded up, so that a lock for ten days still counts as ten days.
     fn add_remaining_days(&self, until: Option<&dto::Timestamp>, context: &mut Context) {
         if let Some(until) = until {
             let days = unix_ms(until).saturating_sub(self.now_unix_ms).div_ceil(DAY_MS);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn preconditions_are_condition_keys_where_an_object_is_created() {
+    fn preconditions_are_condition_keys_of_creates_and_deletes() {
         let given = [("if-none-match", "*")];
         for (operation, condition, makes) in [
             (Operation::PutObject, Some("*"), Some("true")),
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_without_effect_are_no_condition_keys() {
+    fn headers_without_effect_set_no_condition_keys() {
         let days = "s3:object-lock-remaining-retention-days";
         assert_eq!(value(Operation::PutObject, &[("if-none-match", "")], "", "s3:if-none-match"), None);
         assert_eq!(value(Operation::PutObject, &[("x-amz-object-lock-mode", "")], "", "s3:object-lock-mode"), None);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_region_of_a_creation_is_a_condition_key() {
+    fn the_region_in_create_bucket_is_a_condition_key() {
         let body =
             "<CreateBucketConfiguration><LocationConstraint>dc-b</LocationConstraint></CreateBucketConfiguration>";
         assert_eq!(value(Operation::CreateBucket, &[], body, "s3:LocationConstraint").as_deref(), Some("dc-b"));

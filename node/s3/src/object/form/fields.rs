@@ -1,5 +1,6 @@
-//! Converts the fields of a browser upload form that describe the uploaded object. The fields are converted to request
-//! headers, which authorisation and encryption read, and to the attributes that are stored with the object.
+//! Some fields of a browser upload form describe the uploaded object. This module converts these fields to request
+//! headers and to object attributes. The headers are used for authorisation and encryption. The attributes are stored
+//! with the object.
 //!
 //! Invariants: the signature fields become neither attributes nor `x-amz-` headers. The caller has already verified the
 //! form's signature.
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_t_be_meant_is_refused() {
+    fn invalid_field_values_are_refused() {
         let refusal = |fields: &[(&str, &str)]| {
             let form = form(fields);
             let refused = headers(&form, &HeaderMap::new()).map(drop).and_then(|()| attributes(&form).map(drop));

@@ -1,5 +1,5 @@
-//! Builds the response to a successful browser form upload. It is empty, contains an XML document, or redirects to
-//! another page.
+//! Builds the response to a successful browser form upload. The response is empty, contains an XML document, or
+//! redirects to another page.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG, LOCATION};
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_chooses_its_response() {
+    fn success_action_status_selects_the_response() {
         let here = "http://h:9000/photos/a/b%26c";
         assert_eq!(place(&response_to(&[])), (204, here));
         assert_eq!(place(&response_to(&[("success_action_status", "200")])), (200, here));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_carries_what_was_stored_and_must_be_a_url() {
+    fn a_redirect_adds_bucket_key_and_etag_and_requires_a_valid_url() {
         let query = "bucket=photos&key=a%2Fb%26c&etag=%22e%22";
         let to = |url: &str| place(&response_to(&[("success_action_redirect", url)])).1.to_owned();
         assert_eq!(to("http://x/done"), format!("http://x/done?{query}"));

@@ -143,13 +143,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_signature_identifies_the_signer_and_without_one_a_form_is_anonymous() {
+    async fn a_signed_form_identifies_its_signer_and_an_unsigned_form_is_anonymous() {
         assert_eq!(signer_of(signed()).await, Ok(Some("AK/1 ann".to_owned())));
         assert_eq!(signer_of(vec![("key".to_owned(), "k".to_owned())]).await, Ok(None));
     }
 
     #[tokio::test]
-    async fn what_is_missing_odd_or_forged_is_refused() {
+    async fn missing_malformed_or_forged_fields_are_refused() {
         for place in 0..5 {
             let mut fields = signed();
             fields.remove(place);

@@ -1,5 +1,5 @@
-//! The fast path for an ordinary GET, which bypasses s3s. Objects with attributes that are not handled here are left to
-//! s3s, before any of their bytes are read.
+//! The fast path for an ordinary GET. This path bypasses the s3s library. If an object has attributes that are not
+//! handled here, the request falls back to s3s before any bytes of the object are read.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -67,7 +67,7 @@ fn is_plain_bucket(row: &BucketRow) -> bool {
     settings.object_lock.is_none() && !shown.into_iter().any(|kind| settings.documents.contains_key(&kind))
 }
 
-/// All response headers for an object; `None` if it has attributes that are not handled here.
+/// All response headers for an object; `None` if the object has attributes that are not handled here.
 fn headers_of(info: &ObjectInfo, checksum_mode: Option<&HeaderValue>) -> Option<HeaderMap> {
     let Attributes {
         content_type,
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_visible_text_is_written_as_it_is() {
+    fn only_printable_ascii_is_used_as_a_header_value_without_encoding() {
         assert!(visible("a b~").is_some());
         for text in [" a", "a ", "é", "a\nb", "\u{7f}"] {
             assert!(visible(text).is_none(), "{text:?}");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_is_whole_whether_it_comes_in_one_piece_or_not() {
+    async fn a_body_contains_all_bytes_for_any_number_of_pieces() {
         use http_body_util::BodyExt;
         for pieces in [vec![], vec!["abc"], vec!["a", "", "bc"]] {
             let size = pieces.concat().len() as u64;

@@ -18,8 +18,8 @@ use crate::protocol::errors::internal_error;
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 
-/// Whether a PUT can take the fast path. Besides the common headers, it may have only a length, a content type and a
-/// checksum, and the bucket's configuration must not affect it.
+/// Whether a PUT can take the fast path. Besides the common headers, the request may have only a length, a content type
+/// and a checksum. Also, the bucket's configuration must not affect the request.
 pub(crate) fn is_plain_put(parts: &Parts, context: &RequestContext) -> bool {
     let is_known = |name: &str| {
         matches!(name, "content-length" | "content-type" | SDK_ALGORITHM)

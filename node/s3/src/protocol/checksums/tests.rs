@@ -52,7 +52,7 @@ async fn known_checksums_are_verified_and_given_back() {
 }
 
 #[tokio::test]
-async fn an_absent_body_is_an_empty_one() {
+async fn an_absent_body_is_verified_as_an_empty_body() {
     let of_nothing = promised(&headers(&[("x-amz-checksum-crc32", "AAAAAA==")])).unwrap();
     assert_eq!(drain(verified(None, of_nothing, None)).await.unwrap().len(), 1);
     let of_something = promised(&headers(&[("x-amz-checksum-crc32", "y/Q5Jg==")])).unwrap();
@@ -61,7 +61,7 @@ async fn an_absent_body_is_an_empty_one() {
 }
 
 #[tokio::test]
-async fn a_promised_trailer_that_does_not_come_is_refused() {
+async fn a_body_without_its_announced_trailer_is_refused() {
     let promised = promised(&headers(&[("x-amz-trailer", "x-amz-checksum-crc32")])).unwrap();
     assert_eq!(promised, Some(Promised { algorithm: ChecksumAlgorithm::Crc32, value: None }));
     let error = drain(verified(Some(blob(&[b"123456789"])), promised, None)).await.unwrap_err();
@@ -79,7 +79,7 @@ fn checksums_that_can_not_be_verified_are_refused() {
 }
 
 #[test]
-fn bad_promises_are_refused() {
+fn malformed_or_conflicting_checksum_headers_are_refused() {
     for pairs in [
         &[("x-amz-checksum-crc32", "AAAA")][..],
         &[("x-amz-checksum-crc32", "not base64")],
@@ -119,7 +119,7 @@ async fn copies_get_the_requested_checksum() {
 }
 
 #[test]
-fn uploads_request_only_known_checksums() {
+fn uploads_accept_only_valid_pairs_of_checksum_algorithm_and_type() {
     for (algorithm, kind) in [
         (None, None),
         (Some("SHA1"), None),

@@ -82,7 +82,7 @@ fn unavailable_errors_have_a_retry_after() {
 }
 
 #[test]
-fn an_invalid_range_gets_the_size_and_not_modified_the_validators() {
+fn status_416_has_content_range_and_304_has_etag_and_last_modified() {
     let error = object_error(ObjectError::InvalidRange { size: 5 }, None);
     assert_eq!(error.headers().unwrap()[CONTENT_RANGE], "bytes */5");
     let failure = ObjectError::NotModified { etag: "abc".to_owned(), last_modified_unix_ms: 1_440_938_160_500 };
@@ -95,7 +95,7 @@ fn an_invalid_range_gets_the_size_and_not_modified_the_validators() {
 }
 
 #[test]
-fn a_fault_seen_in_the_body_explains_the_failure() {
+fn a_recorded_body_fault_determines_the_error_code() {
     for (fault, code, status) in [
         (BodyFault::Idle, "RequestTimeout", 400),
         (BodyFault::Framing, "InvalidRequest", 400),
@@ -111,7 +111,7 @@ fn a_fault_seen_in_the_body_explains_the_failure() {
 }
 
 #[test]
-fn names_are_refused_in_the_words_of_s3() {
+fn invalid_names_are_refused_with_s3_error_codes() {
     let code = |failure: NameError| name_error(&failure).code().as_str().to_owned();
     assert_eq!(code("A".parse::<BucketName>().unwrap_err()), "InvalidBucketName");
     assert_eq!(code("a".repeat(1025).parse::<ObjectKey>().unwrap_err()), "KeyTooLongError");

@@ -1,4 +1,4 @@
-//! Headers about encryption in requests, and S3's errors for invalid ones.
+//! Tests the encryption headers of requests, and the S3 errors for invalid headers.
 
 use super::*;
 
@@ -39,7 +39,7 @@ fn requested_encryption_is_read_from_headers() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_in_the_words_of_s3() {
+fn invalid_encryption_headers_are_refused_with_s3_error_codes() {
     let refusal = |pairs: &[(&str, &str)]| code(SAFE.requested_encryption(&headers(pairs)));
     assert_eq!(refusal(&[("", "ROT13")]), "InvalidArgument");
     assert_eq!(refusal(&[("", "aws:kms:dsse")]), "NotImplemented");
@@ -51,7 +51,7 @@ fn what_makes_no_sense_is_refused_in_the_words_of_s3() {
 }
 
 #[test]
-fn customer_keys_are_checked_and_need_a_safe_way() {
+fn customer_keys_are_validated_and_need_a_secure_connection() {
     let key = customer(&[7; 32]);
     let pairs: Vec<(&str, &str)> = key.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let refusal = |pairs: &[(&str, &str)]| code(SAFE.requested_encryption(&headers(pairs)));
@@ -81,7 +81,7 @@ fn customer_keys_are_checked_and_need_a_safe_way() {
 }
 
 #[test]
-fn reads_accept_only_a_key() {
+fn reads_accept_no_encryption_headers_except_a_customer_key() {
     assert!(SAFE.key_alone(&headers(&[])).unwrap().is_none());
     for name in ["", "-aws-kms-key-id", "-context", "-bucket-key-enabled"] {
         assert_eq!(SAFE.key_alone(&headers(&[(name, "x")])).unwrap_err().code().as_str(), "InvalidArgument");
@@ -113,7 +113,7 @@ fn responses_show_the_encryption() {
 }
 
 #[test]
-fn defaults_of_buckets_come_back_as_they_were_set() {
+fn the_default_encryption_of_a_bucket_is_returned_as_it_was_set() {
     let rule = |algorithm: &str, key_id: Option<&str>, bucket_key| {
         let by_default = dto::ServerSideEncryptionByDefault {
             kms_master_key_id: key_id.map(str::to_owned),

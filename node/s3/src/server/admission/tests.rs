@@ -50,7 +50,7 @@ fn everything_that_changes_a_request_must_be_signed() {
 }
 
 #[test]
-fn names_that_no_canonical_request_would_have_do_not_count_as_signed() {
+fn signed_header_names_must_be_canonical_and_match_the_request() {
     let amz = [("x-amz-date", "20260101T000000Z"), ("x-amz-acl", "public-read")];
     let code = |signed: &str| code(&authorized(signed, &amz));
     assert_eq!(code("host;x-amz-acl;x-amz-date").0, "ok");
@@ -113,7 +113,7 @@ fn a_signature_needs_a_date() {
 }
 
 #[test]
-fn an_empty_digest_is_a_wrong_one() {
+fn an_empty_content_md5_is_refused() {
     let digest = |value| code(&parts("PUT", "/b/k", &[("host", "h"), ("content-md5", value)]));
     assert_eq!(digest(""), ("InvalidDigest".to_owned(), 400));
     // Any non-empty value passes here. It is compared with the body's digest later.
@@ -121,7 +121,7 @@ fn an_empty_digest_is_a_wrong_one() {
 }
 
 #[test]
-fn other_signatures_are_refused_and_version_two_where_it_is_not_taken() {
+fn unknown_signature_schemes_are_refused_and_version_two_must_be_enabled() {
     let head = |uri: &str, signature_v2| {
         let authorization = [("authorization", "AWS AK:signature")];
         let parts = parts("GET", uri, if uri.contains('?') { &[] } else { &authorization });
@@ -150,7 +150,7 @@ fn presigned(expires: &str, signed: &str, headers: &[(&str, &str)]) -> Parts {
 }
 
 #[test]
-fn days_of_credentials_are_days() {
+fn malformed_dates_in_credentials_and_presigned_urls_are_refused() {
     let host = [("host", "h"), ("x-amz-date", "20260101T000000Z")];
     for day in ["2 260101", "2026010", "202601011", "", "abcdefgh", "20260101/x"] {
         let signed = format!(
@@ -185,7 +185,7 @@ fn presigned_urls_live_seven_days_at_most() {
 }
 
 #[test]
-fn headers_beside_a_presigned_url_must_be_signed_too() {
+fn headers_sent_with_a_presigned_url_must_be_signed_too() {
     let headers = [("host", "h"), ("x-amz-meta-a", "b"), ("x-amz-content-sha256", "UNSIGNED-PAYLOAD")];
     assert_eq!(code(&presigned("60", "host%3Bx-amz-meta-a", &headers)).0, "ok");
     assert_eq!(code(&presigned("60", "host", &headers)).0, "AccessDenied");
@@ -202,7 +202,7 @@ fn large_headers_are_refused() {
 }
 
 #[test]
-fn bodies_are_read_by_what_they_are() {
+fn the_kind_of_a_body_is_determined_by_the_operation() {
     for (method, resource, query, expected) in [
         (Method::PUT, Resource::Object, "", BodyKind::Upload),
         (Method::PUT, Resource::Object, "partNumber=1&uploadId=x", BodyKind::Upload),
@@ -244,7 +244,7 @@ fn xml_bodies_must_announce_their_length() {
 }
 
 #[test]
-fn a_path_is_percent_encoded_to_the_end() {
+fn a_path_with_invalid_percent_encoding_is_refused() {
     for path in ["/b/k", "/b/%25", "/b/a%2Bb%c3%A9"] {
         assert_eq!(code(&parts("GET", path, &[("host", "h")])).0, "ok", "{path}");
     }
@@ -254,7 +254,7 @@ fn a_path_is_percent_encoded_to_the_end() {
 }
 
 #[test]
-fn names_of_parameters_are_not_disguised() {
+fn needless_percent_encoding_in_parameter_names_is_refused() {
     for uri in ["/b/k?versionId=%76", "/b/k?a%5B%5D=1&%C3%BC=2", "/b/k?%2576ersionId=1", "/b/k?a%", "/b/k?prefix=%zz"] {
         assert_eq!(code(&parts("GET", uri, &[("host", "h")])).0, "ok", "{uri}");
     }

@@ -46,7 +46,7 @@ fn plain_get(uri: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn presigned_urls_open_what_they_were_made_for_while_they_live() {
+async fn a_presigned_url_is_valid_only_for_its_object_and_until_it_expires() {
     let server = Server::start(GatewayLimits::default()).await;
     assert_eq!(server.send(put("/photos/a", "hello")).await.status, 200);
     let now = now_unix_ms();
