@@ -117,7 +117,7 @@ impl Process {
     /// node running.
     fn signal(&self, signal: Signal) -> Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
-        let pid = Pid::from_raw(i32::try_from(pid)?).context("a process id is above 0")?;
+        let pid = Pid::from_raw(i32::try_from(pid)?).context("the process id is 0, which is not valid")?;
         // Ignore errors: the process may have exited already.
         let _ = kill_process(pid, signal);
         Ok(())

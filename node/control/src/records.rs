@@ -76,8 +76,8 @@ pub struct PeerRecord {
     pub node: NodeId,
     /// How many times the node has started with its current disk.
     pub boot_counter: u64,
-    /// Identifies the start that `boot_counter` counted last. A different session with the same counter means that the
-    /// disk was restored from an older copy.
+    /// A random id that the node generates each time it starts. A different session with the same `boot_counter` means
+    /// that the disk was restored from an older copy.
     pub session: RequestId,
     /// The incarnation of its datacenter's log.
     pub incarnation: Incarnation,
@@ -156,7 +156,7 @@ pub struct WatermarkReport {
     pub held: Option<String>,
 }
 
-/// One node's progress on one source, as it reports it to the group.
+/// A node's report to the control group: how far the node has replicated the changes of one source datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     pub source: DatacenterId,

@@ -1,9 +1,9 @@
 //! The durable form of an object's annotations.
 //!
-//! Annotations are the properties that are changed after the write, such as tags. The first two variants of `Stored`
-//! are encoded like an `Option`. Older releases stored an `Option`. If the user metadata of a row was never changed,
-//! the row is therefore encoded as in those releases. The last variant adds the changed user metadata, and is written
-//! from feature level 2 on.
+//! Annotations are the properties that are changed after the write, such as tags. Older releases stored them as an
+//! `Option`. A row whose user metadata was never changed uses `Stored::Nothing` or `Stored::Plain`. These are encoded
+//! like `None` and `Some`, so the row has the same bytes as in older releases. `Stored::WithMetadata` adds the changed
+//! user metadata, and is written from feature level 2 on.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -62,9 +62,9 @@ pub(crate) fn matches(pattern: &str, text: &str, context: Option<&Context>) -> b
     }
 }
 
-/// Returns `text` with its variables replaced. `*` and `?` have no special meaning here. Returns `None` when a variable
-/// has no value, or when the result is much longer than `found`. The caller compares the result with `found`, so such a
-/// result could not match.
+/// Returns `text` with its variables replaced. `*` and `?` have no special meaning here. `found` is the value that the
+/// caller will compare the result with. Returns `None` if a variable has no value, or if the values of the variables
+/// are too long for the result to match `found`.
 pub(crate) fn expanded<'a>(text: &'a str, context: Option<&Context>, found: &str) -> Option<Cow<'a, str>> {
     let Some(context) = context.filter(|_| text.contains("${")) else { return Some(Cow::Borrowed(text)) };
     let plain = |token: Token| match token {

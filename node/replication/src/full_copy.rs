@@ -219,7 +219,7 @@ impl Inner {
     }
 
     /// The other members, with the best source first. `preferred` comes first, followed by the responding members in
-    /// order of round-trip time. Datacenters that were given up are not members.
+    /// order of round-trip time. Datacenters that were declared lost or forgotten are left out.
     fn copy_sources(&self, preferred: Option<DatacenterId>) -> Vec<DatacenterId> {
         let mut sources = self.sources.all();
         sources.retain(|source| !self.is_given_up(source.id()));
@@ -357,7 +357,7 @@ async fn start_outdated(inner: &Inner, running: &BTreeMap<PartitionId, AbortHand
         }
         let began = inner.clock.wall();
         match inner.meta.start_copy(partition, CopyReason::AwayTooLong, began, false).await {
-            Ok(_) => tracing::warn!(%partition, "the logs do not reach back to a cursor; the partition is copied"),
+            Ok(_) => tracing::warn!(%partition, "needed log entries were already removed; starting a full copy"),
             Err(error) => tracing::debug!(%partition, %error, "can't start the copy of a partition; will retry"),
         }
     }
@@ -617,7 +617,7 @@ impl Copying {
         let reply = call(PART_DEADLINE, request, |request| async move { client.pull_logs(request).await }).await;
         let reply = reply.map_err(|status| {
             source.not_served(self.partition);
-            format!("{} may have newer writes of this datacenter: {}", source.peer.name, reason_of(&status))
+            format!("can't query {} for writes that this datacenter has lost: {}", source.peer.name, reason_of(&status))
         })?;
         let Some(batch) = reply.batches.into_iter().next() else { return Ok(Kept::Nothing) };
         match Refusal::try_from(batch.refusal) {
