@@ -32,7 +32,7 @@ impl Control {
 
     /// Whether `datacenter` is part of the cluster. The local datacenter counts, and so does a datacenter that is
     /// joining or leaving.
-    pub fn is_member(&self, datacenter: DatacenterId) -> bool {
+    pub fn is_in_cluster(&self, datacenter: DatacenterId) -> bool {
         self.inner.writable.place.datacenters().all.contains(&datacenter)
     }
 }

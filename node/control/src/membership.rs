@@ -55,7 +55,7 @@ impl Control {
     pub async fn learn_map(&self, map: DatacenterMap) -> Result<(), ControlError> {
         let registry = self.inner.registry();
         let known = registry.maps.get(&map.datacenter).map_or(0, |known| known.version);
-        if registry.feature_level < MAP_LEVEL || known >= map.version || !self.is_member(map.datacenter) {
+        if registry.feature_level < MAP_LEVEL || known >= map.version || !self.is_in_cluster(map.datacenter) {
             // Ignoring the map is safe, because its datacenter sends it again.
             return Ok(());
         }

@@ -121,8 +121,8 @@ pub struct VolumeRecord {
     pub mirrors: Vec<DatacenterId>,
     /// Set once sealed.
     pub sealed_length: Option<u64>,
-    /// Every needle in the volume is stamped above this timestamp. When the volume is created, this timestamp must be
-    /// above the registry's closed timestamp (closed-before-watermark).
+    /// When the volume was created. Every needle in the volume has a later stamp. The registry refuses a new volume
+    /// unless this time is later than `ControlState::registry_closed` (closed-before-watermark).
     pub created: Timestamp,
 }
 
@@ -162,9 +162,9 @@ pub struct NodeReport {
     pub source: DatacenterId,
     /// How far each partition that this node leads has applied the source's log.
     pub applied: Vec<(PartitionId, Timestamp)>,
-    /// The time up to which this node's mirrors are complete. The node has a copy of the source's volume list, and that
-    /// copy has a closed timestamp. `data` does not exceed this timestamp, because the node may not know of volumes
-    /// that were created later.
+    /// The time up to which this node's mirrors are complete. The node's list of the source's volumes is complete only
+    /// up to a certain time. `data` never exceeds that time, because the node may not know of volumes that were created
+    /// later.
     pub data: Timestamp,
     /// When the report was made, by this datacenter's clock.
     pub reported_at: Timestamp,

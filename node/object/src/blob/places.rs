@@ -93,7 +93,7 @@ impl Objects {
             return Ok(std::iter::once(record.primary).chain(record.secondaries).collect());
         }
         let owner = volume.datacenter();
-        if owner == self.datacenter() || !control.is_member(owner) {
+        if owner == self.datacenter() || !control.is_in_cluster(owner) {
             return Err(BlobError::NotFound);
         }
         Ok(vec![control.mirror_node(volume).unwrap_or_else(|| self.node_id())])
