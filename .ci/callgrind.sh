@@ -4,14 +4,17 @@
 #   bash .ci/callgrind.sh            fails if a kernel needs over TOLERANCE_PERCENT more instructions than its baseline
 #   bash .ci/callgrind.sh --record   replaces the baseline; explain the reason in the commit
 # Each kernel is run with N and with 2 N iterations. The difference of the two counts excludes startup and setup.
-# Counts vary by about one per cent between runs, independent of the load of the machine. Another compiler, processor
-# or profile needs a new baseline. The check is skipped with a message if valgrind is missing.
+# Counts do not depend on the load of the machine. Another compiler, processor or profile needs a new baseline.
+# The check is skipped with a message if valgrind is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/env.sh
 use_rocksdb_archive
 tolerance=${TOLERANCE_PERCENT:-5}
 baseline=.ci/callgrind.baseline
+# jemalloc trims its caches every 10 ms. On a busy machine it would therefore trim more often in each iteration, and the
+# counts would rise by up to 9 %. These settings switch the trimming off.
+export MALLOC_CONF=tcache_gc_incr_bytes:1099511627776,dirty_decay_ms:-1
 if ! command -v valgrind >/dev/null; then
     echo "callgrind: skipped, valgrind is not installed" >&2
     exit 0
