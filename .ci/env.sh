@@ -14,8 +14,8 @@ build_rocksdb_archive() {
     mkdir -p "$rocksdb_archive" && bash .ci/rocksdb.sh "$rocksdb_archive/librocksdb.a"
 }
 
-# Sets the commit that `meridian --version` prints. Only release builds call this function, because a new value causes a
-# recompilation.
+# Sets the commit that `meridian --version` prints. A new value causes a recompilation, so only release builds call this
+# function.
 name_commit() {
     MERIDIAN_COMMIT=$(git describe --always --abbrev=12 --exclude='*' --dirty=+changes 2>/dev/null || true)
     export MERIDIAN_COMMIT

@@ -4,7 +4,8 @@
 #   build   compiles the targets without running them
 # The targets run at the lowest priority, because CI runs them in parallel with the tests. Useful inputs are kept in the
 # cache folder for the next run. cargo-fuzz is installed in that folder once. If the installation fails, the script
-# prints a message and exits with status 0. tests/tests/fuzz_seeds.rs checks the seeds without cargo-fuzz.
+# prints a message and exits with status 0. tests/tests/fuzz_seeds.rs checks the seeds (the inputs in tests/fuzz/seeds)
+# without cargo-fuzz.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/env.sh

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Installs tools that only tests need: strace (failed syncs), xfsprogs (power cuts on a loop mount), iptables
-# (partitions between nodes) and valgrind (instruction counts). A failed installation is not an error: tests whose tool
-# is missing are reported as skipped.
+# Installs tools that only tests need: strace (to make syncs fail), xfsprogs (to simulate power cuts on a loop mount),
+# iptables (to cut the network between nodes) and valgrind (to count instructions). A failed installation is not an
+# error: tests whose tool is missing are reported as skipped.
 set -euo pipefail
 export PATH="$PATH:/usr/sbin:/sbin"
 

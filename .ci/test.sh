@@ -3,10 +3,10 @@
 # the summary: N passed, N failed.
 #
 # `cargo test` runs test binaries sequentially. Most of them spend their time waiting for test clusters, so this script
-# runs several in parallel. New binaries start first. The others are ordered by the duration of their last run, longest
-# first. Long tests start many nodes, so long and short tests have separate limits: at most JOBS/2 long tests and JOBS/4
-# short tests run at a time. The output of a binary is printed when it ends. Tests whose header contains "Runs alone"
-# measure durations, so they run sequentially after all others.
+# runs several in parallel. Binaries that have no recorded duration start first. The others are ordered by the duration
+# of their last run, longest first. Long tests start many nodes, so long and short tests have separate limits: at most
+# JOBS/2 long tests and JOBS/4 short tests run at a time. The output of a binary is printed when it ends. Tests whose
+# header contains "Runs alone" measure durations, so they run sequentially after all others.
 set -uo pipefail
 jobs=${JOBS:-$(($(nproc) * 2))}
 LONG_SECONDS=30
@@ -20,7 +20,7 @@ trap 'rm -rf "$work"' EXIT
 export work seconds_of="$CARGO_TARGET_DIR/test-seconds"
 mkdir -p "$seconds_of" "$work/logs"
 
-# Runs one line of a plan: name, directory and command, separated by tabs.
+# Runs one line of a plan: name, directory and command, separated by tabs. A plan is a file that lists jobs.
 run() {
     local name directory command began=$SECONDS status=0 verdict=passed
     IFS=$'\t' read -r name directory command <<<"$1"

@@ -1,6 +1,6 @@
-# Tests that need containers source this file. It uses a running container engine if there is one. Otherwise, if run as
-# root, it installs Docker from Debian and starts an engine with a separate data folder, socket and pid file. That
-# engine is stopped at the end of the test. A second test that needs an engine waits until then.
+# This file is sourced by tests that need containers. It uses a running container engine if there is one. Otherwise, if
+# run as root, it installs Docker from Debian and starts an engine with a separate data folder, socket and pid file.
+# That engine is stopped at the end of the test. A second test that needs an engine waits until then.
 engine_home="${MERIDIAN_CACHE:?}/docker"
 engine_wait_s=60
 # A Unix socket, so that no port is needed.

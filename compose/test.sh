@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # `make compose-test`: runs the commands of the tour in compose/README.md and checks their results.
 #
-# It uses a running container engine or starts one (compose/engine.sh). If neither is possible, the test is reported
-# as skipped with the reason. Ports are published on a separate loopback address, to avoid conflicts with a running
-# cluster. Containers have fixed names, so the tour must not be running at the same time.
+# The script uses a running container engine or starts one (compose/engine.sh). If neither is possible, the test is
+# reported as skipped with the reason. Ports are published on a separate loopback address, to avoid conflicts with a
+# running cluster. Containers have fixed names, so the tour must not be running at the same time.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . compose/engine.sh
@@ -38,8 +38,8 @@ clean_up() {
 }
 trap clean_up EXIT
 
-# Checks that only the `init` container has access to all secrets. Each node has its own volume with its own key. This
-# check needs no container engine.
+# Checks that only the `init` container has access to all secrets. Each node has its own container volume, which holds
+# the node's own key. This check needs no container engine.
 for each in compose/three-*.yml; do
     [ "$(grep -c -- '- cluster:' "$each")" = 1 ] || fail "$each gives a node the secrets of the whole cluster"
 done
@@ -82,7 +82,7 @@ run_section 1
     fail "dc-a-1 should see only its own key"
 run_section 2
 expect "one write crosses" 2
-run_section 3 # requests use --fail: a failure on either side of the partition ends the section
+run_section 3 # requests use --fail: a failure on either side of the network partition ends the section
 expect "the links to and from dc-a lag" 3
 run_section 4
 within 60 "healed in" 4

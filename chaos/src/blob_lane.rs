@@ -1,10 +1,11 @@
-//! The blob lane polls the volume reports of other datacenters, fetches byte ranges for mirrors, and passes both to the
-//! production `DataWatermark`. It is the simulation's counterpart of the lane in `node/replication`. The lane runs on
-//! the first node of each datacenter.
+//! The blob lane is the replication channel for the bytes of volumes. It polls the volume reports of other datacenters
+//! and fetches byte ranges for mirrors. It passes the reports and its progress to the production `DataWatermark`. This
+//! watermark is the time up to which a datacenter has the bytes of another datacenter (the source). This module is the
+//! simulation's counterpart of the lane in `node/replication`. The lane runs on the first node of each datacenter.
 //!
-//! Invariants: the length that a mirror reports covers only synced bytes and parked ranges. A range is parked when its
-//! transfer has failed; it is retried later. After a restart, the watermark starts at its last committed value, and the
-//! rest of its state is rebuilt from new reports (closed-before-watermark).
+//! Invariants: the length that a mirror reports covers only synced bytes and parked ranges. A parked range is a range
+//! whose transfer has failed and is retried later. After a restart, the watermark starts at its last committed value,
+//! and the rest of its state is rebuilt from new reports (closed-before-watermark).
 
 use std::ops::Range;
 
@@ -16,7 +17,8 @@ use crate::planted::{PlantedBug, ShellMistake};
 use crate::volume::{Mirror, Volume};
 use crate::world::{Event, World};
 
-/// The node of each datacenter that runs the blob lane, computes stable times and coordinates bucket deletions.
+/// The node of each datacenter that runs the blob lane, computes stable times and coordinates bucket deletions. A
+/// stable time is a time up to which every datacenter has the writes of all others.
 pub const DRIVER: usize = 0;
 /// Timeout of a call.
 const CALL_DEADLINE_MS: u64 = 1_500;
@@ -24,7 +26,7 @@ const CALL_DEADLINE_MS: u64 = 1_500;
 const RANGE_BYTES_MAX: u64 = 6_000;
 /// A range is parked after it has arrived corrupted this many times.
 const FAILED_CHECKS_MAX: u32 = 2;
-/// The simulation never rewrites a volume file, so every file has the first generation number.
+/// The simulation never rewrites a volume file, so the generation number, which counts the rewrites, stays 0.
 const GENERATION: FileGeneration = FileGeneration(0);
 
 impl World {

@@ -1,8 +1,9 @@
 //! Simulates one raft group in which disks are replaced and nodes boot in any order. It tests the production code that
 //! decides which nodes must confirm a boot (`meridian_topology::awaited_confirmations`).
 //!
-//! This is a small simulation, separate from `World`. Many groups are simulated for each seed. Logs are compared as in
-//! raft, by their last term and their length. A log contains the writes and the registrations of nodes.
+//! This is a small simulation, separate from the main simulation (`World`). Many groups are simulated for each seed.
+//! Logs are compared as in raft, by their last term and their length. A log contains the writes and the registrations
+//! of nodes.
 //!
 //! Invariant: only a minority of the nodes of a group ever lose their disks.
 

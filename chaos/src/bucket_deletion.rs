@@ -3,15 +3,16 @@
 //! datacenters repeatedly create, write to and delete one bucket (bucket-id-from-name). This is the simulation's
 //! counterpart of `bucket_delete` in `node/object`.
 //!
-//! Each time the bucket is created again, it gets a new id. The oracle treats each of these incarnations as a separate
-//! bucket. The coordinator runs on the `DRIVER` node of its datacenter. If that node crashes, the deletion ends and
-//! leaves write freezes behind. The module `left_write_freezes` lifts these write freezes.
+//! Each time the bucket is created again, it gets a new id. The oracle, which computes the expected state, treats each
+//! of these incarnations as a separate bucket. The coordinator runs on the `DRIVER` node of its datacenter. If that
+//! node crashes, the deletion ends and leaves write freezes behind. The module `left_write_freezes` lifts these write
+//! freezes.
 //!
 //! Invariants: each attempt to delete the bucket first sets (raises) a write freeze in the catalog of the coordinating
-//! datacenter. The attempt raises this write freeze only once. This write freeze is committed before any partition is
-//! frozen. A deletion is proposed only when three conditions hold: every member has committed its write freeze; no
-//! member has an object in the bucket; the coordinating datacenter has applied each member's logs up to that member's
-//! write freeze.
+//! datacenter. The catalog is the raft group that stores the buckets. The attempt raises this write freeze only once,
+//! and commits it before any partition of the object index is frozen. A deletion is proposed only when three conditions
+//! hold: every member has committed its write freeze; no member has an object in the bucket; the coordinating
+//! datacenter has applied each member's logs up to that member's write freeze.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,7 @@ pub struct WriteFreezeReport {
     pub empty: bool,
     /// The end of the member's own log in each group. The catalog comes last.
     pub heads: Vec<OriginCursor>,
-    /// The positions that the member has applied, by group and origin.
+    /// The log positions that the member has applied, by group and by the datacenter that wrote the log.
     pub applied: Vec<Vec<OriginCursor>>,
 }
 
@@ -151,8 +152,8 @@ impl World {
             bucket,
             attempt,
             operation_index,
-            // A move involves every datacenter, not only the members. A datacenter accepts writes even before it
-            // becomes a member, so it must learn the new home too.
+            // A joining datacenter accepts writes even before it becomes a member, so it must learn the new home too. A
+            // move therefore involves every datacenter, not only the members.
             members: match home {
                 Some(_) => (0..DATACENTERS).map(id_of).collect(),
                 None => self.datacenters[datacenter].members.clone(),
@@ -369,8 +370,8 @@ impl World {
         }
     }
 
-    /// C4, freeze-bucket-everywhere: checks that a deleted bucket has no objects in any datacenter. A remaining object
-    /// would mean that the deletion missed an acknowledged write.
+    /// Checks that a deleted bucket has no objects in any datacenter (promise C4 in docs/rules.md,
+    /// freeze-bucket-everywhere). A remaining object would mean that the deletion missed an acknowledged write.
     pub fn check_deleted_buckets(&mut self) -> Checked {
         if self.datacenters.iter().any(|datacenter| datacenter.restored) {
             return Ok(()); // a restore loses write freezes, so the rule can't hold

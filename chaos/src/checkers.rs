@@ -1,5 +1,6 @@
-//! The checks that run at every step. Commits and LIST results are compared with the oracle. Stamps are compared with
-//! true time.
+//! The checks that run at every step of the simulation. Commits and LIST results are compared with the oracle, a model
+//! that computes the expected state. Stamps (the timestamps of writes) are compared with the true time of the
+//! simulation. The numbers of the checks, such as C2, are explained in docs/rules.md.
 //!
 //! Invariant: the expected state comes from the oracle and from the requests, never from the state that is checked.
 
@@ -83,7 +84,7 @@ impl World {
             let annotations = shown.as_ref().and_then(|row| row.body()).and_then(|body| body.annotations.as_ref());
             let shown_tags = annotations.and_then(|annotations| annotations.tags.as_ref()).map(|tags| tags.stamp);
             let is_right = match (&shown, expected) {
-                (None, _) => is_deleted, // a tombstone may be removed once stable time has passed it
+                (None, _) => is_deleted, // a tombstone may be removed once every datacenter has it
                 (Some(row), Some(mutation)) => {
                     row.stamp == mutation.stamp
                         && shown_etag == mutation.etag.as_ref()

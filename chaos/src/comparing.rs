@@ -3,8 +3,8 @@
 //! ever report a difference.
 //!
 //! Invariant: a comparison changes nothing. Comparisons stop once any datacenter's disks have been restored from an
-//! older copy. `World` does not simulate the full copy that would repair such a datacenter, so its rows really do
-//! differ from those of the others.
+//! older copy. In production, such a datacenter is repaired by copying all rows from the others (a full copy). `World`
+//! does not simulate this repair, so the rows of that datacenter really do differ from those of the others.
 
 use meridian_index::kv::MemoryKv;
 use meridian_index::{Comparison, ComparisonRequest, CopyPhase, Difference, queries, respond_to_comparison};
@@ -17,8 +17,8 @@ use crate::world::World;
 use crate::{Checked, DATACENTERS, Violation};
 
 /// A probe is the periodic check of the simulation (`World::probe`). Only one in this many probes sends a comparison
-/// request. Requests are expensive, because each request keeps a copy of the group's whole state until the reply
-/// arrives.
+/// request. Requests are expensive, because each request keeps a copy of the whole state of the compared raft group
+/// until the reply arrives.
 const PROBES_IN_REQUEST: u64 = 2;
 
 /// A comparison in progress. `sent` contains the request that waits for its reply, and a snapshot of the local rows

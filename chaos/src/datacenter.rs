@@ -1,6 +1,6 @@
-//! One datacenter: its nodes, the groups of its object index and catalog, its volumes, its mirrors, and what it knows
-//! of each other datacenter. Each part has its own module. This module combines them, and defines `DiskCopy`, the
-//! backup that a simulated restore uses.
+//! One simulated datacenter: its nodes, the raft groups of its object index and of its catalog (the partition that
+//! stores buckets and users), its volumes, its mirrors, and what it knows of each other datacenter. Each part has its
+//! own module. This module combines them, and defines `DiskCopy`, the backup that a simulated restore uses.
 //!
 //! Invariant: the last group is the catalog.
 
@@ -36,7 +36,8 @@ pub struct Datacenter {
     pub groups: Vec<Group>,
     pub registry: Registry,
     pub mirrors: BTreeMap<VolumeId, Mirror>,
-    /// For each volume of this datacenter, its deleted needles. A needle is identified by its end offset.
+    /// For each volume of this datacenter, its deleted needles. A needle is one blob in a volume, and is identified by
+    /// its end offset.
     pub deletes: BTreeMap<VolumeId, Vec<u64>>,
     /// Indexed by datacenter. The entry of this datacenter is unused.
     pub sources: Vec<Source>,
@@ -51,7 +52,8 @@ pub struct Datacenter {
     /// When the datacenter joined. It accepts no client operations until it has all writes that were made before it
     /// joined. The field is then reset to `None`.
     pub joined_at: Option<Timestamp>,
-    /// The stable times of all members, as far as this datacenter knows them.
+    /// The stable times of all members, as far as this datacenter knows them. A stable time is a time up to which every
+    /// datacenter has all writes.
     pub stable: StableView<Sown>,
     plant: Sown,
 }
@@ -61,7 +63,8 @@ pub struct Source {
     /// The metadata streams from this source, indexed by group.
     pub lanes: Vec<Lane>,
     pub watermark: DataWatermark<Sown>,
-    /// The last reported watermarks: for metadata (W_meta), and for metadata with its bytes (W_data).
+    /// The last reported watermarks. A watermark is the time up to which this datacenter has all of the source's
+    /// writes. The first watermark (W_meta) covers only metadata, and the second (W_data) also covers the bytes.
     pub reported: (Timestamp, Timestamp),
     /// The id of the pending request for the source's volume report, and the time at which it times out.
     pub volumes_call: Option<(u64, u64)>,

@@ -1,8 +1,9 @@
-//! Leader elections, and the closing of timestamps. A closed timestamp is a promise that all later stamps are above it.
+//! Simulates leader elections and the closing of timestamps. A stamp is the timestamp of a change. To close a timestamp
+//! means to promise that all later stamps are above it.
 //!
 //! Invariants: before a new leader issues a stamp, it commits the entries of its predecessor and advances its clock to
 //! the group's greatest stamp (stamps-only-rise). A proposal with an unknown outcome is retried under the same request
-//! id (retry-under-request-id). A closed timestamp is committed before it is sent.
+//! id (retry-under-request-id). A closed timestamp is committed before it is sent to another datacenter.
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{ClockError, Event as StreamEvent};
@@ -96,9 +97,9 @@ impl World {
         }
     }
 
-    /// Takes a new stamp from the clock of `node`, and makes it the closed timestamp of each volume whose primary is
-    /// that node. Retries later if the clock must wait. If `whole` is set, also advances the closed timestamps of the
-    /// registry and all groups.
+    /// Takes a new stamp from the clock of `node`, and makes it the closed timestamp of each volume whose primary
+    /// replica is on that node. Retries later if the clock can't issue a stamp yet. If `whole` is set, also advances
+    /// the closed timestamps of the registry and all groups.
     ///
     /// A volume's closed timestamp must come from its primary. After a restart, the primary guarantees only that its
     /// new stamps are above its own earlier stamps. If another node had chosen the closed timestamp, the new stamps

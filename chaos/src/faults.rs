@@ -1,4 +1,5 @@
-//! Faults of links, power, clocks and disks. Their kind, place, time and duration are drawn at the start of a run.
+//! Faults of links, power, clocks and disks. Their kind, place, time and duration are chosen at random at the start of
+//! a run.
 //!
 //! Invariants: a run ends with a phase without faults (the healed phase), and every fault has ended when that phase
 //! begins. The effect of a fault is undone only once.
@@ -10,14 +11,14 @@ use crate::{Checked, DATACENTERS, NODES};
 
 /// Number of faults in a run: minimum and maximum.
 const FAULTS_PER_RUN: (u64, u64) = (8, 13);
-/// Some faults are postponed until there is a mutation to interrupt. Postponing stops this many milliseconds before the
-/// healed phase begins.
+/// Some faults are postponed until there is a mutation (a change of metadata) to interrupt. Postponing stops this many
+/// milliseconds before the healed phase begins.
 const LAST_STRIKE_MS: u64 = 600;
 /// Duration of a fault: minimum and maximum.
 const DURATION_MS: (u64, u64) = (300, 4_000);
 /// Probability, per thousand, that one of a datacenter's disks is wiped during a run.
 const WIPED_PER_MILLE: u64 = 250;
-/// How many times per run each datacenter seals a volume that is accepting appends.
+/// How many times per run each datacenter seals a volume (closes it for appends) while appends are in progress.
 const SEALED_UNDER_LOAD: u64 = 2;
 /// Probability, per thousand, that a crash or leader change is postponed by another millisecond if no mutation is in
 /// progress.
@@ -134,7 +135,8 @@ impl World {
             10 | 11 => Fault::LeaderChange(Place { datacenter, group }),
             12 | 13 => {
                 // Each clock jumps by a different amount. After equal jumps, the wrong clocks would agree with each
-                // other and could form a majority. The clock guard would then be right to trust them.
+                // other and could form a majority. `ClockGuard`, which checks a node's clock against its peers, would
+                // then be right to trust them.
                 let by_ms = i64::try_from(6_000 + 4_000 * number + self.rng.below(1_000)).expect("small");
                 let by_ms = if self.rng.chance(400) { -by_ms } else { by_ms };
                 Fault::ClockJump { datacenter, node, by_ms }

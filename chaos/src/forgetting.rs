@@ -1,11 +1,12 @@
-//! Simulates one partition of a cluster in which a datacenter is destroyed and then forgotten (permanently removed). It
-//! tests how the survivors agree on which data of the lost datacenter remains (`meridian_replicator::Survivors`), and
-//! how keys with lost bytes fall back to older versions (`meridian_index::lost_versions`, `Operation::FallBack`).
+//! Simulates one partition of a cluster in which a datacenter is destroyed and then forgotten (permanently removed).
+//! The other datacenters are the survivors. The simulation tests how they agree on which data of the lost datacenter
+//! remains (`meridian_replicator::Survivors`), and how keys with lost bytes fall back to older versions
+//! (`meridian_index::lost_versions`, `Operation::FallBack`).
 //!
 //! This is a small simulation, separate from the main simulation in `crate::world`. Each seed runs many instances of
-//! this simulation. The first datacenter writes to one volume. Each survivor has a prefix of that volume as a mirror,
-//! and a part of the first datacenter's log. Then the first datacenter is destroyed. One survivor does not respond at
-//! first, and clients continue to write to all survivors.
+//! the small simulation. In each instance, the first datacenter writes to one volume. Each survivor has a part of the
+//! first datacenter's log, and a mirror that holds a prefix of the volume. Then the first datacenter is destroyed. One
+//! survivor does not respond at first, and clients continue to write to all survivors.
 //!
 //! Invariant: the expected value of a key is derived from all writes that any survivor has, and from the longest
 //! mirror.
@@ -223,8 +224,8 @@ impl World {
         }
     }
 
-    /// Destroys and forgets the first datacenter. Then checks that each key shows its newest complete write in every
-    /// survivor.
+    /// Destroys and forgets the first datacenter. Then checks that, in every survivor, each key shows the newest write
+    /// whose log entry and bytes have both survived.
     fn forget(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (lost, volume) = (self.sites[LOST].id, self.volume()?);
         let mut expected = self.expected()?;

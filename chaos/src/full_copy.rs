@@ -1,6 +1,7 @@
 //! Simulates one partition of a cluster. Datacenters join, lose their disks, or are unreachable for longer than the
-//! logs are retained. The simulation tests the production code for full copies (`meridian_replicator::PartitionCopy`,
-//! `Command::Adopt`), stable times and log trimming.
+//! logs are retained. Such a datacenter makes a full copy: it reads all rows of the partition from another datacenter
+//! and merges them. The simulation tests the production code for full copies (`meridian_replicator::PartitionCopy`,
+//! `Command::Adopt`), for stable times (the times up to which every datacenter has all changes) and for log trimming.
 //!
 //! This is a small simulation, separate from the main one in `world.rs`. Each seed runs many instances of this
 //! simulation, called worlds. There are three datacenters, and the faults affect the third one. A full copy makes one
@@ -47,9 +48,9 @@ struct Site {
     kv: MemoryKv,
     view: StableView<Sown>,
     copy: Option<Copying>,
-    /// The member that trimmed log entries before this datacenter had applied them. As in production, a full copy
-    /// reads from that member first. Otherwise two members that are missing the same entries would copy from each other
-    /// forever.
+    /// The member (another datacenter) that trimmed log entries before this datacenter had applied them. As in
+    /// production, a full copy reads from that member first. Otherwise two members that are missing the same entries
+    /// would copy from each other forever.
     outdated_by: Option<DatacenterId>,
 }
 
@@ -281,7 +282,7 @@ impl World {
         Ok(())
     }
 
-    /// Commits the stable times. These times show which log entries every member has applied. Trims those entries.
+    /// Commits the stable times, and then trims the log entries that every member has applied according to these times.
     fn release(&mut self, at: usize, tally: &mut Tally) -> Checked {
         let members = self.members();
         let site = &mut self.sites[at];

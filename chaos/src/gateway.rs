@@ -1,9 +1,10 @@
-//! Simulates the gateways, which serve client requests. They append needles to volumes, read objects, and serve LIST
-//! requests. The module `proposer` simulates their proposals.
+//! Simulates the gateways, which serve client requests. They append needles (records with object data) to volumes, read
+//! objects, and serve LIST requests. The module `proposer` simulates their raft proposals.
 //!
-//! Invariants: the primary of a volume stamps each needle above the volume's closed timestamp
-//! (closed-before-watermark). A volume is added to the registry before its first append. Each page of a LIST is merged
-//! from the results of all partitions (listing-complete-or-error).
+//! Invariants: the primary replica of a volume gives each needle a timestamp (stamp) above the volume's closed
+//! timestamp (closed-before-watermark). The closed timestamp is a promise that no further needle gets a stamp at or
+//! below it. A volume is added to the registry (the datacenter's list of volumes) before its first append. Each page of
+//! a LIST is merged from the results of all partitions (listing-complete-or-error).
 
 use std::collections::BTreeMap;
 
@@ -136,7 +137,7 @@ impl World {
         Ok(())
     }
 
-    /// Reads a random key, and checks the result against the oracle.
+    /// Reads a random key, and checks the result against the oracle, which computes the expected state.
     pub fn get(&mut self, datacenter: usize) -> Checked {
         let key = (usize::from(self.rng.chance(150)), self.rng.index(self.keys.len()));
         self.check_rows(datacenter, &[key])

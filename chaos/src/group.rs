@@ -19,13 +19,13 @@ use crate::{Checked, Violation};
 /// Number of applied commands between two snapshots.
 const SNAPSHOT_INTERVAL: usize = 150;
 
-/// A proposal that waits for its stamp.
+/// A proposal that waits for the leader to assign its stamp (a timestamp and a datacenter id).
 #[derive(Debug, Clone)]
 pub struct Request {
     pub operation_index: usize,
     pub request: RequestId,
     pub operation: Operation,
-    /// The greatest stamp of the chunks that the operation refers to (closed-before-watermark).
+    /// The greatest stamp of the chunks (pieces of object data) that the operation refers to (closed-before-watermark).
     pub seen: Timestamp,
     pub deadline_ms: u64,
 }
@@ -52,7 +52,8 @@ pub enum Carries {
         wall: Timestamp,
         awaited: bool,
     },
-    /// One partition's part of a write freeze.
+    /// One partition's part of a write freeze, which blocks the writes to a bucket while the bucket is deleted or its
+    /// home moves.
     WriteFreeze {
         job: u64,
     },
@@ -65,7 +66,7 @@ pub struct Slot {
     pub carries: Carries,
 }
 
-/// A pull that waits for new entries.
+/// Another datacenter's request for log entries (a pull) that waits until there are new entries.
 #[derive(Debug, Clone)]
 pub struct ParkedPull {
     pub from: usize,
@@ -90,7 +91,7 @@ pub struct Group {
     pub commit_at_ms: u64,
     pub queue: VecDeque<Request>,
     pub parked: Vec<ParkedPull>,
-    /// `check_reclaimable` has already checked the rows that were superseded up to this timestamp.
+    /// `check_reclaimable` has already checked the rows that were overwritten or deleted up to this timestamp.
     pub reclaim_checked: Timestamp,
 }
 

@@ -1,10 +1,10 @@
-//! The healed phase: every fault ends, and within a time limit every write must reach every datacenter (C8). Then the
-//! final checks run.
+//! The last phase of a simulation run (the healed phase): every fault ends, and within a time limit every write must
+//! reach every datacenter (C8 in docs/rules.md). Then the final checks run.
 //!
-//! Invariant (rollback-detected): after a datacenter's disks were restored, each peer either agrees with the restored
-//! log, or stops its replication stream and reports the reason. Such a stream is called *held*. A held stream is not
-//! required to converge. It could continue only after a full copy of the partition, which the simulation (`World`) does
-//! not make.
+//! Invariant (rollback-detected): after a datacenter's disks were restored from an older copy, each peer either agrees
+//! with the restored log, or stops its replication stream and reports the reason. Such a stream is called *held*. A
+//! held stream is not required to converge. It could continue only after a full copy of the partition, which the
+//! simulation (`World`) does not make.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ use crate::{Checked, DATACENTERS, NODES, Violation};
 /// the largest clock offset, and a margin.
 pub const LIVENESS_MS_MAX: u64 = 30_000;
 
-/// A run can end when the settled time is at most this far before the start of the healed phase. The settled time is
-/// the time up to which tombstones may be removed. Waiting for a later settled time would test the same code and only
+/// The settled time is the time up to which tombstones may be removed. A run can end when the settled time is at most
+/// this far before the start of the healed phase. Waiting for a later settled time would test the same code and only
 /// make each run longer.
 const SETTLED_BEFORE_HEAL_MS: u64 = 2_000;
 
@@ -185,8 +185,9 @@ impl World {
     fn check_conflicts(&mut self) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         // Skip a datacenter that joined late, because it reads old logs and may record unexpected conflicts. A log
-        // entry that sets tags contains the whole row of the tagged write. A row has information that shows which
-        // writes were concurrent. But this information may have been removed from the row before the datacenter joined.
+        // entry that sets tags contains the whole row of the tagged write. Concurrent writes are detected from the log
+        // positions that a row stores. But these positions may have been removed from the row before the datacenter
+        // joined.
         let reads_old_logs = |datacenter: &usize| *datacenter == JOINING && self.joins_late();
         let datacenters: Vec<usize> = (0..DATACENTERS).filter(|datacenter| !reads_old_logs(datacenter)).collect();
         for datacenter in datacenters {
@@ -203,7 +204,7 @@ impl World {
                 self.tally.add("… conflicts recorded", pairs.len() as u64);
                 let expected = &self.oracle.datacenters[datacenter].groups[group].conflicts;
                 // A datacenter with restored disks may write a key without knowing that the key was deleted. If all
-                // members have already removed the tombstone, no conflict is recorded.
+                // datacenters have already removed the tombstone, no conflict is recorded.
                 let is_missing_rightly = |(loser, _): &(&Stamp, &Stamp)| {
                     is_restored && !pairs.contains_key(*loser) && self.oracle.is_delete(**loser)
                 };
@@ -287,7 +288,7 @@ impl World {
                 }
                 _ => match self.row(datacenter, operation.key)? {
                     Some(row) => Some(row.stamp),
-                    // A tombstone is removed once all members have it.
+                    // A tombstone is removed once all datacenters have it.
                     None => self.oracle.deleted(datacenter, operation.key),
                 },
             };

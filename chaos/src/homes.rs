@@ -1,14 +1,14 @@
 //! Simulates a bucket whose home moves between datacenters. The home is the one datacenter that accepts the bucket's
 //! writes (home-takes-all-writes). This is the simulation's counterpart of `bucket_home` in `node/object`.
 //!
-//! A move uses the same two phases as a bucket deletion (`bucket_deletion`). First every datacenter freezes the
-//! bucket's writes, and then the change is committed in the catalog. Between the phases, a deletion checks that the
-//! bucket is empty. A move checks instead that the new home has applied all earlier writes. The simulated clients try
-//! to write to the bucket in every datacenter, not only in its home.
+//! A move uses the same two phases as a bucket deletion (`bucket_deletion`). First every datacenter commits a write
+//! freeze, which makes it refuse writes to the bucket. Then the change is committed in the catalog. Between the phases,
+//! a deletion checks that the bucket is empty. A move checks instead that the new home has applied all earlier writes.
+//! The simulated clients try to write to the bucket in every datacenter, not only in its home.
 //!
 //! Invariants: a move is proposed only when two conditions hold. Every datacenter has committed its write freeze, and
-//! the new home has applied all writes that were accepted before these write freezes. In a partition, one command lifts
-//! the write freeze and sets the home that the catalog has recorded.
+//! the new home has applied all writes that were accepted before these write freezes. In each partition, a single
+//! command both lifts the write freeze and sets the home that the catalog has recorded.
 
 use std::collections::BTreeMap;
 
@@ -60,8 +60,8 @@ impl World {
         Ok(())
     }
 
-    /// Sets the bucket's home in every partition of a datacenter. The same command lifts the write freeze that was
-    /// raised for this attempt to move the home.
+    /// Sets the bucket's home in every partition of a datacenter. The same command lifts the write freeze that was set
+    /// for this attempt to move the home.
     pub fn settle(&mut self, datacenter: usize, bucket: usize, attempt: WriteFreezeAttempt, home: BucketHome) {
         let command = Command::Settle { bucket: self.buckets[bucket].id, attempt, home };
         for group in 0..self.partitions {
@@ -79,8 +79,9 @@ impl World {
         self.tally.add("… homes moved", 1);
     }
 
-    /// C2, home-takes-all-writes: if a bucket has a home, a datacenter may accept a write only after it has applied all
-    /// earlier writes of the same key, from every datacenter. Must be called before the oracle records the write.
+    /// Checks the rule home-takes-all-writes, as part of check C2 (docs/rules.md): if a bucket has a home, a datacenter
+    /// may accept a write only after it has applied all earlier writes of the same key, from every datacenter. Must be
+    /// called before the oracle (the model of the expected state) records the write.
     pub fn check_home(&mut self, datacenter: usize, key: KeyIndex, stamp: Stamp) -> Checked {
         let is_restored = self.datacenters.iter().any(|datacenter| datacenter.restored);
         if key.0 != HOMELY || is_restored {

@@ -2,11 +2,11 @@
 //! another S3 store, the source (import-yields).
 //!
 //! This is a small simulation with its own `World`, separate from the main simulation in `world`. Each seed runs many
-//! of these worlds. The first datacenter imports each key repeatedly, because a real import makes several passes over
-//! the bucket. The source changes meanwhile. Logs are exchanged late and in pieces, so that the import does not know
-//! what clients do elsewhere. A client's delete leaves a delete marker, which prevents the import from storing the key
-//! again. At the end, the import removes these markers. At that time, some client writes may still be missing in the
-//! importing datacenter.
+//! instances of this `World`. The first datacenter imports each key repeatedly, because a real import makes several
+//! passes over the bucket. The objects in the source change meanwhile. Logs are exchanged late and in pieces, so that
+//! the import does not know what clients do elsewhere. A client's delete leaves a delete marker, which prevents the
+//! import from storing the key again. At the end, the import removes these markers. At that time, some client writes
+//! may still be missing in the importing datacenter.
 //!
 //! Invariant: a key shows the last write or delete of a client, regardless of what is imported and in which order. Only
 //! keys that no client has touched show the source's version.

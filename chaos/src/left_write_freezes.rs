@@ -3,8 +3,9 @@
 //! attempt crashes, or if the message to lift the freeze is lost. This is the simulation's counterpart of
 //! `left_write_freezes` in `node/object`.
 //!
-//! Invariants: an attempt is over once its write freeze is lifted in the catalog of the coordinating datacenter. Only
-//! that datacenter reports the outcome. After all faults have ended, only deleted buckets have write freezes.
+//! Invariants: an attempt is over once the coordinating datacenter has lifted the write freeze in its catalog (the
+//! partition that stores buckets and users). Only that datacenter reports the outcome. After all faults have ended,
+//! only deleted buckets have write freezes.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +21,7 @@ use crate::{Checked, DATACENTERS};
 
 /// Interval at which each datacenter checks its write freezes: minimum and maximum.
 const TICK_MS: (u64, u64) = (80, 250);
-/// Probability, per thousand checks, that an attempt with a live but slow coordinator is abandoned.
+/// Probability, per thousand checks, that an attempt is abandoned although its coordinator is still running.
 const HASTY_PER_MILLE: u64 = 20;
 
 impl World {
@@ -79,7 +80,8 @@ impl World {
         }
     }
 
-    /// Reports the state of an attempt as committed in the catalog, if the catalog has a leader.
+    /// Reads the outcome of an attempt from the catalog, and reports it to `requester`. Does nothing if the catalog has
+    /// no leader.
     pub fn send_write_freeze_outcome(
         &mut self,
         datacenter: usize,
@@ -134,8 +136,8 @@ impl World {
         queries::is_deleted(catalog, self.buckets[bucket].id).map_err(unreadable)
     }
 
-    /// The open write freezes of a group, as pairs of bucket and attempt. A write freeze is open until it is lifted or
-    /// its bucket is known to be deleted. The list is empty if the group has no leader.
+    /// The open write freezes of a raft group, as pairs of bucket and attempt. A write freeze is open until it is
+    /// lifted or its bucket is known to be deleted. The list is empty if the group has no leader.
     fn write_freezes_of(&self, datacenter: usize, group: usize) -> Checked<Vec<(usize, WriteFreezeAttempt)>> {
         let subject = &self.datacenters[datacenter].groups[group];
         if subject.leader.is_none() {

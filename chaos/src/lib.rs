@@ -1,9 +1,11 @@
 //! Fault injection: a deterministic simulation of a cluster, and [`link_proxy`] for tests of real processes.
 //!
-//! The simulation (`run_seed`) has three datacenters, each with the production ("shipped") state machines, streams,
-//! watermarks and clock guards. Raft, volumes, disks, clocks and links are replaced by models that can fail. Every
-//! operation of the simulated clients is recorded and checked against the oracle, an independent model of the expected
-//! state. The checkers have names from C2 to C13, which also appear in the output of `Tally`.
+//! The simulation (`run_seed`) has three datacenters, each of which runs the production ("shipped") code for the index,
+//! for replication and its progress tracking (watermarks), and for the detection of wrong clocks. Raft, volumes, disks,
+//! clocks and links are replaced by models that can fail. Every operation of the simulated clients is recorded and
+//! checked against the oracle, an independent model of the expected state. The checks are numbered from C2 to C13, as
+//! in docs/rules.md, and the output of `Tally` uses these numbers. In the diagram, a "group" is the raft group of a
+//! partition, and a "lane" is a replication channel from one datacenter to another (its peer).
 //!
 //! ```text
 //!   workload ─▶ proposer ─▶ group (meridian-index) ─▶ metadata lane (meridian-replicator) ─▶ group of a peer

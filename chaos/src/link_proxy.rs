@@ -4,7 +4,8 @@
 //! A proxy sits between one node and one address of another node. The first node is configured with the proxy's address
 //! in place of the real one. Each accepted connection gets its own connection to the target. Each direction has its own
 //! settings. The proxy handles only TCP, so TLS passes through unchanged. It needs no privileges. It neither loses nor
-//! reorders single packets, because TCP would hide such faults from the nodes. The simulation covers them instead.
+//! reorders single packets, because TCP would hide such faults from the nodes. The simulation covers such faults
+//! instead.
 //!
 //! ```text
 //!   client ──▶ [ take ─▶ pieces, due ─▶ flow? ─▶ pace ─▶ deliver ] ──▶ target      forward
@@ -48,8 +49,8 @@ use pump::{Broken, Pump};
 /// Maximum bytes in transit in one direction of one connection. This is enough to fill a 50 Mbit/s link with a delay of
 /// 150 ms.
 pub const BUFFER_SIZE_MAX: usize = 1 << 20;
-/// Maximum connections of one proxy. Connections that were accepted after `LinkControl::blackhole` count too, although
-/// they never get a response. Further connections wait without being accepted.
+/// Maximum connections of one proxy. After `LinkControl::blackhole`, the proxy accepts connections but never responds;
+/// these connections count too. Further connections wait without being accepted.
 pub const CONNECTIONS_MAX: usize = 1024;
 /// Maximum bytes that the proxy reads from a client before the connection to the target is established. Further bytes
 /// wait in the socket.

@@ -21,7 +21,7 @@ const STEPS_MAX: u64 = 2_000;
 const STEP_MS: u64 = 100;
 /// A link that is silent for this long counts as cut.
 const SILENCE_MS: u64 = 15_000;
-/// A write that waits for a copy fails if no destination has stored it within this time.
+/// A write that waits for a copy in another datacenter fails if no destination has stored it within this time.
 const WAIT_MS: u64 = 10_000;
 /// The initial time of the clock, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_795_170_475_000;

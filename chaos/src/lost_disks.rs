@@ -1,11 +1,11 @@
-//! Simulates a datacenter that restarts after all its disks were lost. The first simulation checks the decision to
-//! found the datacenter again, which means to start over with new raft groups (`meridian_topology::judge_lost_disks`).
-//! The second simulation checks how much data is reported as at risk while the datacenter recovers
-//! (`meridian_replicator::exposed`).
+//! Simulates a datacenter that restarts after all its disks were lost. There are two simulations. The first checks the
+//! decision whether the datacenter starts over with new raft groups (`meridian_topology::judge_lost_disks`). The second
+//! checks the exposure while the datacenter recovers (`meridian_replicator::exposed`). The exposure is the amount of
+//! data that is reported as at risk.
 //!
-//! Both are small simulations, separate from `World`. In the second one, every datacenter reports exactly what it has.
-//! The amount of data that is reported as at risk is called the exposure. No loss may exceed the exposure that was
-//! reported just before the loss (C12).
+//! Both simulations are small, and separate from the main simulation (`World`). In the second one, every datacenter
+//! reports exactly which data it has. No loss may exceed the exposure that was reported just before the loss (promise
+//! C12 in docs/rules.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +62,7 @@ fn boot(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
     Ok(())
 }
 
-/// One write: a row, and a byte in a volume.
+/// One simulated write. It consists of a metadata row and of one byte of data in a volume.
 #[derive(Debug, Clone)]
 struct Write {
     owner: usize,
@@ -220,7 +220,8 @@ impl Cluster {
             self.reported.clear();
             return Ok(());
         }
-        // Skip a report without volume bytes, because it does not show which datacenters mirror the later writes.
+        // Skip a report that was made before the datacenter had any bytes in its volumes. Such a report does not show
+        // which datacenters mirror the later writes.
         if let Some(own) = self.reported.get(&datacenter).filter(|own| own.volume_bytes > 0) {
             let others = || (0..self.count).filter(|other| *other != datacenter);
             let own_writes = self.writes.iter().filter(|write| write.owner == datacenter);

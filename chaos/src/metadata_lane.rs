@@ -1,9 +1,9 @@
 //! The metadata lane replicates logs between datacenters. It pulls logs, serves them, and performs the I/O that the
 //! production `Stream` state machines request. This is the simulation's counterpart of the lane in `node/replication`.
-//! The simulation has three datacenters. If the origin of a log does not respond, the lane pulls that log from the
-//! third datacenter, which acts as a relay (`any-member-relays`). With each such pull, the lane also sends
-//! `Message::Hello` to the origin, and relaying ends when the origin responds. Without that message, two datacenters
-//! could pull the log from each other forever, and neither would notice that the origin is back.
+//! The simulation has three datacenters. If the origin of a log (the datacenter that writes it) does not respond, the
+//! lane pulls that log from the third datacenter, which acts as a relay (`any-member-relays`). With each such pull, the
+//! lane also sends `Message::Hello` to the origin, and relaying ends when the origin responds. Without that message,
+//! two datacenters could pull the log from each other forever, and neither would notice that the origin is back.
 //!
 //! The lane also passes late and duplicated responses to the streams. Production code need not do this, but the streams
 //! must tolerate it. Invariant: each pull of a stream ends with a response or a timeout.
@@ -73,9 +73,9 @@ impl World {
             return None;
         }
         let relay = DATACENTERS - place.datacenter - source;
-        // Do not relay while any datacenter is joining or was restored. A joining datacenter has not copied the
-        // members' data yet. A restored datacenter has an older state of its own log, so the copies of that log in the
-        // other datacenters no longer match.
+        // Do not relay if any datacenter is joining, or was restored from an older copy of its disks. A joining
+        // datacenter has not copied the members' data yet. A restored datacenter has an older state of its own log,
+        // which no longer matches the copies of that log in the other datacenters.
         let is_member = |datacenter: usize| {
             let subject = &self.datacenters[datacenter];
             !subject.members.is_empty() && subject.joined_at.is_none() && !subject.restored

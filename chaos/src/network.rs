@@ -1,8 +1,8 @@
 //! The links between the datacenters: delay, loss, duplication, reordering, and cuts in either direction.
 //!
-//! The links carry the messages that real nodes would send: log pulls, volume reports and byte ranges for mirrors. They
-//! do not interpret the content. Invariant: whether a message arrives, when, and how often depends only on the run's
-//! random numbers; a message is lost if the link is cut when it would arrive.
+//! The links carry the messages that real nodes would send: log pulls, volume reports and byte ranges for mirrors. The
+//! links do not interpret the content. Invariant: whether a message arrives, when, and how often depends only on the
+//! run's random numbers; a message is lost if the link is cut when it would arrive.
 
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_replicator::{Batch, Cursor, MemberReport, RegistryReport};
@@ -34,17 +34,17 @@ pub enum Message {
         wall: Timestamp,
         sent_ms: u64,
     },
-    /// Checks whether an unreachable datacenter responds again. It is sent while another member relays the log of the
-    /// unreachable datacenter.
+    /// Checks whether an unreachable datacenter responds again. It is sent while a third datacenter relays the log of
+    /// the unreachable datacenter.
     Hello {
         group: usize,
     },
     HelloReply {
         group: usize,
     },
-    /// Reports how far the sender has replicated the changes of each other member.
+    /// Reports how far the sender has replicated the changes of each of the other datacenters.
     Member(MemberReport),
-    /// Raises or lifts a bucket's write freeze (freeze-bucket-everywhere).
+    /// Starts or ends a write freeze, which blocks the writes to a bucket (freeze-bucket-everywhere).
     WriteFreeze {
         call: u64,
         bucket: usize,

@@ -1,6 +1,6 @@
-//! A simulated node. It has a wall clock and the production `ClockGuard`. Faults can change the wall clock. The guard
-//! issues stamps. An upper bound for these stamps is stored on disk. A node also leads groups and is the primary of
-//! volumes; those roles have their own modules.
+//! A simulated node. It has a wall clock, which faults can change. It also has the production `ClockGuard`, which
+//! issues stamps (the timestamps that order writes). An upper bound for these stamps is stored on disk. A node also
+//! leads raft groups and is the primary of volumes; those roles have their own modules.
 //!
 //! Invariant: a restart loses the state of the guard but keeps the bound. The guard relies on a new bound only after
 //! that bound is synced (stamps-below-durable-bound).
@@ -30,8 +30,8 @@ pub struct Node {
     pub bound_on_disk: Timestamp,
     pub bound_syncing: Option<Timestamp>,
     /// For each peer, an offset and the time at which it was measured. The offset is the peer's wall clock minus this
-    /// node's monotonic clock. An offset from this node's wall clock would hide a jump of that clock: an offset
-    /// measured before the jump would still show that the clocks agree.
+    /// node's monotonic clock. This node's wall clock is not used as the reference, because it can jump. An offset that
+    /// was measured before the jump would still show that the two wall clocks agree.
     peer_clocks: BTreeMap<usize, (i64, u64)>,
 }
 
@@ -63,7 +63,7 @@ impl Node {
         let fresh = self.peer_clocks.values().filter(|(_, at_ms)| at_ms + PEER_CLOCK_FRESH_MS >= now_ms);
         let offsets: Vec<i64> = fresh.map(|(theirs_ms, _)| theirs_ms - ours_ms).collect();
         // The results can be ignored here. The guard remembers a failed check, and `next` and `bound_wanted` then
-        // refuse.
+        // return no stamp and no bound.
         let _ = self.guard.check_peers(&[], &offsets);
         let _ = self.guard.check_wall(wall, now_ms);
         let wanted = self.guard.bound_wanted(wall).filter(|_| self.bound_syncing.is_none());

@@ -1,5 +1,7 @@
-//! The oracle computes the expected state independently of the actual state. For each datacenter, it tracks three
-//! things: the mutations in commit order, the expected row of each key, and the expected conflicts.
+//! The oracle computes the expected state of the simulated cluster, independently of the actual state. For each
+//! datacenter, it tracks three things: the mutations (changes to the metadata) in commit order, the expected row of
+//! each key, and the expected conflicts. A mutation's origin is the datacenter that accepted it. Its stamp consists of
+//! a timestamp and the id of the origin.
 //!
 //! The oracle learns from proposals and responses, and never reads a row of the state machines. Invariants: a mutation
 //! is added once, when its command is applied at its origin. Applied mutations are tracked by stamp and not by log
@@ -21,7 +23,7 @@ pub type KeyIndex = (usize, usize);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mutation {
     pub operation_index: usize,
-    /// `None` in the catalog.
+    /// `None` for a mutation of the catalog, the partition that holds buckets and users.
     pub key: Option<KeyIndex>,
     pub stamp: Stamp,
     /// The index of the stamp's datacenter.

@@ -1,8 +1,10 @@
-//! Deliberate bugs that test the checkers. Some bugs are in the production state machines, behind a switch. The other
-//! bugs are in the simulation's shells. A shell is the code that performs I/O for a state machine.
+//! Deliberate (planted) bugs. They verify that the simulation's checks detect violations. Some bugs are in the
+//! production state machines, behind a switch. The other bugs are in the simulation's shells. A shell is the code that
+//! performs I/O for a state machine.
 //!
-//! Invariants: `Sown` is the only implementation of `Plant` besides the bug-free `Sound` (docs/adr/0015). A shell bug
-//! is a shortcut that real code might plausibly take, and it changes nothing in the production crates.
+//! Invariants: the trait `Plant`, which switches bugs on, has only two implementations: `Sown` in this module, and the
+//! bug-free `Sound` (docs/adr/0015). A shell bug is a shortcut that real code might plausibly take, and it changes
+//! nothing in the production crates.
 
 use meridian_types::{Plant, Planted};
 
@@ -19,22 +21,25 @@ pub enum PlantedBug {
 pub enum ShellMistake {
     /// A mutation is acknowledged as soon as it is proposed, before it is committed.
     AcknowledgeBeforeSync,
-    /// A mutation is stamped before the clock has advanced past the stamps of its chunks (closed-before-watermark).
+    /// A mutation gets its timestamp (stamp) before the clock has advanced past the stamps of its chunks
+    /// (closed-before-watermark).
     ChunkStampNotObserved,
-    /// A closed timestamp is sent to peers before it is committed (stamps-only-rise).
+    /// A closed timestamp is a promise that all later mutations get greater stamps. With this bug, it is sent to peers
+    /// before it is committed (stamps-only-rise).
     UncommittedClosedTold,
     /// A proposal with an unknown outcome is retried under a new request id (retry-under-request-id).
     FreshRequestOnRetry,
-    /// A session's request waits for only one of the partitions to catch up with the session's causal token
-    /// (session-waits-for-token).
+    /// A request with a causal token waits for only one partition, instead of all, to catch up with the token
+    /// (session-waits-for-token). The token names the writes that the client has already seen.
     SessionWaitsForOnePartition,
-    /// A home moves to a datacenter that has not applied all earlier writes (home-takes-all-writes).
+    /// A bucket's home moves to a datacenter that has not applied all earlier writes (home-takes-all-writes).
     HomeMovesUnprepared,
     /// Mirrors report written bytes before they are synced.
     MirrorCountsUnsynced,
     /// A mirror that has moved to a new node receives only the deletes made after the move (`deletes-travel-first`).
     NewMirrorForgetsDeletes,
-    /// A datacenter lifts a write freeze without asking the coordinating datacenter for the outcome of the operation
+    /// A bucket's writes are frozen while the bucket is deleted or its home moves. With this bug, a datacenter lifts
+    /// the freeze without asking the coordinating datacenter for the outcome of that operation
     /// (freeze-bucket-everywhere).
     WriteFreezeLiftedUnasked,
 }

@@ -1,7 +1,7 @@
 //! Power failures and restarts, and disks that are restored from an old copy.
 //!
-//! Invariants: a crash loses only what was not synced; a restored datacenter starts a new incarnation of its log and
-//! seals its old volumes (rollback-detected).
+//! Invariants: a crash loses only what was not synced; a restored datacenter starts a new replication log (a new
+//! *incarnation*) and closes its old volumes for appends (rollback-detected).
 
 use crate::blob_lane::DRIVER;
 use crate::datacenter::Place;
@@ -9,8 +9,9 @@ use crate::workload::State;
 use crate::world::{Event, World};
 use crate::{Checked, NODES};
 
-/// How long a datacenter is down while its disks are restored. Every clock that issues stamps is ahead of true time by
-/// less than this duration. So the stamps issued after the restore are greater than the stamps that were lost.
+/// How long a datacenter is down while its disks are restored. Every clock that issues stamps (the timestamps of
+/// writes) is ahead of true time by less than this duration. So the stamps issued after the restore are greater than
+/// the stamps that were lost.
 const RESTORE_MS: u64 = 5_000;
 /// Maximum error of a clock at a boot. A node may issue stamps with this error before it has compared its clock with
 /// its peers. Such stamps can be in the future. The limit ensures that the simulation's true time passes these stamps
@@ -73,8 +74,8 @@ impl World {
     }
 
     /// Restores all disks of a datacenter from an earlier copy, and restarts the datacenter (rollback-detected).
-    /// Everything that it acknowledged after the copy was taken is lost. The boot counters reveal the restore, so the
-    /// datacenter starts a new incarnation of its log.
+    /// Everything that it acknowledged after the copy was taken is lost. Each node counts its starts on disk. The lower
+    /// counts reveal the restore, so the datacenter starts a new incarnation of its log.
     pub fn restore_disks(&mut self, datacenter: usize) -> Checked {
         let Some(copy) = self.disk_copies.remove(&datacenter) else { return Ok(()) };
         if self.datacenters[datacenter].members.is_empty() {
@@ -87,7 +88,7 @@ impl World {
             let (alive, life) =
                 (self.datacenters[datacenter].nodes[node].alive, self.datacenters[datacenter].nodes[node].life);
             debug_assert!(!alive, "the node must be down after a crash");
-            // A new `life` cancels the pending restart of a node that was already down.
+            // A node that was already down has a pending restart. Incrementing `life` cancels that restart.
             self.datacenters[datacenter].nodes[node].life = life + 1;
             self.schedule(RESTORE_MS, Event::NodeUp { datacenter, node, life: life + 1 });
         }

@@ -1,10 +1,11 @@
-//! The proposer of a group stamps and proposes mutations, and returns their outcomes. This is the simulation's
-//! counterpart of `node/meta`. Elections and closing are in `elections`.
+//! The proposer of a raft group gives each mutation a stamp (a timestamp and a datacenter id), proposes the mutation,
+//! and returns its outcome. This is the simulation's counterpart of `node/meta`. Leader elections are in `elections`.
 //!
 //! Invariants: stamps are issued in the order of the log, unless an injected fault swaps two proposals. Before a
-//! mutation is stamped, the clock advances past the stamps of its chunks. Before a batch from another datacenter is
-//! proposed, the clock advances past the stamps in that batch (stamps-only-rise, closed-before-watermark). If the state
-//! machine refuses a stamp as too low, the mutation is proposed again with a greater stamp.
+//! mutation is stamped, the leader's clock advances past the stamps of the chunks (pieces of object data) that the
+//! mutation refers to. Before a batch from another datacenter is proposed, the clock advances past the stamps in that
+//! batch (stamps-only-rise, closed-before-watermark). If the state machine refuses a stamp as too low, the mutation is
+//! proposed again with a greater stamp.
 
 use meridian_index::{Command, Outcome, Proposal, RemoteOutcome, Response, queries};
 use meridian_replicator::{Batch, ClockError, Event as StreamEvent, LogEntry};
@@ -115,7 +116,8 @@ impl World {
         self.schedule(commit_at_ms - self.now_ms, Event::Committed { place, term, through });
     }
 
-    /// Proposes a pulled batch, or reports to the stream why this is not possible.
+    /// Proposes a batch of log entries that was pulled from the datacenter `source`. If this is not possible, reports
+    /// the reason to the replication stream that pulled the batch.
     pub fn propose_remote(&mut self, place: Place, source: usize, number: u64, batch: Batch) -> Checked {
         let Some(leader) = self.group(place).leader else {
             return self.step_stream(

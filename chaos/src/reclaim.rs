@@ -3,9 +3,9 @@
 //! deletes, and logs are trimmed. This is the simulation's counterpart of `reclaim` and `delete_sets` in
 //! `node/replication`.
 //!
-//! Invariants: a needle is never deleted while an object in any datacenter refers to it. Once everything has healed,
-//! every mirror has all deletes of its source. A datacenter that is restored from a backup of its disks has old rows
-//! again, so these checks are skipped after a restore. A restored datacenter also needs old log entries. Trimming
+//! Invariants: a needle is never deleted while an object in any datacenter refers to it. Once all faults have ended,
+//! every mirror has all deletes of its source volume. A datacenter that is restored from a backup of its disks has old
+//! rows again, so these checks are skipped after a restore. A restored datacenter also needs old log entries. Trimming
 //! therefore stops as soon as any backup exists. A datacenter that joins late reads the logs from the start, so logs
 //! are never trimmed in a run with such a datacenter.
 
@@ -27,7 +27,8 @@ use crate::{Checked, DATACENTERS, Violation};
 const ROWS_IN_COMMAND_MAX: usize = 20;
 /// Probability, per thousand, that a mirror is moved to another node when a report of its volume arrives.
 const MOVED_PER_MILLE: u64 = 30;
-/// Probability, per thousand calls of `tidy_group`, that a group begins to write tombstones separately from objects.
+/// Probability, per thousand calls of `tidy_group`, that a group proposes `SeparateTombstones`. After this command,
+/// tombstones are written where listings do not scan them.
 const SEPARATED_PER_MILLE: u64 = 100;
 /// Probability, per thousand calls of `tidy_group`, that a group proposes `CountUsage`. This command adds rows that
 /// have not been counted yet to the usage counters of their buckets.

@@ -1,14 +1,15 @@
 //! Simulates renames that move no bytes (the module `moves` of `meridian_index`) in three partitions of one datacenter.
-//! The old key lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any
-//! two steps. Meanwhile clients write and delete the same keys, old versions are reclaimed, and a background search
-//! deletes the needles that no row refers to. Another datacenter reads the log of each partition at a different speed.
-//! Half of the runs end with the loss of the first datacenter, and the other datacenter then completes the unfinished
-//! renames.
+//! An object's bytes are stored in chunks, and each chunk is one record (needle) in a volume. In a rename, the old key
+//! lends its chunks (a loan), and the new key takes them. The coordinator of a rename may fail between any two steps.
+//! Meanwhile clients write and delete the same keys, old versions are reclaimed, and a background search deletes the
+//! needles that no row refers to. Another datacenter reads the log of each partition at a different speed. Half of the
+//! runs end with the loss of the first datacenter, and the other datacenter then completes the unfinished renames.
 //!
-//! This is a small simulation, separate from `World`. It checks that the bytes of every visible object exist. When all
-//! loans have ended, no two keys may share bytes. Throughout a rename, the object must be visible under its old or its
-//! new name, unless another operation changes one of these keys. In the end the other datacenter must have the same
-//! objects, and it must not delete any bytes of these objects when it reclaims old versions.
+//! This is a small simulation, separate from the main simulation (`World`). It checks that the bytes of every visible
+//! object exist. When all loans have ended, no two keys may share bytes. Throughout a rename, the object must be
+//! visible under its old or its new name, unless another operation changes one of these keys. In the end the other
+//! datacenter must have the same objects, and it must not delete any bytes of these objects when it reclaims old
+//! versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
-/// Number of worlds per seed, and of steps per world.
+/// The number of independent runs per seed. Each run has `STEPS` steps.
 const WORLDS: u32 = 8;
 const PARTITIONS: usize = 3;
 const STEPS: u32 = 150;
@@ -37,9 +38,9 @@ const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const BUCKET: BucketId = BucketId([7; 16]);
 const START_MS: u64 = 1_790_000_000_000;
 const RULE: &str = "C2 a renamed object keeps its bytes";
-/// A partition's horizon is the time before which unreferenced needles may be deleted. The horizon is set at most this
-/// many stamps behind the current time. The distance is small, so that the horizon sometimes advances past the stamp of
-/// a rename that is still in progress.
+/// Each partition has a horizon, which is a timestamp. An unreferenced needle may be deleted once it is older than the
+/// horizons of all partitions. The horizon is set at most this many clock ticks behind the current time. The distance
+/// is small, so that the horizon sometimes advances past the stamp of a rename that is still in progress.
 const HORIZON_DISTANCE_MAX: u64 = 40;
 /// Entries of a log that the other datacenter reads at once.
 const ENTRIES_MAX: u64 = 8;
@@ -334,7 +335,8 @@ impl Renames {
         Ok(())
     }
 
-    /// Deletes the bytes of each superseded version, once the other datacenter has applied the superseding change.
+    /// Deletes the bytes of each overwritten or deleted (superseded) version, once the other datacenter has applied
+    /// that overwrite or delete.
     fn reclaim(&mut self) -> Checked {
         let mut through = self.now()?;
         for other in &self.others {

@@ -1,12 +1,15 @@
 //! Simulates repair in a datacenter that loses nodes and disks. It runs the production planner
-//! (`meridian_topology::plan_repair`) and the production state machine of the control group over a model of files.
+//! (`meridian_topology::plan_repair`) and the production state machine of the control group, the raft group that
+//! records which nodes store each volume. The volume files are only modelled.
 //!
-//! This is a small simulation, separate from `World`. Each seed runs several instances of this simulation. The planner
-//! always knows which nodes are alive. Some of its plans are committed late, as if they came from a leader that has
-//! since been replaced. Some volumes belong to this datacenter, others are mirrored here.
+//! This is a small simulation, separate from the main simulation (`World`). Each seed runs it several times, with a new
+//! datacenter each time. The planner always knows which nodes are alive. Some of its plans are committed late, as if
+//! they came from a leader that has since been replaced. Some volumes belong to the simulated datacenter. The others
+//! belong to another datacenter, and the simulated one stores their mirrors.
 //!
-//! Invariant: the simulation destroys a disk only if every volume on that disk has a complete file elsewhere. It uses
-//! the control group's rows to decide this. So if the last file of a volume is lost, a repair step was wrong.
+//! Invariant: the simulation destroys a disk only if every volume on that disk has a complete file elsewhere. It
+//! decides this from the control group's rows, not from the files themselves. So if the last file of a volume is lost,
+//! a repair step has made the rows and the files disagree.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +83,7 @@ fn broken(what: impl Into<String>) -> Violation {
 }
 
 impl Datacenter {
-    /// Creates a datacenter in which every volume is sealed, and is complete on all of its nodes.
+    /// Creates a datacenter in which every volume is sealed (closed for appends), and is complete on all of its nodes.
     fn new(rng: &mut Rng, plant: Sown) -> Checked<Self> {
         let control = PlantedControl { machine: ControlMachine { datacenter: own() }, plant };
         let (nodes, late) = (BTreeMap::new(), Vec::new());
@@ -177,8 +180,8 @@ impl Datacenter {
         }
     }
 
-    /// Injects one random fault. A node leaves, returns, is drained or loses its disk, or the datacenter that owns the
-    /// mirrored volumes is lost.
+    /// Injects one random fault. A node goes down, comes back, is drained or loses its disk, or the datacenter that
+    /// owns the mirrored volumes is lost.
     fn strike(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
         let (id, now) = (self.any(rng), self.now);
         if self.nodes[&id].is_lost {

@@ -1,6 +1,7 @@
 //! Simulates a volume with two replicas, one on each of the two nodes of its datacenter. It runs the production state
-//! machines of `meridian-volume-replicas` over models of files, syncs and calls. Sealing of such a volume is in
-//! `sealing`.
+//! machines of `meridian-volume-replicas` over models of files, syncs and calls. The primary replica receives each new
+//! needle (blob) and sends it to the secondary. The module `sealing` simulates how such a volume is sealed (permanently
+//! closed for appends).
 //!
 //! Bytes are counted and never stored. Invariants: a file contains what was synced, and the write in progress survives
 //! a crash either completely or not at all. Every call ends with a response or an error. A needle counts as stored only
@@ -18,7 +19,8 @@ use crate::planted::Sown;
 use crate::world::{Event, World};
 use crate::{Checked, NODES, Violation};
 
-/// All appends use the epoch `FIRST`. Sealing raises the volume's epoch to `SEALED`.
+/// Every append carries the volume's epoch, and a replica refuses appends of an older epoch. All appends here use the
+/// epoch `FIRST`. Sealing raises the volume's epoch to `SEALED`.
 pub const FIRST: Epoch = Epoch(1);
 pub const SEALED: Epoch = Epoch(2);
 /// Latency between two nodes of a datacenter, in milliseconds.
@@ -51,7 +53,7 @@ pub enum Step {
     },
     /// The control group starts or continues to seal the volume.
     Seal,
-    /// The fence request of the seal reaches a node.
+    /// The fence request reaches a node. This request begins the seal, and makes the replica refuse further appends.
     Fence {
         node: usize,
     },

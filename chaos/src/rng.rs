@@ -1,4 +1,4 @@
-//! The only source of randomness in a run. It is not suitable for secrets.
+//! The only source of randomness in a simulation run. It is not suitable for secrets.
 //!
 //! Invariants: equal seeds always give equal numbers, so that the seed of an old failure remains valid. All other
 //! modules take their random numbers from this generator.
@@ -48,7 +48,8 @@ impl Rng {
     }
 }
 
-/// The SplitMix64 hash function: each input bit affects all output bits. It also hashes the trace of a run.
+/// The SplitMix64 hash function: each input bit affects all output bits. The function is also used to hash the trace of
+/// a run.
 pub fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,6 +1,7 @@
 //! Runs the simulation for one seed, and returns a report or a failure.
 //!
-//! Invariants: equal seeds and options give equal traces; every run ends, because virtual time is limited.
+//! Invariants: equal seeds and options give the same sequence of events; every run ends, because virtual time is
+//! limited.
 
 use std::fmt;
 
@@ -20,7 +21,7 @@ pub const FAULTS_MIN: u64 = 5;
 /// Parameters of a run, besides its seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// Number of partitions, not counting the catalog; drawn from 1 to 3 if not given.
+    /// Number of partitions, not counting the catalog; if `None`, a random number from 1 to 3 is used.
     pub partitions: Option<usize>,
     /// Probability, per thousand runs, that a datacenter's disks are restored from an older copy.
     pub restore_per_mille: u64,

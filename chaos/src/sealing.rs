@@ -2,12 +2,13 @@
 //! `Sealing`, the same code that the server uses. This module is the simulation's counterpart of `node/control` and
 //! `node/volume-replicas` (seal-keeps-acknowledged).
 //!
-//! The control group sends a fence request to both nodes. A node that receives the request refuses further appends and
-//! reports the length of its replica. Some requests are lost. The control group decides with the responses that arrive.
-//! If no node reports a complete replica, the volume stays in the state *sealing*, and the control group retries.
+//! The control group is the raft group that manages the volumes of a datacenter. It sends a *fence request* to the
+//! nodes of both replicas. A node that receives the request refuses further appends and reports the length of its
+//! replica. Some requests are lost. The control group chooses the final length from the responses that arrive. If no
+//! node reports a complete replica, the volume stays in the state *sealing*, and the control group retries.
 //!
-//! Invariants: a fenced replica first finishes its write in progress, then records the new epoch, and only then reports
-//! its length. The sealed length includes all bytes that were committed.
+//! Invariants: a fenced replica first finishes its write in progress, then records the volume's new epoch (a counter
+//! that sealing increases), and only then reports its length. The sealed length includes all bytes that were committed.
 
 use meridian_types::{NodeId, VolumeId};
 use meridian_volume_replicas::protocol::primary::Event as PrimaryEvent;
@@ -37,7 +38,7 @@ impl World {
     }
 
     /// Seals a volume under load. In a real cluster, this happens when an operator drains a node of the volume, or when
-    /// the primary does not respond for a while.
+    /// the volume's primary replica does not respond for a while.
     pub fn give_up_under_load(&mut self, datacenter: usize) {
         let is_busy = |volume: &&crate::volume::Volume| volume.is_open() && volume.replicas.is_some();
         let found = self.datacenters[datacenter].registry.volumes.values().find(is_busy).map(|volume| volume.id);
@@ -62,7 +63,8 @@ impl World {
                     }
                 }
             }
-            // Decide with the responses that have arrived; without a complete replica, send all requests again.
+            // Choose the length from the responses that have arrived. If no node has reported a complete replica, the
+            // next step sends all requests again.
             Some(seal) => match seal.decide() {
                 Ok(decision) => {
                     self.tally.add("C2 a sealed length holds all that was committed (seal-keeps-acknowledged)", 1);

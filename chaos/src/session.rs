@@ -1,6 +1,8 @@
-//! Clients that move between datacenters and carry a causal token (session-waits-for-token). This tests the production
-//! `CausalToken` and its text form. A token holds one stamp per origin datacenter. A request waits until the local
-//! metadata watermark (W_meta) for each origin has reached that stamp.
+//! Simulates sessions: clients that move between datacenters and carry a causal token (session-waits-for-token). This
+//! tests the production `CausalToken` and its text form. Every write has a stamp: a timestamp, and the datacenter that
+//! made the write (its origin). For each origin, a token holds the greatest stamp that the session has seen. A request
+//! waits until the local datacenter has applied the metadata of each origin up to that stamp, as shown by the watermark
+//! W_meta.
 //!
 //! Property C5: after a session has seen a version of a key, its reads of that key return the same version or a
 //! version with a greater stamp, in every datacenter. This also holds if the session learnt of the version from another
@@ -163,7 +165,7 @@ impl World {
     fn shows(&self, datacenter: usize, wanted: &CausalToken) -> Checked<bool> {
         for (origin, through) in wanted.iter().filter(|(origin, _)| *origin != id_of(datacenter)) {
             let mut applied = Vec::new();
-            // The planted bug checks only the first partition instead of all groups.
+            // With this deliberate bug, only the first partition is checked, instead of all partitions and the catalog.
             let catalog_too = !self.has_bug(ShellMistake::SessionWaitsForOnePartition);
             let groups = &self.datacenters[datacenter].groups;
             for group in groups.iter().take(if catalog_too { groups.len() } else { 1 }) {
@@ -182,8 +184,8 @@ impl World {
         self.tally.add("C5 a session sees what it has seen", 1);
         let row = self.row(datacenter, key)?.map(|row| row.stamp);
         row.into_iter().for_each(|stamp| seen.note(stamp));
-        // A tombstone is removed only after all members have applied its delete. So a missing row counts as that
-        // delete, and the stamp of the delete need not be in the token.
+        // A missing row counts as the delete whose tombstone was removed. A tombstone is removed only after all
+        // datacenters have applied its delete, so the stamp of that delete need not be in the token.
         let shown = row.or_else(|| self.oracle.deleted(datacenter, key));
         let floor = self.sessions[session].floors.get(&key).copied();
         if shown < floor {

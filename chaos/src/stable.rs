@@ -1,15 +1,15 @@
-//! Stable times in the simulation. A stable time is a time up to which every member has every write. Members exchange
-//! reports of their committed replication progress. Each member uses the production `StableView` to compute the times
-//! that all members have reached, and commits these times in its raft groups. This module is the simulation's
-//! counterpart of `stable` in `node/replication`. The module also lets the third datacenter join late
-//! (silent-member-counts-zero).
+//! Stable times in the simulation. A stable time is a time up to which every member (a datacenter that takes part in
+//! replication) has every write. Members exchange reports of their committed replication progress. Each member uses the
+//! production `StableView` to compute the times that all members have reached, and commits these times in its raft
+//! groups. This module is the simulation's counterpart of `stable` in `node/replication`. The module also lets the
+//! third datacenter join late (silent-member-counts-zero).
 //!
 //! Invariants: after a restart, a `StableView` starts at the locally committed times, and the reports that it had
-//! received are lost. A joining datacenter starts only after every member includes it in the stable times. It serves
-//! clients only once it has everything that the members had when it joined. If it served clients earlier, its writes
-//! could be concurrent with deletes whose tombstones the members have already removed. A replaced version becomes
-//! reclaimable only when its successor is durable in every datacenter that must store the successor
-//! (reclaim-after-all-members).
+//! received are lost. A joining datacenter starts only after every member takes it into account when computing the
+//! stable times. It serves clients only once it has everything that the members had when it joined. If it served
+//! clients earlier, its writes could be concurrent with deletes whose tombstones the members have already removed. The
+//! space of a replaced version becomes reclaimable only when the newer version is durable in every datacenter that must
+//! store that newer version (reclaim-after-all-members).
 
 use meridian_index::{Command, queries};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
@@ -76,8 +76,8 @@ impl World {
         }
     }
 
-    /// Rebuilds the `StableView` after the `DRIVER` node has restarted. Only the committed stable times and the list of
-    /// members survive the restart.
+    /// Rebuilds the `StableView` after a restart of `DRIVER`, the node that computes the datacenter's stable times.
+    /// Only the committed stable times and the list of members survive the restart.
     pub fn restart_stable(&mut self, datacenter: usize) -> Checked {
         let plant = self.plant();
         let subject = &mut self.datacenters[datacenter];
@@ -163,7 +163,7 @@ impl World {
     /// Whether a datacenter serves clients. A new datacenter serves them only after it has joined and caught up.
     pub fn serves(&mut self, datacenter: usize) -> bool {
         // Do not wait for a datacenter whose disks were restored, because replication from it may have stopped
-        // permanently (a held stream).
+        // permanently at a log entry that can't be applied.
         let others: Vec<usize> =
             (0..DATACENTERS).filter(|other| *other != datacenter && !self.datacenters[*other].restored).collect();
         let subject = &mut self.datacenters[datacenter];

@@ -17,9 +17,11 @@ use crate::proposer::unreadable;
 use crate::world::World;
 use crate::{Checked, Violation};
 
-/// How long a write may take. The limit is so short that some writes exceed it.
+/// How long a write may take. The limit is so short that some writes exceed it. Each horizon is set this far in the
+/// past.
 const WRITE_MS_MAX: u64 = 300;
-/// Probability, per thousand, that a datacenter searches for unused needles at a `stable_tick`.
+/// Probability, per thousand, that a datacenter searches for unused needles during one of its periodic progress reports
+/// (`World::stable_tick`).
 const SEARCHED_PER_MILLE: u64 = 400;
 
 impl World {

@@ -1,8 +1,10 @@
-//! A model of volumes and mirrors. A volume tracks the offsets and stamps of its appends, its committed length and its
-//! closed timestamp. A mirror tracks which of its bytes are durable. Bytes are counted, never stored.
+//! A model of volumes and mirrors. Each append adds one needle (a stored blob) to a volume, and has a stamp (a
+//! timestamp). A volume tracks the offsets and stamps of its needles, its committed length and its closed timestamp.
+//! The closed timestamp is a promise that no later append gets a stamp at or below it. A mirror tracks which of its
+//! bytes are durable. Bytes are counted, never stored.
 //!
 //! Invariants: nothing beyond `committed` is served (committed-bytes-only). Every needle stamped at or below `closed`
-//! lies within the `committed` length, and no append gets a stamp at or below `closed` (closed-before-watermark). A
+//! lies within the `committed` length, and no new append gets a stamp at or below `closed` (closed-before-watermark). A
 //! crash truncates the volume to `committed`.
 
 use std::collections::BTreeMap;
@@ -14,7 +16,7 @@ use meridian_types::{FileGeneration, Timestamp, VolumeId};
 use crate::reclaim::MirrorDeletes;
 use crate::replicas::Replicas;
 
-/// A volume accepts no further appends beyond this size, so that each run fills several volumes.
+/// A volume accepts no further appends beyond this size, so that each run of the simulation fills several volumes.
 const VOLUME_BYTES_MAX: u64 = 40_000;
 
 #[derive(Debug, Clone)]
@@ -58,7 +60,8 @@ impl Volume {
     }
 
     pub fn is_open(&self) -> bool {
-        // Writers continue to append until the primary learns of the seal. The primary then refuses their appends.
+        // A volume that is being sealed still counts as open. Writers append until its primary learns of the seal and
+        // refuses their appends.
         let has_primary = self.replicas.as_ref().is_none_or(Replicas::has_primary);
         !self.full && !self.sealed && has_primary
     }

@@ -1,6 +1,7 @@
-//! The probe is a check that runs at regular intervals. It determines which writes would be lost if a datacenter were
-//! destroyed now. These writes must be newer than the watermarks that the other datacenters report (check C12). The
-//! watermarks are W_meta for metadata and W_data for bytes. The probe also ends the run when everything is fully
+//! The probe is a check that runs at regular intervals. It determines which writes would be lost if a datacenter (the
+//! source) were destroyed now. Each other datacenter reports two watermarks: the time up to which it has all metadata
+//! of the source (W_meta), and the time up to which it also has all bytes (W_data). The writes that would be lost must
+//! be newer than these watermarks (check C12 in `docs/rules.md`). The probe also ends the run when everything is fully
 //! replicated.
 //!
 //! Invariant: a probe changes nothing in the datacenters except the watermarks that they report.

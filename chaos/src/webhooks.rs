@@ -1,8 +1,9 @@
 //! Simulates the delivery of one partition's events to a webhook. It runs the production state machine
 //! (`meridian_replicator::EventDelivery`) over the production log (`meridian_index::queries::events_behind`).
 //!
-//! This is a small simulation, separate from `World`. Each seed runs many instances of it. Clients write, the log is
-//! trimmed as far as the webhook allows, and the receiver sometimes fails. The leader can be replaced at any step.
+//! This is a small simulation, separate from the main one (`crate::world`). Many instances of it run for each seed.
+//! Clients write, log entries are trimmed once the webhook no longer needs them, and the webhook's receiver sometimes
+//! fails. The leader can be replaced at any step.
 //!
 //! Invariant: the check expects an event for each change that was acknowledged to a client. It does not derive the
 //! expected events from the log.
@@ -146,7 +147,8 @@ impl World {
         }
     }
 
-    /// Trims the log as far as the webhook allows, as if every other datacenter had all entries.
+    /// Trims the log entries that the webhook no longer needs. Acts as if every other datacenter already had all
+    /// entries.
     fn trim(&mut self) -> Checked {
         let greatest = queries::state(&self.kv).map_err(broken)?.greatest;
         let times = StableTimes { meta: greatest, data: greatest, settled: greatest };

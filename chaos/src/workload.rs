@@ -1,8 +1,8 @@
 //! Simulates the clients, and records the steps and the result of each of their operations.
 //!
 //! All datacenters write the same few keys, even while they are disconnected. Invariants: an operation is acknowledged
-//! with the stamp under which it was committed; a refused operation has not happened; an operation with an unknown
-//! outcome may have happened.
+//! with the stamp (timestamp) under which it was committed; a refused operation has not happened; an operation with an
+//! unknown outcome may have happened.
 
 use std::ops::Range;
 
@@ -70,7 +70,7 @@ pub struct Operation {
     pub chunks: Vec<ChunkRef>,
     /// The positions of the chunks in their volumes.
     pub spans: Vec<(VolumeId, Range<u64>)>,
-    /// The needle that is being synced.
+    /// The needle (a chunk as it is stored in a volume) that is being synced.
     pub needle: Option<crate::gateway::PendingNeedle>,
     pub upload: UploadId,
     pub request: Option<RequestId>,
@@ -83,9 +83,10 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// A proposal that deletes a bucket or moves its home names the attempt that has frozen the bucket's writes. If the
-    /// coordinator of the operation is gone, the proposal names the placeholder that this function returns. The
-    /// placeholder holds no write freeze, so the proposal is refused.
+    /// Returns a placeholder for a `WriteFreezeAttempt`. Before a bucket is deleted or its home is moved, a coordinator
+    /// blocks the bucket's writes (a write freeze). The final proposal must name the attempt that set this freeze. If
+    /// the coordinator has failed, the proposal names the placeholder instead. No freeze belongs to the placeholder, so
+    /// the proposal is refused.
     fn no_attempt(&self) -> WriteFreezeAttempt {
         WriteFreezeAttempt { datacenter: id_of(self.datacenter), attempt: RequestId([0; 16]) }
     }
@@ -320,7 +321,7 @@ impl World {
         self.tally.add("C8 acknowledged during a cut", u64::from(self.network.is_any_cut()));
     }
 
-    /// Implements a planted bug: acknowledges the operation to the client before anything is committed.
+    /// Implements a deliberate (planted) bug: acknowledges the operation to the client before anything is committed.
     pub fn acknowledge_early(&mut self, operation_index: usize, stamp: Stamp) {
         let operation = &self.operations[operation_index];
         let is_plain = matches!(operation.kind, Kind::Put(Condition::None) | Kind::Delete(Condition::None));

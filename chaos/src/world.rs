@@ -1,4 +1,5 @@
-//! The world of one run: its whole state, the queue of future events, and the loop that processes one event at a time.
+//! The world of one simulation run: its whole state, the queue of future events, and the loop that processes one event
+//! at a time.
 //!
 //! Each event is handled in the module that simulates the affected component. Invariants: events of the same
 //! millisecond are processed in the order in which they were scheduled; every event is mixed into `trace`, a hash of
@@ -103,11 +104,11 @@ pub enum Event {
     StableTick {
         datacenter: usize,
     },
-    /// A datacenter checks for write freezes that a coordinator has left behind.
+    /// A datacenter checks for buckets whose writes are still blocked by an unfinished deletion or move of the home.
     WriteFreezeTick {
         datacenter: usize,
     },
-    /// A member learns that the third datacenter joins.
+    /// An existing datacenter learns that the third datacenter is joining the cluster.
     CountJoining {
         datacenter: usize,
     },
@@ -152,7 +153,7 @@ impl Ord for Scheduled {
     }
 }
 
-/// A bucket that the workload writes to. If a bucket is deleted and created again, each incarnation has its own
+/// A bucket that the workload writes to. If a bucket is deleted and created again, the new bucket has its own
 /// `SharedBucket`.
 pub struct SharedBucket {
     pub name: &'static str,
@@ -179,8 +180,8 @@ pub struct World {
     pub converged: bool,
     /// When all links, disks and clocks were healed.
     pub healed_at_ms: Option<u64>,
-    /// The furthest that any node's clock has been ahead of true time, in milliseconds. Only offsets that the node's
-    /// clock guard accepted are counted.
+    /// The furthest that any node's clock has been ahead of true time, in milliseconds. An offset counts only if the
+    /// node accepted its clock as correct (`ClockGuard`).
     pub believed_offset_ms_max: i64,
     pub disk_copies: BTreeMap<usize, DiskCopy>,
     /// The calls in progress that delete a bucket or move its home, by call number.

@@ -1,7 +1,7 @@
 //! Runs the simulation with many seeds. The environment variable `SEEDS` sets the number of seeds (500 by default).
 //! `SEED=k` runs only seed k.
 //!
-//! Invariant: a run of many seeds passes only if every fault occurred and every checker ran.
+//! Invariant: a run of many seeds passes only if every kind of fault occurred and every checker ran.
 
 use meridian_chaos::{Failure, Options, PlantedBug, Report, Tally, run_seed};
 
@@ -10,7 +10,7 @@ const SEEDS_DEFAULT: u64 = 500;
 const REPEATED_EVERY: u64 = 50;
 /// With fewer seeds than this, some of the random faults may never occur.
 const SEEDS_FOR_EVERYTHING: u64 = 50;
-/// Each planted bug must be found within this many seeds.
+/// A planted bug is a deliberate bug that tests the checkers. Each one must be found within this many seeds.
 const SEEDS_FOR_A_BUG: u64 = 100;
 
 fn number(name: &str) -> Option<u64> {

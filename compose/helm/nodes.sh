@@ -12,7 +12,7 @@
 # pod dc-a-2 are dc-a-2-r2, dc-a-2-r3 and so on. An interrupted command can be repeated.
 set -euo pipefail
 
-# The host of a node, as in `meridian init`; {pod} and {datacenter} are replaced.
+# The host name of a node, as in `meridian init`. `host_of` fills in {pod}, {datacenter} and {namespace}.
 address=${MERIDIAN_NODE_ADDRESS:-'{pod}.{datacenter}.{namespace}.svc.cluster.local'}
 
 # The host that clients use, for the certificates of new nodes.

@@ -7,7 +7,8 @@
 #   meridian-VERSION-linux-ARCH.cdx.json  the software bill of materials (CycloneDX)
 #   SHA256SUMS                            the checksums of these files
 #
-# If the commit is not a release, VERSION contains its date and its hash. The same binary gives the same files.
+# If the commit is not a release, VERSION contains its date and its hash. The files are reproducible: the same binary
+# always yields identical files.
 set -euo pipefail
 binary=$(realpath "${1:?usage: build.sh BINARY DIRECTORY}")
 mkdir -p "${2:?usage: build.sh BINARY DIRECTORY}"

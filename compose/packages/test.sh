@@ -2,7 +2,7 @@
 # `make dist-test`: builds the packages and installs the Debian package in a clean container. The test sets up a node as
 # compose/packages/README.md describes, stores an object over TLS, and restarts the service under load. It then checks
 # that `purge` leaves only the data, and that a new installation can use that data. systemd does not run in the
-# container, so the test runs the unit's command as the unit's user.
+# container, so the test itself runs the command of the systemd unit, as the user that the unit names.
 #
 # The test uses a running container engine or starts one (compose/engine.sh). If neither is possible, the test checks
 # only the package files. It reports that the other checks were skipped, and why.
@@ -39,7 +39,7 @@ symbols=$(basename "$dist"/*.debug)
 readelf --string-dump=.gnu_debuglink "$program" | grep -qF "$symbols" ||
     fail "the program does not name its debug symbols"
 python3 -c 'import json, sys; assert len(json.load(sys.stdin)["components"]) > 100' <"$dist"/*.json
-# systemd checks the unit as it is installed.
+# Let systemd check the unit file that the package installs.
 if command -v systemd-analyze >/dev/null; then
     dpkg-deb -x "$dist"/*.deb "$work/unit"
     sed -i "s|^ExecStart=|&$work/unit|" "$work/unit/lib/systemd/system/meridian.service"

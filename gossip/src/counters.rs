@@ -1,5 +1,5 @@
-//! The counters of the gossip transport, whose datagrams are sealed (encrypted and authenticated). Reading and counting
-//! need no lock.
+//! The counters of the gossip transport, whose datagrams are sealed (encrypted and authenticated). The counters are
+//! read and incremented without a lock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

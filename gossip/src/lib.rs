@@ -2,8 +2,8 @@
 //! `chitchat` crate implements the protocol. This crate seals (encrypts and authenticates) its UDP datagrams with the
 //! datacenter's gossip key.
 //!
-//! Gossip is advisory; only the control group makes decisions. This crate stores nothing on disk, and no durable state
-//! may depend on gossip.
+//! Gossip is advisory; only the control group (the raft group that manages the datacenter) makes decisions. This crate
+//! stores nothing on disk, and no durable state may depend on gossip.
 //!
 //! Invariants:
 //! - No part of a datagram is interpreted before it has been decrypted and authenticated with our key, and a datagram

@@ -1,5 +1,5 @@
-//! What gossip knows about a node, and the trait that the rest of the program uses. The real implementation is
-//! chitchat; a simulation provides its own.
+//! What gossip knows about a node, and the trait `Membership`, through which the rest of the program uses gossip. The
+//! production implementation uses the library chitchat. A simulation provides its own implementation.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -41,7 +41,8 @@ pub enum ValueError {
     TooManyKeys { key: String },
 }
 
-/// The members of the datacenter. This is advisory: no decision may rest on it alone.
+/// The members of the datacenter, as gossip sees them. This information is only a hint: no decision may depend on it
+/// alone.
 pub trait Membership: Send + Sync + 'static {
     /// All known members including this node, one entry per node, ordered by (datacenter, node).
     fn members(&self) -> Vec<Member>;

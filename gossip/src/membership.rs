@@ -4,7 +4,8 @@
 //! node's published values to chitchat. Both tasks end with `shutdown` or when the membership is dropped.
 //!
 //! chitchat identifies a node by a string, its `node_id`. We use the format `DATACENTER.NODE.NAME`. The node's boot
-//! counter serves as chitchat's `generation_id`, so that chitchat immediately recognises a node that has restarted.
+//! counter (the number of its starts) serves as chitchat's `generation_id`, so that chitchat immediately recognises a
+//! node that has restarted.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,8 +37,9 @@ const INTERVAL_DEFAULT: Duration = Duration::from_secs(1);
 /// A datagram is dropped if its timestamp differs from our clock by more than this. In that case either a clock is
 /// wrong, or the datagram was captured and replayed.
 const CLOCK_DIFFERENCE_MS_MAX_DEFAULT: u64 = 60_000;
-/// A node counts as dead when no heartbeat arrives for this many times its mean heartbeat interval. A busy machine can
-/// pause a process for some seconds. The value is high enough that such a pause does not mark the node as dead.
+/// A node counts as dead when the time since its last heartbeat exceeds its mean heartbeat interval multiplied by this
+/// factor. A busy machine can pause a process for some seconds. The value is high enough that such a pause does not
+/// mark the node as dead.
 const DEAD_AFTER_MEAN_INTERVALS: f64 = 12.0;
 /// The number of heartbeats over which the mean is taken.
 const HEARTBEATS_KEPT: usize = 128;
@@ -60,8 +62,8 @@ pub struct GossipConfig {
     pub datacenter: DatacenterId,
     pub node: NodeId,
     pub name: NodeName,
-    /// How often the node has started on this disk. It must grow with each start: datagrams of an earlier boot are
-    /// refused.
+    /// How often the node has started on this disk. The counter must increase with each start, because datagrams of an
+    /// earlier boot are refused.
     pub boot_counter: u64,
     /// The address to receive on. Port 0 selects a free one.
     pub listen: SocketAddr,

@@ -8,9 +8,9 @@
 /// `greatest - WINDOW_LENGTH`, where `greatest` is the greatest sequence number seen so far.
 pub(crate) const WINDOW_LENGTH: u64 = u128::BITS as u64;
 
-/// The sequences seen from one sender in one of its boots.
+/// The sequence numbers seen from one sender during one boot of that sender.
 ///
-/// Invariant: bit i of `seen` stands for the sequence `greatest - i`; bit 0 is set.
+/// Invariant: bit i of `seen` stands for the sequence number `greatest - i`; bit 0 is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReplayWindow {
     boot_counter: u64,
@@ -19,7 +19,7 @@ pub(crate) struct ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// The window before the first datagram of a sender; sequences start at 1.
+    /// The window before the first datagram of a sender; sequence numbers start at 1.
     pub(crate) fn new() -> Self {
         Self { boot_counter: 0, greatest: 0, seen: 1 }
     }

@@ -13,8 +13,8 @@
 //! that does not fit one datagram is sent in parts, each of which is sealed separately and has its own sequence number.
 //!
 //! This module reads no clock: the time is passed in. Invariants: the checks run in the order of `DropReason`, the
-//! cheap ones first, and nothing is trusted before it is decrypted and authenticated; a sequence is never reused within
-//! one boot of a node.
+//! cheap ones first, and nothing is trusted before it is decrypted and authenticated; a sequence number is never reused
+//! within one boot of a node.
 
 use std::collections::BTreeMap;
 
@@ -35,15 +35,16 @@ const OVERHEAD: usize = NONCE_LEN + HEADER_LENGTH + TAG_LENGTH;
 /// datagrams are split into IP fragments anyway. A datagram above the limit is dropped before decryption.
 pub(crate) const DATAGRAM_SIZE_MAX: usize = 32 << 10;
 const PART_SIZE_MAX: usize = DATAGRAM_SIZE_MAX - OVERHEAD;
-/// Maximum number of parts of a message. chitchat's own limit is 65,507 bytes.
+/// Maximum number of parts of a message. This is enough for the gossip library chitchat, whose messages have at most
+/// 65,507 bytes.
 const PARTS_MAX: u8 = 3;
 /// Largest message.
 pub(crate) const MESSAGE_SIZE_MAX: usize = PART_SIZE_MAX * PARTS_MAX as usize;
-/// Maximum number of senders whose replay windows are kept. Beyond that, the sender that has been silent longest is
-/// evicted.
+/// Maximum number of senders whose replay windows are kept. A replay window records which sequence numbers were already
+/// received. Beyond this number of senders, the sender that has been silent longest is evicted.
 const SENDERS_MAX: usize = 4096;
 
-/// A node in one of its boots, as named in its datagrams.
+/// Identifies the sender of a datagram: a node, and the number of times that this node has started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Sender {
     pub datacenter: DatacenterId,
@@ -182,7 +183,8 @@ impl Sealer {
 /// The state kept for one sender: its replay window, and its partly received message, if any.
 struct SenderState {
     window: ReplayWindow,
-    /// The value of `Opener::taken` at this sender's last datagram. The sender with the lowest value is evicted first.
+    /// The value of the datagram counter `Opener::taken` when this sender's last datagram arrived. The sender with the
+    /// lowest value is evicted first.
     last: u64,
     pending: Option<Pending>,
 }

@@ -1,4 +1,5 @@
-//! Implements chitchat's transport over one UDP socket. Every datagram is sealed (encrypted and authenticated).
+//! Implements the transport for the gossip library chitchat, over one UDP socket. Every datagram is sealed (encrypted
+//! and authenticated).
 //!
 //! Invariants: neither `send` nor `recv` ever returns an error. An error from `recv` would end the gossip task
 //! permanently, and an error from `send` would add a log line each second while a peer is down. Both functions count

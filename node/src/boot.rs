@@ -3,8 +3,8 @@
 //! in no raft group (rule `intact-disks-confirm`).
 //!
 //! `meridian_topology::awaited_confirmations` decides whose confirmations are needed. Those nodes report the boot
-//! counter that they have recorded for this node, and `Identity` compares it with the counter on this node's disk. This
-//! module waits for the confirmations, and responds to other nodes that boot.
+//! counter (the number of starts) that they have recorded for this node, and `Identity` compares it with the counter on
+//! this node's disk. This module waits for the confirmations, and responds to other nodes that boot.
 //!
 //! To found a datacenter means to create its raft groups. If all disks of this datacenter were lost but other
 //! datacenters remember it, the datacenter is founded again: its raft groups are created anew (`one-founding-again`).
@@ -45,9 +45,9 @@ const START_EMPTY: &str = "all disks of this datacenter that have responded are 
     other datacenters";
 
 /// How long a node with an empty disk waits for responses from other datacenters, which might remember the node. The
-/// wait ends early if all datacenters have responded. If the wait times out and the node has the founding mark, the
-/// node assumes that its datacenter is new (`founders-bootstrap`). The founding mark is a file that `meridian init`
-/// writes. It is deleted after the first confirmed boot.
+/// wait ends early if all datacenters have responded. `meridian init` writes a file called the founding mark, which is
+/// deleted after the first confirmed boot. If the wait times out and the node still has this file, the node assumes
+/// that its datacenter is new (`founders-bootstrap`).
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
 
 /// The error with which a removed node stops. If removed nodes could start, several of them could form a second
@@ -69,9 +69,10 @@ pub struct OwnDisk {
 /// What this node has learned during its boot. Its control group has not committed this state yet.
 #[derive(Default)]
 struct Booting {
-    /// The cluster map of this node's datacenter.
+    /// The cluster map of this node's datacenter: its nodes, and the members of its raft groups.
     map: Option<DatacenterMap>,
-    /// The incarnation under which this node founds its datacenter again.
+    /// The incarnation under which this node founds its datacenter again. The incarnation is a counter that increases
+    /// whenever a datacenter starts new replication logs.
     founding: Option<Incarnation>,
 }
 
@@ -143,8 +144,8 @@ pub struct ConfirmedBoot {
 
 /// Whether a datacenter is founded again.
 enum Founding {
-    /// No new founding is needed. Either the datacenter does not have to be founded again, or this node has already
-    /// decided on a new founding during an earlier round or boot.
+    /// Either the datacenter does not have to be founded again, or this node has already decided to found it again,
+    /// during an earlier round of requests or an earlier boot.
     No,
     /// All nodes that have responded have empty disks. The decision waits for the nodes in this set.
     Awaits(BTreeSet<NodeId>),
@@ -155,8 +156,8 @@ enum Founding {
 /// known, which means that the datacenter is not new.
 fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding {
     if boot.disk != DiskState::Unused || reports.is_remembered_here {
-        // Either this disk is not empty, or another node of the datacenter remembers this node. A node that remembers
-        // this node has not lost its own disk.
+        // Either this disk is not empty, or another node of the datacenter remembers this node. In the second case,
+        // that other node has not lost its own disk.
         return Founding::No;
     }
     let begun = reports.foundings.values().copied().max();
@@ -170,8 +171,8 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
         }
         // No other datacenter reports a boot of this node: either the node has never contacted another datacenter, or
         // none is reachable now. If the datacenter has a cluster map, the node follows the decision of the other nodes
-        // of the datacenter. The node must not assume that the datacenter is new, because it would then initialise its
-        // disk. The other nodes would wrongly conclude that this disk has survived.
+        // of the datacenter. If the node assumed that the datacenter is new, it would initialise its disk, and the
+        // other nodes would wrongly conclude that this disk has survived.
         (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Founding::No,
         (None, Some(begun)) => RememberedBoot { boot_counter: 0, incarnation: Incarnation(begun.0.saturating_sub(1)) },
         (None, None) => {

@@ -306,7 +306,7 @@ pub struct VerifyArgs {
 }
 
 /// The default number of partitions for `meridian dev`. Partitions run in parallel. Having more partitions than
-/// processors adds no parallelism, and only makes each partition's log entries smaller.
+/// processors adds no parallelism, and only means that fewer writes are batched into each log entry.
 fn dev_partitions() -> u16 {
     const PARTITIONS_MAX: usize = 16;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);

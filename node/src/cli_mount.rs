@@ -98,7 +98,7 @@ fn flags_of(options: &str) -> Vec<OsString> {
     let flag = |option: &str| match option {
         "ro" => "--read-only".into(),
         "noexec" => "--no-exec".into(),
-        // The mount always behaves like this, so these options need no flag.
+        // These options are always in effect, so they need no flag.
         "nosuid" | "nodev" | "noatime" => OsString::new(),
         option => {
             let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));

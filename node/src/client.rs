@@ -35,8 +35,9 @@ const SECRET_KEY_VARIABLE: &str = "MERIDIAN_SECRET_KEY";
 #[error("{0}")]
 pub struct UsageError(pub String);
 
-/// Calls the REST port of one node. With a ready file, it uses the first node that responds. So an operator can still
-/// inspect the other datacenters when one is lost.
+/// Calls the REST port of one node. A ready file (`ready.json`) lists the endpoints and the keys of a cluster. If the
+/// client uses such a file, it calls the first node that responds. So an operator can still inspect the other
+/// datacenters when one is lost.
 pub struct AdminClient {
     /// The REST addresses, in the order in which they are tried. There is at least one.
     endpoints: Vec<String>,

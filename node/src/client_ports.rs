@@ -63,7 +63,7 @@ impl ClientPorts {
         })
     }
 
-    /// Reloads the certificate when its files change, and reopens the log when its file is renamed. It runs until the
+    /// Reloads the certificate when its files change, and reopens the log when its file is renamed. Runs until the
     /// future is dropped.
     pub async fn follow(self) {
         let tls = async {

@@ -1,9 +1,12 @@
-//! The datacenters of the cluster and their nodes, as this node knows them. This information comes from the rows of the
-//! catalog and from the committed cluster maps. Until those rows and maps exist, it comes from `node.toml`.
+//! The datacenters of the cluster and their nodes, as this node knows them. This information has two sources. The
+//! catalog, a partition that holds cluster-wide data, has rows that describe the datacenters. In addition, each
+//! datacenter has a cluster map, which lists its nodes and the members of its raft groups. The map is committed in the
+//! datacenter's control group, the raft group that stores its topology. Until those rows and maps exist, the
+//! information comes from `node.toml`.
 //!
 //! `node.toml` remains authoritative for two kinds of addresses: this node's own addresses, and the addresses of the
-//! other nodes that the file lists. The reason is that the file may give the address of a proxy for another node, and
-//! the committed maps do not contain proxies.
+//! other nodes that the file lists. This allows the file to give the address of a proxy for another node. The committed
+//! maps do not contain proxies.
 //!
 //! Invariants: a map is replaced only by a newer one; a datacenter that was forgotten does not come back; this node is
 //! always among the nodes of its datacenter.
@@ -40,7 +43,8 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
-    /// Builds the map from the configuration and the control rows on this node's disk.
+    /// Builds the map from the configuration and from the rows of the control group and the catalog on this node's
+    /// disk.
     ///
     /// # Errors
     /// When the rows can't be read.
@@ -107,8 +111,8 @@ impl ClusterMap {
     }
 
     /// All datacenters with their current nodes, the local one first. Forgotten datacenters are omitted. The local
-    /// datacenter is included even if it was forgotten. In that case, it learns from the other datacenters that it was
-    /// forgotten.
+    /// datacenter is included even if it was forgotten. A forgotten datacenter learns of its removal from the other
+    /// datacenters.
     pub fn datacenters(&self) -> Vec<Datacenter> {
         let (own, others) = self.configured.split_first().expect("the own datacenter is configured");
         let is_configured = |row: &&DatacenterRow| self.configured.iter().any(|known| known.id == row.id);
@@ -133,7 +137,7 @@ impl ClusterMap {
         }
         if is_own && !nodes.iter().any(|node| node.id == self.node.id) {
             // This node was removed from the map. Keep the node in the list. The node learns of its removal when it
-            // registers.
+            // tries to register with the control group.
             nodes.push(self.node.clone());
         }
         Datacenter { nodes, ..configured.clone() }
@@ -177,10 +181,10 @@ impl ClusterMap {
         datacenter
     }
 
-    /// The first map of this datacenter. A control group that has no map yet commits this map. Normally the map is
-    /// built from the configuration. A datacenter that has lost all disks creates its raft groups again, and reuses its
-    /// last map instead. The other datacenters still have that map. The reused map gets a version above every version
-    /// that the other datacenters may have received. Returns `None` for a node that was added later and knows no map.
+    /// The map that this datacenter's control group commits if it has no map yet. Normally the map is built from the
+    /// configuration. A datacenter that has lost all disks creates its raft groups again, and instead reuses its last
+    /// map, which the other datacenters still have. The reused map gets a version above every version that the other
+    /// datacenters may have received. Returns `None` for a node that was added later and knows no map.
     pub fn first(&self) -> Option<DatacenterMap> {
         let again = self.own().map(|map| DatacenterMap { version: map.version + MAP_VERSIONS_SKIPPED, ..map.clone() });
         again.or_else(|| self.configured_map())
@@ -235,7 +239,7 @@ impl ClusterMap {
         found.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// The names in the certificates of all present nodes.
+    /// The names in the certificates of all current nodes of the datacenters that `accepted` returns.
     pub fn certificates(&self) -> Vec<(Peer, String)> {
         let of = |datacenter: Datacenter| {
             let (id, name) = (datacenter.id, datacenter.name);

@@ -113,8 +113,9 @@ pub struct NodeSection {
     /// The file with the administrator's keys, the gossip key and the cluster key. It must be readable by its owner
     /// only. The path is relative to `node.toml`.
     pub secrets: PathBuf,
-    /// The highest feature level that the node announces. Set it to the current level before an upgrade, so that the
-    /// datacenter can still be rolled back to the older release.
+    /// The highest feature level that the node announces. A feature level is a number that says which data formats a
+    /// release understands. Set this field to the current level before an upgrade, so that the datacenter can still be
+    /// rolled back to the older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u16>,
     /// The node was added to a running datacenter (`meridian node add`). It never creates the raft groups of a new
@@ -143,7 +144,7 @@ pub struct LimitsSection {
     pub handshakes_max: usize,
     /// Maximum number of concurrent requests of one access key, at both client ports together. 0 means no limit.
     pub requests_per_key_max: usize,
-    /// Size at which a volume is sealed and another one is used.
+    /// Size at which a volume is sealed (closed for appends) and another one is used.
     pub volume_size_mib: u64,
 }
 
@@ -164,8 +165,8 @@ impl Default for LimitsSection {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimingSection {
-    /// Maximum clock skew. A replicated mutation is held back if its stamp is more than this far in the future. A node
-    /// refuses writes if the error of its own clock exceeds this limit.
+    /// Maximum clock skew. A change from another datacenter is not applied while its timestamp is more than this far in
+    /// the future. A node refuses writes if the error of its own clock exceeds this limit.
     pub clock_skew_ms_max: u64,
     pub raft_heartbeat_ms: u64,
     pub raft_election_ms_min: u64,
@@ -185,8 +186,8 @@ pub struct TimingSection {
     /// Each node reads all of its volumes again within this many days, to find damage.
     #[serde(skip_serializing_if = "is_verify_days_default")]
     pub verify_days: u64,
-    /// How long a request with `x-meridian-after` waits for the arrival of writes that its client has already seen in
-    /// another datacenter.
+    /// How long a request with `x-meridian-after` waits. That header identifies writes that the client has already seen
+    /// in another datacenter, and the request waits until they have arrived here.
     pub session_wait_ms: u64,
     /// How long a request with `x-meridian-ack: remote` waits for the confirmation of other datacenters.
     pub remote_ack_wait_ms: u64,

@@ -42,7 +42,8 @@ pub async fn run(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> 
     for config in &mut configs {
         config.lifecycle.day_seconds = args.lifecycle_day_seconds.unwrap_or(config.lifecycle.day_seconds);
         config.encryption.make_keys = true;
-        // Customer keys are safe without TLS here, because the cluster listens only on this machine.
+        // Clients may send their encryption keys (SSE-C) without TLS here, because the cluster listens only on this
+        // machine.
         config.encryption.customer_keys_over_http = !args.tls;
         // This enables virtual-host style (`BUCKET.localhost`), since systems resolve such names to loopback.
         config.s3.domains.push("localhost".to_owned());
@@ -127,7 +128,7 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
         public_address: None,
         limits: LimitsSection::default(),
         // Blob writes need no token here, because the cluster binds only to loopback and blob ids (fids) can't be
-        // guessed: each contains a secret cookie.
+        // guessed: each contains a secret number, the cookie.
         rest: RestSection { blob_auth: BlobAuthSetting::Open, bucket_metrics: true },
         tls: args.tls,
     };

@@ -50,7 +50,8 @@ pub(crate) fn of_console(door: ForwardedRequests) -> S3Handler {
     })
 }
 
-/// Handles client requests that other datacenters have forwarded. They arrive at the bulk port.
+/// Handles client requests that other datacenters have forwarded. They arrive at the bulk port, over which datacenters
+/// also exchange the bytes of objects.
 pub(crate) fn through(door: ForwardedRequests) -> ForwardHandler {
     Arc::new(move |request, client| {
         let door = door.clone();

@@ -46,8 +46,8 @@ pub async fn announce(gossip: Weak<ChitchatMembership>, directory: PathBuf) {
     }
 }
 
-/// Checks periodically whether the disk has room for metadata again. Also maintains the ballast file, which reserves
-/// space that can be freed when the disk is full.
+/// Checks the free space periodically, to detect when a full disk has room for metadata again. Also maintains the
+/// ballast file, which reserves space that can be freed when the disk is full.
 pub async fn watch(room: Arc<DiskRoom>) {
     loop {
         let looked = Arc::clone(&room);

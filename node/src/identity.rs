@@ -1,9 +1,9 @@
 //! The identity file of a data directory: which node owns the directory, and how often that node has been started. The
 //! count shows when a disk was restored from an old copy (rollback-detected).
 //!
-//! This count is the boot counter. It is incremented and synced before the node serves requests. The control group
-//! refuses a node whose boot counter has decreased, because its disk was then restored from an older copy. Such a disk
-//! is said to have gone back in time.
+//! This count is the boot counter. It is incremented and synced before the node serves requests. If the boot counter
+//! has decreased, the disk was restored from an older copy. Such a disk is said to have *gone back in time*. The
+//! control group (the raft group that records the nodes of the datacenter) refuses a node with such a disk.
 //!
 //! Invariants: a directory of another cluster, datacenter or node is refused. A configuration is refused if it would
 //! move existing object keys to other partitions, or move raft groups to other nodes. Only one process at a time uses a
@@ -82,8 +82,8 @@ fn with_advice(error: &io::Error) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     pub partitions: u16,
-    /// The nodes of this datacenter with their racks. This list is cleared as soon as the cluster map contains
-    /// different nodes or racks (see `Identity::follow_map`).
+    /// The nodes of this datacenter with their racks. This list is cleared as soon as it differs from the cluster map,
+    /// the list of nodes that the control group has committed (see `Identity::follow_map`).
     pub nodes: BTreeMap<NodeId, String>,
 }
 
@@ -113,8 +113,9 @@ struct Stored {
     node: NodeId,
     boot_counter: u64,
     /// Set while a renewal is pending. A renewal is needed if this disk went back in time, or if all disks of the
-    /// datacenter were lost (rollback-detected). In a renewal, the replication logs continue under this new
-    /// incarnation, and the old volumes are closed for appends.
+    /// datacenter were lost (rollback-detected). In a renewal, the datacenter starts new replication logs, and the old
+    /// volumes are closed for appends. The value is the incarnation of the new logs, a counter that distinguishes them
+    /// from the old logs.
     renewal: Option<Incarnation>,
 }
 
@@ -124,7 +125,8 @@ pub struct Identity {
     path: PathBuf,
     stored: Stored,
     layout: Layout,
-    /// `Unused` until the first boot is confirmed. The identity file is not written before that.
+    /// `Unused` until other nodes have confirmed the first boot (see `confirm`). The identity file is not written
+    /// before that.
     disk: DiskState,
     /// All disks of the datacenter were lost, and this node is recreating the raft groups. The new groups have not
     /// committed that decision yet.
@@ -220,7 +222,7 @@ impl Identity {
     ///
     /// # Errors
     /// `WentBack` or `Replaced` if the disk went back in time or was replaced, and the datacenter has several `nodes`.
-    /// The other nodes may have relied on state that this disk has lost.
+    /// The node is refused in that case because the other nodes may have relied on state that this disk has lost.
     pub fn judge(&mut self, reports: &PeerReports, nodes: usize) -> Result<Option<Renewal>, IdentityError> {
         let went_back = reports.went_back(self.stored.boot_counter, self.disk);
         let is_unfinished = self.stored.renewal.is_some() && !self.founds_again;

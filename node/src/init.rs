@@ -1,6 +1,6 @@
 //! `meridian init`: writes the files of a new cluster to a directory, which is called `D` below. Each node gets a
-//! configuration, a TLS identity and secrets. The directory also contains the CA, and `ready.json`, which lists all
-//! addresses and keys for clients.
+//! configuration, a TLS identity and secrets. The directory also contains the CA, and `ready.json` (the ready file),
+//! which lists all addresses and keys for clients.
 //!
 //! ```text
 //! D/ca/{ca.pem,ca.key}      the CA; its key is needed only to add nodes and to renew certificates
@@ -206,9 +206,9 @@ impl ClusterPlan {
     }
 
     /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the datacenter that
-    /// accepts the write. A datacenter of three nodes in two racks is an exception, because with two required copies
-    /// the loss of one node would stop its writes. Such a datacenter gets the second copy only if it is the only
-    /// datacenter of the cluster.
+    /// accepts the write. There is one exception. In a datacenter of three nodes in two racks, one rack has a single
+    /// node. If each rack had to store a copy, the loss of that node would stop all writes. So such a datacenter gets
+    /// the second copy only if it is the only datacenter of the cluster.
     pub fn code(&self) -> ReplicaCode {
         self.code.unwrap_or_else(|| {
             let with_second = ReplicaCode::for_shape(self.datacenters as u8, self.nodes, self.racks);
@@ -228,7 +228,8 @@ impl ClusterPlan {
         self.nodes >= 3 && (1..=u32::from(self.nodes)).all(is_met)
     }
 
-    /// The placement tree of a datacenter. The node `lost`, if given, is marked as not live.
+    /// The racks and nodes of a datacenter, as the tree that is used to choose nodes for copies. The node `lost`, if
+    /// given, is marked as not live.
     fn tree(&self, index: u16, datacenter: DatacenterId, lost: Option<u32>) -> Result<Tree> {
         let mut tree = Tree::default();
         tree.add_datacenter(datacenter, Self::datacenter_name(index).parse()?);

@@ -8,8 +8,8 @@
 //! disabled = false    a disabled key neither encrypts nor decrypts
 //! ```
 //!
-//! The file contains no secret. The secret of each key version is derived from the cluster key, which is the same in
-//! every datacenter. So a node can decrypt an object even if the object's key id is not yet in the node's own list.
+//! The file contains no secret. The secret of each key version is derived from the cluster key, a secret that all
+//! datacenters share. So a node can decrypt an object even if the object's key id is not yet in the node's own list.
 //!
 //! Invariants: the number of versions only grows; a key is never removed, only disabled; the built-in key (`aws/s3`)
 //! always exists; if a list can't be read, the previous one stays in force.
@@ -29,7 +29,7 @@ use crate::init::write_atomically;
 const LIST_VERSION: u32 = 1;
 /// The maximum delay before a node notices that the file has changed.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// A node stops creating keys automatically when the list has this many.
+/// A node of a development cluster creates a missing key on first use, but only until the list has this many keys.
 const KEYS_MADE_MAX: usize = 10_000;
 
 /// The keys of one file.

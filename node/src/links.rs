@@ -1,5 +1,5 @@
-//! Channels to the other nodes of the local datacenter, for raft. Channels to other datacenters belong to the
-//! replication driver.
+//! Channels to the other nodes of the local datacenter, for raft. Channels to other datacenters are managed by the
+//! crate `meridian-replication`.
 
 use std::collections::BTreeMap;
 

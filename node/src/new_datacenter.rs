@@ -4,8 +4,8 @@
 //! The directories are written into the cluster directory, which contains the CA's key. Settings and secrets are copied
 //! from another node of the cluster. The node lists of the other datacenters come from the running cluster.
 //!
-//! Invariants: the only existing file that changes is `ready.json`, which gets an entry for the new datacenter. Every
-//! file is accessible only to its owner.
+//! Invariants: the only existing file that changes is `ready.json`, the list of addresses and keys for clients. It gets
+//! an entry for the new datacenter. Every file is accessible only to its owner.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

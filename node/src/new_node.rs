@@ -4,8 +4,8 @@
 //! contains the CA's key. Settings and secrets are copied from another node of the cluster. The list of the
 //! datacenter's nodes comes from the running cluster.
 //!
-//! Invariants: nothing that exists is overwritten, except `ready.json`, to which the new node is added; every file is
-//! accessible only to its owner.
+//! Invariants: nothing that exists is overwritten, except `ready.json` (the list of the cluster's endpoints), to which
+//! the new node is added; every file is accessible only to its owner.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -211,7 +211,8 @@ impl ClusterDirectory {
             secrets: "secrets.toml".into(),
             feature_level_max: None,
             joins: true,
-            // The new node gets its catalog from the existing nodes, not from other datacenters.
+            // The new node gets the catalog (buckets and users) from the existing nodes of its datacenter, not from
+            // other datacenters.
             datacenter_joins: false,
         };
         let members = added.nodes.iter().map(member).collect::<Result<Vec<_>>>()?;

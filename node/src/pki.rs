@@ -1,8 +1,9 @@
 //! The cluster's own certificates: a CA created by `meridian init`, and one certificate for each node.
 //!
 //! A node's certificate has the name `NODE.DC.meridian`. A connecting peer checks that this is the name of the node
-//! that it wants to reach. The peer does not check the address. So the address may belong to a proxy. The CA's key
-//! stays in the cluster directory, to issue certificates for nodes that are added later.
+//! that it wants to reach. The peer does not check the network address, so it can connect through a proxy. The CA's key
+//! stays in the directory that `meridian init` wrote, where it is used to issue certificates for nodes that are added
+//! later.
 
 use anyhow::{Context, Result};
 use jiff::ToSpan;

@@ -1,8 +1,8 @@
 //! Protects a node's data from other users of its machine. This is necessary because objects are stored unencrypted,
 //! unless encryption is enabled for them.
 //!
-//! The umask of the process makes every new file private to its owner, including the files that RocksDB creates. The
-//! permissions of older data directories are tightened when a node starts.
+//! The umask of the process makes every new file private to its owner, including the files that RocksDB creates. When a
+//! node starts, it also removes the permissions of other users from the files that already exist in its data directory.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;

@@ -1,8 +1,9 @@
 //! Restarts the program within the same process, after a full disk has stopped a part of a node.
 //!
-//! RocksDB, raft and the hybrid clock can't continue after a write has failed because the disk was full. Reopening them
-//! would require dropping everything that refers to them. `exec` is simpler: it ends every thread and closes every file
-//! at once. The process id, arguments and environment stay the same, so a supervisor notices nothing (ADR 0160).
+//! RocksDB, raft and the node's clock (which saves its state in a file) can't continue after a write has failed because
+//! the disk was full. Reopening them would require dropping everything that refers to them. `exec` is simpler: it ends
+//! every thread and closes every file at once. The process id, arguments and environment stay the same, so a supervisor
+//! notices nothing (ADR 0160).
 //!
 //! Invariants: only a full disk causes a restart, because after any other disk error the disk must be checked first
 //! (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at least
@@ -40,7 +41,7 @@ pub struct Restart {
 }
 
 impl Restart {
-    /// The state of a process that has just started, for nodes with these data directories.
+    /// Call when the process starts. `directories` are the data directories of its nodes.
     pub fn new(directories: Vec<PathBuf>) -> Self {
         let disk = |data: PathBuf| {
             let metadata = data.join(METADATA);
@@ -49,7 +50,7 @@ impl Restart {
         Self { began: Instant::now(), disks: directories.into_iter().map(disk).collect() }
     }
 
-    /// Whether there is room for a start on every disk. Ballast is deleted to make room.
+    /// Whether there is room for a start on every disk. Deletes the ballast file of a disk that is almost full.
     fn has_room(&self) -> bool {
         self.disks.iter().all(|(data, room)| {
             // Check each directory, because metadata and volumes may be on different disks.
@@ -84,7 +85,7 @@ impl Restart {
 }
 
 /// Stops the nodes and starts the program again. Returns only if that fails, or if the process has received a signal to
-/// stop. After such a signal there is no restart, because `exec` would lose the signal.
+/// stop. `exec` would lose such a signal, so the restart is then cancelled.
 ///
 /// # Errors
 /// When the program can't be started.

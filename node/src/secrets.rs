@@ -4,10 +4,10 @@
 //! first sent to every node over mutual TLS, and is used only when all nodes have it. The module `versions` decides
 //! which version is in use. `keeper` stores the versions and passes them to the components of the node. `exchange`
 //! transfers them between nodes. `rotation` performs the steps of `meridian secrets rotate`. `sealed_search` finds data
-//! that is still sealed under an old cluster key.
+//! that is still sealed (encrypted) under an old version of the cluster key, which is one of these secrets.
 //!
-//! Invariants: a node stores a version before it confirms receipt; secrets are sent only over mutual TLS, or sealed
-//! (encrypted); the private key of a certificate never leaves its node.
+//! Invariants: a node stores a version before it confirms receipt; secrets are sent only over mutual TLS or in sealed
+//! form; the private key of a certificate never leaves its node.
 
 mod certificates;
 mod exchange;

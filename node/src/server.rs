@@ -1,9 +1,9 @@
 //! A running node. Its subsystems start in four phases: storage, consensus, replication and client ports. They stop in
 //! the reverse order.
 //!
-//! Invariants: the node serves nothing until it has incremented its boot counter and registered the new value. The
-//! registration detects a disk that was restored from an old copy (rollback-detected). Ports are bound before anything
-//! is started.
+//! Invariants: the node serves nothing until it has incremented its boot counter (the number of its starts) and
+//! registered the new value with its datacenter. The registration detects a disk that was restored from an old copy
+//! (rollback-detected). Ports are bound before anything is started.
 
 mod clients;
 mod consensus;
@@ -98,14 +98,14 @@ impl RunningNode {
         Ok(Self { view, replication, consensus, storage, tasks, _identity: identity })
     }
 
-    /// Returns once the node serves: leaders are known and volumes are writable.
+    /// Returns once the node is ready for requests: leaders are known and volumes are writable.
     pub async fn wait_ready(&self) {
         while !self.view.readiness().ready {
             tokio::time::sleep(READY_POLL).await;
         }
     }
 
-    /// Why the node does not serve; None when it does.
+    /// Why the node is not ready for requests; `None` if it is ready.
     pub fn not_ready(&self) -> Option<String> {
         let Readiness { ready, missing } = self.view.readiness();
         (!ready).then(|| format!("{} is not ready: {}", self.view.config.member.name, missing.join("; ")))

@@ -1,5 +1,5 @@
-//! The HTTP client of the command line. It uses plain HTTP, or TLS with the CA certificate from the ready file or
-//! `--ca-file`.
+//! The HTTP client of the command line. It uses plain HTTP, or TLS with the CA certificate from `--ca-file` or from the
+//! ready file. The ready file, `ready.json`, lists the addresses and keys of a cluster.
 //!
 //! Invariant: only the given CAs are trusted, not the system's trust store.
 

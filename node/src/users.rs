@@ -1,5 +1,5 @@
 //! The users of the cluster. The administrator is created by `meridian init`, and the administrator's keys are stored
-//! in each node's secrets. All other users are stored in the catalog.
+//! in each node's secrets. All other users are stored in the catalog, the replicated partition for buckets and users.
 //!
 //! Invariants: the administrator's keys work before there is a catalog, and no other user can have an access key of the
 //! administrator.

@@ -1,5 +1,6 @@
 //! A pulled batch of log entries, and the check that a batch must pass before the cursor advances (rollback-detected,
-//! entry-never-skipped).
+//! entry-never-skipped). The cursor is the position up to which this datacenter has applied the log of another
+//! datacenter.
 //!
 //! The same check runs twice. It first runs before a batch is proposed to raft. If the batch is invalid at that point,
 //! the replication stream is stopped (*held*). The check runs again in the partition's `apply`, which ignores a late or
@@ -27,11 +28,12 @@ pub struct Batch {
     pub source: DatacenterId,
     /// The cursor that the first entry follows.
     pub after: LogPosition,
-    /// Encoded `LogEntry` records, in log order. Empty when only the closed timestamp has advanced.
+    /// Encoded `LogEntry` records, in log order. Empty when only `closed` has advanced.
     pub entries: Vec<Bytes>,
     /// Every entry stamped at or below this timestamp is in `entries` or earlier in the log. If the batch reaches the
-    /// head of the log, this is the log's closed timestamp. Otherwise it is the timestamp of the batch's last entry
-    /// (see `Batch::new`).
+    /// head of the log, this is the log's *closed timestamp*: the origin has promised that no future entry gets a stamp
+    /// at or below it. If the batch ends before the head, this is the timestamp of the batch's last entry (see
+    /// `Batch::new`).
     pub closed: Timestamp,
 }
 

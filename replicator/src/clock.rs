@@ -1,5 +1,5 @@
-//! The guard over the hybrid logical clock: the only source of stamps in a node (stamps-only-rise,
-//! stamps-below-durable-bound).
+//! The clock guard wraps the hybrid logical clock. It is the only source of stamps (the timestamps of changes) in a
+//! node (stamps-only-rise, stamps-below-durable-bound).
 //!
 //! The hlc-gen crate, in its manual mode, is the underlying counter. The guard adds four things. First, it keeps an
 //! upper bound that is persisted in advance, so that stamps never decrease across a restart. Second, it advances the
@@ -35,9 +35,9 @@ const LOGICAL_MAX: u32 = (1 << Timestamp::LOGICAL_BITS) - 1;
 /// not show which of the two clocks is wrong (ADR 0007).
 pub const PEERS_TO_JUDGE_MIN: usize = 2;
 
-/// How fast the remembered offset between wall and monotonic clock follows small corrections, in milliseconds per
-/// second of monotonic time. The small steps of an NTP client are absorbed within minutes. A step larger than
-/// `skew_ms_max` counts as a jump and is not absorbed.
+/// The guard remembers the offset between the wall clock and the monotonic clock. This is the rate at which that offset
+/// follows small corrections of the wall clock, in milliseconds per second of monotonic time. The small steps of an NTP
+/// client are absorbed within minutes. A step larger than `skew_ms_max` counts as a jump and is not absorbed.
 const BASELINE_SLIDE_MS_PER_S: i64 = 1;
 
 /// The limits of the clock guard.
@@ -98,7 +98,7 @@ pub struct ClockGuard<P: Plant = Sound> {
     /// The greatest observed timestamp beyond the generator's range; zero in any healthy cluster.
     beyond_range: Timestamp,
     bound: Timestamp,
-    /// The bound of an earlier boot, until the wall clock has passed it.
+    /// The bound that an earlier boot persisted. It is cleared when the wall clock has passed it.
     restart_until: Option<Timestamp>,
     baseline: Option<Baseline>,
     jumped_by_ms: Option<i64>,
@@ -109,7 +109,7 @@ pub struct ClockGuard<P: Plant = Sound> {
 #[derive(Debug, Clone, Copy)]
 struct Baseline {
     offset_ms: i64,
-    /// Monotonic time up to which the offset has followed small corrections.
+    /// The monotonic time at which `offset_ms` was last adjusted for small corrections of the wall clock.
     slid_at_ms: u64,
 }
 
@@ -172,8 +172,8 @@ impl<P: Plant> ClockGuard<P> {
     }
 
     /// Merges a stamp of another datacenter, unless it is further ahead of `wall` than allowed. One wrong clock must
-    /// not advance all other clocks. So if the stamp is too far ahead, the stream of changes from that datacenter is
-    /// held: it stops at the entry with this stamp (stamps-below-durable-bound).
+    /// not advance all other clocks. So if the stamp is too far ahead, the stream of changes from that datacenter stops
+    /// at the entry with this stamp (stamps-below-durable-bound).
     ///
     /// # Errors
     /// `Skewed`: nothing was merged.
@@ -223,7 +223,7 @@ impl<P: Plant> ClockGuard<P> {
 
     /// Compares the wall clock with the monotonic clock. `monotonic_ms` must include suspended time (CLOCK_BOOTTIME on
     /// Linux). Call it before each `bound_wanted`, with the same `wall`. If the wall clock jumps between two calls, no
-    /// stamp uses the wrong time, because the bound was computed from the wall clock before the jump.
+    /// stamp uses the wrong time, because stamps can't exceed the bound, which was computed before the jump.
     ///
     /// # Errors
     /// `WallClockJumped`: `next` refuses to stamp until the wall clock returns to the expected time, most peers agree
@@ -274,7 +274,7 @@ impl<P: Plant> ClockGuard<P> {
             self.accept_wall();
         }
         if agrees || can_judge {
-            // Clear the error only here. While too few peers respond, the last verdict stays in force.
+            // Clear the error only here. While too few peers respond, the result of the last check stays in force.
             self.peers_disagree = None;
         }
         self.peers_disagree.map_or(Ok(()), Err)

@@ -1,7 +1,8 @@
 //! How two datacenters compare the rows of a partition while both datacenters accept writes. They compare fingerprints
-//! (sums of row hashes) of key ranges. The comparison covers only the writes that both datacenters have applied. These
-//! writes define the comparison point, which is derived from the position of each datacenter (`ReplicaPosition`).
-//! Ranges that differ are divided until the differing rows are found.
+//! (sums of row hashes) of key ranges. The comparison covers only the writes that both datacenters have applied. This
+//! set of writes is called the comparison point. It is derived from the position of each datacenter
+//! (`ReplicaPosition`), which says how far that datacenter has applied each log. Ranges that differ are divided until
+//! the differing rows are found.
 //!
 //! This module does not interpret rows: keys and contents are bytes. The index defines the content of a row, and
 //! decides whether a difference is real (`meridian_index::Comparison`).
@@ -22,16 +23,16 @@ const DIVISIONS: usize = 16;
 /// What one datacenter had applied in a partition when its rows were read.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReplicaPosition {
-    /// For each origin datacenter, the timestamp up to which all of its writes are applied. The map includes the local
-    /// datacenter.
+    /// For each origin (a datacenter that made writes), the timestamp up to which all of its writes are applied. The
+    /// map includes the local datacenter.
     pub applied: BTreeMap<DatacenterId, Timestamp>,
-    /// The settled time. Tombstones stamped at or below this time may be removed, because every datacenter has applied
-    /// them.
+    /// The settled time. Tombstones with a timestamp at or below this time may be removed, because every datacenter has
+    /// applied them.
     pub settled: Timestamp,
 }
 
 impl ReplicaPosition {
-    /// Whether the write with this stamp is applied.
+    /// Whether the write with this stamp (timestamp and origin) is applied.
     pub fn has(&self, stamp: Stamp) -> bool {
         self.applied.get(&stamp.datacenter).is_some_and(|through| stamp.timestamp <= *through)
     }
@@ -81,7 +82,7 @@ impl ComparisonPoint {
         stamp.timestamp > self.settled
     }
 
-    /// If only one of the two datacenters has applied a write, the write is stamped above the returned time. Returns
+    /// Returns a time that is earlier than every write that only one of the two datacenters has applied. Returns
     /// `Timestamp::MAX` if both datacenters have applied the same writes.
     pub fn since(&self) -> Timestamp {
         self.since
@@ -163,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_forgotten_datacenter_does_not_hide_differences() {
-        // Datacenter 3 was forgotten at 7, and the settled time has passed that.
+        // Datacenter 3 was forgotten at time 7, and the settled time (50) is later than that.
         let there = position(&[(1, 90), (2, 60), (3, 7)], 50);
         assert!(position(&[(1, 50), (2, 60), (3, 7)], 5).has_settled_of(&there));
         assert!(!position(&[(1, 49), (2, 60), (3, 7)], 5).has_settled_of(&there));

@@ -1,9 +1,10 @@
-//! Conflict resolution: if two mutations change the same row, the greater stamp wins in every datacenter. This module
-//! also decides whether the two mutations were concurrent.
+//! Conflict resolution: if two mutations change the same row, the one with the greater stamp (a timestamp and a
+//! datacenter id) wins in every datacenter. This module also decides whether the two mutations were concurrent.
 //!
 //! This module does not merge rows. The index merges them, using the results of these functions. Invariants:
 //! `precedence` is a total order on stamps, so every datacenter picks the same winner; whether two mutations were
-//! concurrent is decided from replication cursors, never from stamps (concurrency-without-clocks).
+//! concurrent is decided from replication cursors (how far a datacenter has applied the logs of the others), never from
+//! stamps (concurrency-without-clocks).
 
 use std::cmp::Ordering;
 

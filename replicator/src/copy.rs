@@ -3,6 +3,7 @@
 //! The shell (the code that does the I/O) performs one effect at a time and returns one event for each effect. In this
 //! module, a member is another datacenter of the cluster, and a part is a batch of rows. The current `CopyStage` is
 //! committed in the partition and determines the next step. So a new leader or a restarted node can continue the copy.
+//! A cursor is the position up to which this datacenter has applied the replication log of another datacenter.
 //!
 //! ```text
 //!   Rows ──────────────────▶ Merged ─────────▶ Logs ───────────────▶ Done
@@ -52,8 +53,8 @@ pub enum CopyStage {
 /// What a copy needs in addition to the rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopyNeeds {
-    /// Step 1 is needed, because this datacenter is new to the other members or has lost its state. Without that step,
-    /// the members would not keep the tombstones that this datacenter needs.
+    /// Whether step 1 is needed. It is needed if this datacenter is new to the other members or has lost its state.
+    /// Without that step, the members would not keep the tombstones that this datacenter needs.
     pub to_be_counted: bool,
     /// This datacenter's own log was lost.
     pub own_log: bool,
@@ -80,8 +81,9 @@ pub enum CopyEvent {
     },
     /// This datacenter has recovered its own log from the member, as far as the member has that log.
     TookBack,
-    /// The member has applied entries of this datacenter's log that are not recovered yet, but it has already trimmed
-    /// the next entries. The changes in those entries can only be recovered from the member's rows.
+    /// This datacenter still needs entries of its own log that the member has applied, but the member has already
+    /// trimmed the first of these entries. The changes in the trimmed entries can only be recovered from the member's
+    /// rows.
     TookTooLate,
     /// The effect in progress failed, but may have been performed anyway.
     Failed {
@@ -125,7 +127,7 @@ pub struct PartitionCopy<P: Plant = Sound> {
     /// The member that has trimmed entries of this datacenter's lost log. The rows must be copied from that member.
     source: Option<DatacenterId>,
     starts_again: bool,
-    /// The view that is being read, and the member that holds it.
+    /// The snapshot that is being read, and the member that holds it.
     view: Option<(DatacenterId, u64)>,
     /// Failures since the last progress.
     failures: u32,
@@ -141,7 +143,7 @@ impl PartitionCopy {
 }
 
 impl<P: Plant> PartitionCopy<P> {
-    /// `new` with planted bugs for the simulation to find.
+    /// Like `new`, but `plant` can enable deliberate bugs, to test that the simulation finds them.
     pub fn planted(plant: P, needs: CopyNeeds, members: Vec<DatacenterId>) -> Self {
         Self {
             plant,
@@ -221,8 +223,8 @@ impl<P: Plant> PartitionCopy<P> {
         if self.in_progress.take().is_none() {
             return;
         }
-        // Drop the view. The retry opens a new view, perhaps at another member, and continues after the last committed
-        // key.
+        // Drop the snapshot. The retry opens a new snapshot, perhaps at another member, and continues after the last
+        // committed key.
         self.view = None;
         self.problem = Some(reason);
         let after_ms = (BACKOFF_MS_MIN << self.failures.min(8)).min(BACKOFF_MS_MAX);

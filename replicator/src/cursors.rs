@@ -1,7 +1,7 @@
 //! A cursor records how far a partition has durably applied the log of another datacenter. The datacenter that wrote a
-//! log is its origin. Each mutation carries a vector of cursors. The vector shows exactly which other mutations the
-//! origin had applied when it made this mutation. So concurrency never has to be inferred from stamps
-//! (concurrency-without-clocks).
+//! log is its origin. Each mutation (change) in a log carries a vector of the origin's cursors. The vector shows
+//! exactly which other mutations the origin had applied when it made this mutation. So concurrency never has to be
+//! inferred from timestamps (concurrency-without-clocks).
 //!
 //! This module does not check whether a cursor may advance: `check_batch` does that. Invariants: a vector is sorted by
 //! datacenter, and has no duplicates and no zero cursors, even after decoding. So equal vectors have equal bytes.
@@ -12,8 +12,9 @@ use std::fmt;
 use meridian_types::{DatacenterId, Incarnation, LogPosition, Sequence, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// A position in an origin's log, ordered by (incarnation, sequence). Unlike `LogPosition`, it contains no hash. The
-/// default means that nothing is applied.
+/// A position in an origin's log, ordered by (incarnation, sequence). The incarnation increases when the origin's disks
+/// were lost or restored from an older copy. Unlike `LogPosition`, it contains no hash. The default means that nothing
+/// is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct OriginCursor {
     pub incarnation: Incarnation,
@@ -37,9 +38,9 @@ impl From<LogPosition> for OriginCursor {
     }
 }
 
-/// How far one partition has applied one origin's log. `applied_through` is the partition's contribution to the
-/// metadata watermark (W_meta). The partition has applied every mutation of the origin with a stamp at or below
-/// `applied_through`.
+/// How far one partition has applied one origin's log. The partition has applied every mutation of the origin with a
+/// timestamp at or below `applied_through`. The minimum of this value over all partitions is the metadata watermark
+/// (W_meta).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     pub position: LogPosition,

@@ -1,8 +1,10 @@
 //! The delivery of one partition's events to one webhook, as a state machine (events-wait-for-accept).
 //!
-//! The caller (the shell) performs one `DeliveryEffect` at a time, and returns its result as a `DeliveryEvent`. The
-//! leader of the partition runs the delivery. A new leader begins at the committed progress, so it resends any events
-//! that the old leader delivered after its last commit.
+//! The events are read from the partition's replication log. The caller (the shell) performs one `DeliveryEffect` at a
+//! time, and returns its result as a `DeliveryEvent`, which is an input of the state machine and not an event for the
+//! webhook. The leader of the partition runs the delivery, and periodically commits its position in the log (the
+//! cursor). A new leader begins at the committed position, so it resends any events that the old leader delivered after
+//! its last commit.
 //!
 //! ```text
 //!            ┌──────────── accepted, or nothing to send ───────────┐
@@ -77,7 +79,7 @@ impl DeliveryProgress {
 /// An input. Each one except `Tick` is the result of the effect in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeliveryEvent {
-    /// The delivery begins, the time of a `Wait` has come, or the log has new entries.
+    /// The delivery begins, a `Wait` has reached its `until_ms`, or the log has new entries.
     Tick,
     /// The log was read from `after` (exclusive) up to `through`, and this range has the given number of events for the
     /// webhook. Normally `after` is the requested position and `missed` is zero. But entries after the requested
@@ -161,7 +163,7 @@ impl EventDelivery {
 }
 
 impl<P: Plant> EventDelivery<P> {
-    /// `new` with planted bugs for the simulation to find.
+    /// Like `new`, but `plant` can enable deliberate bugs, which the simulation must detect.
     pub fn planted(plant: P, committed: DeliveryProgress) -> Self {
         Self {
             plant,
@@ -188,7 +190,7 @@ impl<P: Plant> EventDelivery<P> {
         self.problem.as_deref()
     }
 
-    /// Processes an event at a monotonic time, and returns what to do next.
+    /// Processes an input at the monotonic time `now_ms`, and returns what to do next.
     pub fn step(&mut self, now_ms: u64, event: DeliveryEvent) -> DeliveryEffect {
         match event {
             DeliveryEvent::Tick => self.is_at_end = false,

@@ -1,10 +1,10 @@
 //! Computes what would be lost if a datacenter were destroyed: all data whose only complete copy is in that datacenter.
 //!
 //! The figures are computed only from reports. A datacenter reports the writes that it has acknowledged. Each
-//! destination reports the writes that it has received completely, with both the row and the bytes
-//! (status-from-destination). A datacenter that has lost its disks counts as having only the data that it reports as
-//! restored. Until the rest is restored, the only copy of a write may be in another datacenter
-//! (`lost-disks-hold-nothing`).
+//! destination reports the writes that it has received completely, with both the metadata row and the bytes
+//! (status-from-destination). A datacenter that has lost its disks restores its data from the others, and counts as
+//! having only the data that it reports as restored. Until the rest is restored, the only copy of a write may be in
+//! another datacenter (`lost-disks-hold-nothing`).
 //!
 //! Invariants: all figures are upper bounds, but they cover only the writes that at least one report mentions; a
 //! datacenter without a report counts as having nothing. A datacenter may have acknowledged more writes between its
@@ -75,7 +75,7 @@ pub fn exposed(id: DatacenterId, own: &HoldingReport, others: &BTreeMap<Datacent
     exposed_planted(Sound, id, own, others)
 }
 
-/// `exposed` with planted bugs for the simulation to find.
+/// The same as `exposed`, but `plant` can switch on deliberate bugs, to test that the simulation finds them.
 pub fn exposed_planted<P: Plant>(
     plant: P,
     id: DatacenterId,
@@ -96,8 +96,8 @@ pub fn exposed_planted<P: Plant>(
         if is_uniform { sequences.max() } else { sequences.min() }.unwrap_or(0)
     };
     let mut heads = own.heads.clone();
-    // A destination may have applied writes that are newer than the origin's last report. It may not have the bytes of
-    // these writes yet. Raise the heads so that these writes are counted too.
+    // A destination may have applied writes that are newer than the report in `own`. The destination may not have the
+    // bytes of these writes yet. Raise `heads` so that these writes are counted too.
     let applied = copies.iter().flat_map(|(_, copies)| &copies.applied);
     for (partition, applied) in applied.filter(|_| own.rebuild.is_none() && !plant.has(Planted::RowsAfterReportIgnored))
     {
@@ -129,8 +129,8 @@ pub fn exposed_planted<P: Plant>(
     exposed
 }
 
-/// A copy of the data of a lost datacenter, which means a datacenter whose disks were lost. The datacenter in `here`
-/// holds this copy.
+/// The copy that the datacenter `here` holds of the data of a lost datacenter. A datacenter is called lost if its disks
+/// were lost.
 struct Returning<'a> {
     here: (DatacenterId, &'a HeldCopies),
     report: &'a HoldingReport,
@@ -173,7 +173,7 @@ impl Returning<'_> {
         only_here.fold(0, u64::saturating_add)
     }
 
-    /// Returns a sequence number. Up to this number, every write that is complete here also has a complete copy
+    /// Returns the sequence number up to which every write that is complete here also has a complete copy
     /// elsewhere. If the lost datacenter has restored the bytes of the write, that copy is in the lost datacenter.
     /// Otherwise the copy must be in a third datacenter that mirrors these bytes. A third datacenter may receive bytes
     /// before their rows, so its copy counts only up to the last log entry that it has applied.

@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use meridian_types::Timestamp;
 use meridian_types::limits::READ_AFTER_REPLACEMENT_MS_MAX;
 
-/// A safety margin that is added to the maximum duration of a read. The clocks of other nodes may run a little slower,
-/// and a read rechecks its row only between the pieces of data that it sends.
+/// A safety margin that is added to the maximum duration of a read. The clocks of other nodes may run a little slower.
+/// Also, a read can notice that its row was replaced only after it has finished sending a piece of data.
 const MARGIN_MS: u64 = 5_000;
 /// At most one value is recorded per interval of this length, which bounds the memory.
 const RESOLUTION_MS: u64 = 1_000;

@@ -1,5 +1,6 @@
 //! Replication between datacenters as pure logic: the log and its positions, cursors, pulled batches, conflict
-//! resolution, the metadata stream as a state machine, the watermarks, and the guard over the hybrid logical clock.
+//! resolution, the metadata stream as a state machine, the watermarks (the times up to which replication is complete),
+//! and the checks on the hybrid logical clock, which issues the stamps of writes.
 //!
 //! This crate does no I/O and uses no clock, no randomness and no runtime: the calling code (the *shell*) passes in the
 //! current time and the events, and performs the effects that are returned. Mutations are opaque bytes here; the index

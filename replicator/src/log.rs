@@ -1,9 +1,10 @@
 //! The entries of the replication log and their durable form (docs/formats/log-entry.md).
 //!
-//! An entry is a record of kind `LogEntry`. It contains a stamp, a log position, cursors, the mutation as the index
-//! encoded it, and the trace context if the write was sampled. The datacenter that wrote the entry is its origin. The
-//! cursors show how far the origin had applied the other datacenters' logs of the same partition. Every datacenter
-//! stores and forwards the encoded entry unchanged, because each log position contains a chained hash of these bytes
+//! An entry is a record of kind `LogEntry`. It describes one mutation (change) of the object index. The datacenter that
+//! wrote the entry is its origin. The entry contains a stamp (a timestamp and the origin's id), a log position, the
+//! encoded mutation, and the trace context if the write was sampled for tracing. It also contains cursors, which show
+//! how far the origin had applied the other datacenters' logs of the same partition. Every datacenter stores and
+//! forwards the encoded entry unchanged, because each log position contains a chained hash of these bytes
 //! (rollback-detected). This module does not interpret mutations.
 //!
 //! Invariants: encoding is a function of the entry alone; bytes that fail the checksum or have trailing data are
@@ -20,7 +21,8 @@ use crate::{CursorVector, OriginCursor};
 
 /// The version of the durable form without a trace context.
 const LOG_ENTRY_VERSION: u8 = 1;
-/// The version of the durable form with a trace context at the end. It is written at feature level 2 and later.
+/// The version of the durable form with a trace context at the end. It is written only when all nodes understand it
+/// (feature level 2 and later).
 const TRACED_ENTRY_VERSION: u8 = 2;
 
 /// One mutation in the log of its origin.
@@ -28,8 +30,9 @@ const TRACED_ENTRY_VERSION: u8 = 2;
 pub struct LogEntry {
     pub stamp: Stamp,
     pub incarnation: Incarnation,
-    /// The number of the entry in the origin's log of this partition. Numbers start at 1 and have no gaps. A new
-    /// incarnation continues the count.
+    /// The number of the entry in the origin's log of this partition. Numbers start at 1 and have no gaps. The origin
+    /// begins a new `incarnation` after its disks were lost or restored from an older copy; the numbering then
+    /// continues.
     pub sequence: Sequence,
     /// How far the origin had applied the other datacenters' logs of this partition when it applied this entry
     /// (concurrency-without-clocks).
@@ -86,7 +89,8 @@ impl LogEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogHead {
     pub position: LogPosition,
-    /// No later entry will have a stamp at or below this timestamp. It is at least the timestamp of the last entry.
+    /// No later entry will have a stamp at or below this timestamp. The value is at least the timestamp of the last
+    /// entry.
     pub closed: Timestamp,
 }
 

@@ -2,9 +2,9 @@
 //! (`loss-within-budget`).
 //!
 //! The budget is a time span, such as 30 seconds. A write is acknowledged at once if another datacenter already has all
-//! writes that are older than this time span. Otherwise the acknowledgement waits until another datacenter has the
-//! write itself. Below, W_data is the data watermark: the time up to which the other datacenter has all writes,
-//! including their bytes.
+//! writes that are older than this time span. Otherwise the budget is *used up*, and the acknowledgement waits until
+//! another datacenter has the write itself. Below, W_data is the data watermark: the time up to which the other
+//! datacenter has all writes, including their bytes.
 //!
 //! ```text
 //!        W_data of the other datacenter            now
@@ -71,7 +71,7 @@ pub struct LossBudgetError;
 const MAX_LOSS: &str = "max-loss-ms";
 const WHEN_UNREACHABLE: &str = "when-unreachable";
 
-/// The form in which the catalog stores it: `max-loss-ms=30000 when-unreachable=refuse`.
+/// The form in which a budget is stored in the bucket's settings: `max-loss-ms=30000 when-unreachable=refuse`.
 impl fmt::Display for LossBudget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{MAX_LOSS}={} {WHEN_UNREACHABLE}={}", self.max_loss_ms, self.when_unreachable.name())
@@ -124,7 +124,7 @@ impl LossBudget {
         self.acknowledgement_planted(Sound, now, copies, needs_all)
     }
 
-    /// `acknowledgement` with planted bugs for the simulation to find.
+    /// Like `acknowledgement`, but `plant` can switch on deliberate bugs that the simulation must find.
     pub fn acknowledgement_planted(
         &self,
         plant: impl Plant,

@@ -1,11 +1,12 @@
-//! Replication backpressure (`replication_backpressure`): how a source slows its own writers when a reachable
-//! destination does not keep up.
+//! Replication backpressure (`replication_backpressure`): how a datacenter (the source) slows its own writers when
+//! another datacenter (a destination) is reachable but does not keep up. Writes are delayed chunk by chunk. A chunk is
+//! a piece of an object, at most 4 MiB.
 //!
-//! With each request, a destination reports its data watermark (W_data): the time up to which it has all writes,
-//! including their bytes. The destination reports no watermark if it is behind for a reason other than its speed, for
-//! example because a stream is held. From each W_data, the source computes how many of its written bytes the
-//! destination has. The destination's *speed* is the rate at which this number grows. The destination's *lag* is the
-//! age of the oldest chunk that it does not have yet.
+//! With each replication request, a destination reports its data watermark (W_data): the time up to which it has all
+//! writes, including their bytes. The destination reports no watermark if it is behind for a reason other than its
+//! speed, for example because it has stopped at a log entry that it can't apply. From each W_data, the source computes
+//! how many of its written bytes the destination has. The destination's *speed* is the rate at which this number grows.
+//! The destination's *lag* is the age of the oldest chunk that it does not have yet.
 //!
 //! When the lag exceeds `LAG_MS_FREE`, the source queues the chunks of all writers. The chunks leave the queue (*pass*)
 //! in order. Their rate is the destination's speed multiplied by a factor, and does not depend on the number of
@@ -35,10 +36,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use meridian_types::DatacenterId;
 
-/// A lag up to this value is normal: it is the time needed to close timestamps and to report them.
+/// A lag up to this value is normal: it is the time needed to close a timestamp and to report the resulting W_data. The
+/// source *closes* a timestamp by promising that all later writes get greater timestamps. W_data can't advance without
+/// this promise.
 pub const LAG_MS_FREE: u64 = 2_000;
-/// The target backlog, as the time that a destination needs to fetch it. At this backlog, chunks pass at exactly the
-/// destination's speed, and the destination's W_data is `BACKLOG_MS` plus one second old.
+/// The target backlog, expressed as the time that a destination needs to fetch the bytes that it is missing. At this
+/// backlog, chunks pass at exactly the destination's speed, and the destination's W_data is `BACKLOG_MS` plus one
+/// second old.
 const BACKLOG_MS: u64 = 2_000;
 /// The longest that one chunk waits. Clients time out after a minute without a response.
 pub const WAIT_MS_MAX: u64 = 10_000;
@@ -55,7 +59,7 @@ const SPEED_MS: u64 = 4_000;
 /// `SPEED_MS`.
 const STEPS_MIN: usize = 4;
 /// The lower bound for a destination's speed, in bytes per second. A lower measured speed is raised to this value.
-/// Chunks pass at half of this rate or faster.
+/// Chunks therefore never pass more slowly than half of this rate.
 const SPEED_MIN: u64 = 256 << 10;
 /// A fixed cost, in bytes, that is added to the size of each chunk. It accounts for the chunk's log entries and for the
 /// work that every chunk causes.
@@ -114,7 +118,7 @@ struct Destination {
 impl WritePressure {
     /// Records the W_data that a destination has reported. The destination has all writes that are older than
     /// `durable_age_ms`. The value is `None` if the destination is behind for a reason other than its speed, such as a
-    /// held stream or a parked range.
+    /// log entry that it can't apply or bytes that it can't fetch.
     pub fn report(&mut self, now_ms: u64, destination: DatacenterId, durable_age_ms: Option<u64>) {
         self.grant(now_ms);
         self.passed.begin(now_ms);

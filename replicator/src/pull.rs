@@ -1,10 +1,11 @@
-//! Decides how a source responds to a pull of its log. `decide_pull` is the only function that detects a rollback of
-//! the log (rollback-detected).
+//! Decides how a datacenter (the source) responds when another datacenter (the peer) pulls its replication log. The
+//! peer sends its cursor: the position of the last entry that it has applied. `decide_pull` is the only function that
+//! detects that the log was restored from an older copy (rollback-detected).
 //!
-//! This module reads no log: the caller looks up the hash at the peer's cursor. Invariant: a peer is served only if its
-//! cursor is a position in the source's log. If the source's disks were restored from an older copy, the source reuses
-//! sequence numbers for new entries. A peer may still have a cursor that it obtained before the restore. Without the
-//! check, that peer would skip the new entries.
+//! This module reads no log: the caller looks up the hash of the entry at the peer's cursor. Invariant: a peer is
+//! served only if its cursor is a position in the source's log. If the source's disks were restored from an older copy,
+//! the source reuses sequence numbers for new entries. A peer may still have a cursor that it obtained before the
+//! restore. Without the check, that peer would skip the new entries.
 
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Sound};
 
@@ -13,11 +14,12 @@ use crate::LogHead;
 /// The response to a pull.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PullDecision {
-    /// Send entries from this sequence on.
+    /// Send entries, starting with this sequence number.
     Serve {
         from: Sequence,
     },
-    /// No entry follows the cursor; the closed timestamp may still have advanced.
+    /// No entry follows the cursor. The time up to which the log is complete (`LogHead::closed`) may still have
+    /// advanced.
     UpToDate,
     Refuse(PullRefusal),
     /// The log no longer holds what follows the cursor.
@@ -41,8 +43,9 @@ pub enum PullRefusal {
 /// the same hash.
 ///
 /// `oldest_kept` is the first sequence number that is still in the log, or head + 1 if the log is empty.
-/// `hash_at_cursor` is the hash that the log holds at the cursor's (incarnation, sequence), if any. A new incarnation
-/// does not reset the sequence numbers.
+/// `hash_at_cursor` is the hash that the log holds at the cursor's (incarnation, sequence), if any. The incarnation is
+/// a counter that increases when the source's disks were lost or restored. A new incarnation does not reset the
+/// sequence numbers.
 pub fn decide_pull(
     head: &LogHead,
     oldest_kept: Sequence,
@@ -52,7 +55,7 @@ pub fn decide_pull(
     decide_pull_planted(Sound, head, oldest_kept, cursor, hash_at_cursor)
 }
 
-/// `decide_pull` with planted bugs for the simulation to find.
+/// Like `decide_pull`, but `plant` can enable a deliberate bug that the simulation must find.
 pub fn decide_pull_planted(
     plant: impl Plant,
     head: &LogHead,

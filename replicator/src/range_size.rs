@@ -1,6 +1,6 @@
-//! How many bytes of a mirror to request at once: as many as the link carries in well under a second. On a slow link,
-//! small requests let the mirror's durable offset advance steadily. On a fast link, large requests use the full
-//! bandwidth.
+//! Chooses how many bytes of a volume to request at once when its mirror is filled: as many as the link carries in well
+//! under a second. On a slow link, small requests let the mirror's durable offset advance steadily. On a fast link,
+//! large requests use the full bandwidth.
 //!
 //! This module reads no clock; the caller passes how long a range took. Invariant: the size stays within its two
 //! bounds.
@@ -47,7 +47,7 @@ impl RangeSize {
 mod tests {
     use super::*;
 
-    /// The size that is reached on a link of `bytes_per_second`.
+    /// The size at which the requests settle on a link that carries `bytes_per_second`.
     fn settled(bytes_per_second: u64) -> usize {
         let mut size = RangeSize::new(8 << 20);
         for _ in 0..20 {

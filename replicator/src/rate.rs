@@ -6,7 +6,8 @@
 //! requests receive at most `rate * duration` bytes, plus one burst, plus one response. A clock that stops or steps
 //! back adds no tokens.
 
-/// The size of a burst, in milliseconds at the maximum rate. After an idle period, one burst may arrive at once.
+/// A burst is as many bytes as the maximum rate allows in this many milliseconds. After an idle period, one burst may
+/// arrive at once.
 const BURST_MS: u64 = 250;
 /// The lower limit of `range_bytes_max`. A smaller byte range is not worth a request.
 const RANGE_BYTES_MIN: u64 = 64 << 10;

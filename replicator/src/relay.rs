@@ -1,12 +1,13 @@
-//! Relays: a member that can't reach an origin gets the origin's log and bytes from another member
-//! (`any-member-relays`).
+//! Relays. A member is a datacenter of the cluster, and the origin of a write is the member that accepted it. A member
+//! that can't reach an origin gets the origin's log and bytes from another member, the relay (`any-member-relays`).
 //!
 //! `RelayChoice` decides for one origin where to pull from. The shell (the code that does the I/O) performs the calls.
 //! It informs `RelayChoice` which calls succeeded and what the other members have reported. `relayed_head` computes the
-//! head that a relay reports for the origin's log.
+//! head (the end) of the origin's log, as a relay reports it.
 //!
 //! Invariants: an origin that responds is always preferred. A relay reports a log as complete only up to the point that
-//! the relay itself has applied. This keeps the watermarks correct in the datacenters that pull through the relay.
+//! the relay itself has applied. So a datacenter that pulls through the relay never overestimates how far it has
+//! received the origin's writes.
 
 use std::collections::BTreeMap;
 
@@ -39,8 +40,7 @@ pub enum Route {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RelayCandidate {
     pub datacenter: DatacenterId,
-    /// The time up to which this member has applied the origin's log (its W_meta for the origin), according to its last
-    /// report.
+    /// The time up to which this member has applied the origin's log, according to its last report.
     pub applied_through: Timestamp,
     /// The last call to this member succeeded.
     pub responds: bool,
@@ -123,9 +123,10 @@ impl RelayChoice {
 }
 
 /// The head of an origin's log as a relay reports it. The position is the last entry that the relay has applied, and
-/// `closed` is the last closed timestamp of the origin that the relay has applied. `own_closed` is the closed timestamp
-/// of the relay's own log. It says nothing about the origin's log, and it is used only by a bug that tests inject
-/// deliberately (`Planted::RelayClosesLog`).
+/// `closed` is the last closed timestamp of the origin that the relay has applied. A closed timestamp is a promise that
+/// all later entries of the log have greater timestamps. `own_closed` is the closed timestamp of the relay's own log.
+/// That value says nothing about the origin's log, and is used only by a bug that tests inject deliberately
+/// (`Planted::RelayClosesLog`).
 pub fn relayed_head(plant: impl Plant, applied: &Cursor, own_closed: Timestamp) -> LogHead {
     let closed = applied.applied_through;
     let closed = if plant.has(Planted::RelayClosesLog) { closed.max(own_closed) } else { closed };

@@ -1,11 +1,11 @@
-//! Stable times: the times up to which every member has the writes of every other member (reclaim-after-all-members,
-//! silent-member-counts-zero).
+//! Stable times: the times up to which every member (datacenter of the cluster) has the writes of every other member
+//! (reclaim-after-all-members, silent-member-counts-zero).
 //!
-//! `W[s→d] ≥ T` means that everything that `s` stamped at or below T is at `d`. The stable time is the smallest
-//! watermark W over all ordered pairs of members. No datacenter can still receive a new write that is stamped at or
-//! below the stable time. The stable time is computed from the committed watermarks that the members report. An
-//! outdated report understates a member's progress, so the result may be too small but never too large. This module
-//! fetches and stores nothing.
+//! Each write has a timestamp, called its stamp. The watermark `W[s→d]` is a time such that datacenter `d` has every
+//! write of datacenter `s` that is stamped at or below that time. The stable time is the smallest watermark W over all
+//! ordered pairs of members. No datacenter can still receive a new write that is stamped at or below the stable time.
+//! The stable time is computed from the committed watermarks that the members report. An outdated report understates a
+//! member's progress, so the result may be too small but never too large. This module fetches and stores nothing.
 //!
 //! ```text
 //!   time      for the writes stamped up to this time, every member has   what may then be deleted
@@ -14,15 +14,17 @@
 //!   settled   the mutations, and all mutations concurrent with them      tombstones and cursors of rows
 //! ```
 //!
-//! `meta` is also called stable-meta. Neither `data` nor `settled` exceeds stable-meta.
+//! A mutation is a change of metadata. Superseded bytes belong to overwritten or deleted versions. The cursors of a row
+//! record how far its writer had applied the logs of the other datacenters. `meta` is also called stable-meta. Neither
+//! `data` nor `settled` exceeds stable-meta.
 //!
-//! A tombstone is deleted when `settled` has passed it, because `meta` would be too early. A write that is concurrent
-//! with a tombstone may have a greater stamp, and so may still be in transit when all members have the tombstone. When
-//! that write arrives, the tombstone's row is needed to determine that the two were concurrent
-//! (concurrency-without-clocks). Once a member has applied the tombstone, its later writes are not concurrent with the
-//! tombstone. So a member has stamped all of its concurrent writes before it reports having the tombstone. Each report
-//! contains the member's newest stamp. Once stable-meta has passed all of these stamps, no concurrent write is still in
-//! transit (docs/adr/0016).
+//! A tombstone is deleted only when `settled` has passed its stamp. Deleting it when `meta` has passed its stamp would
+//! be too early, for the following reason. A write that is concurrent with a tombstone may have a greater stamp, and so
+//! may still be in transit when all members have the tombstone. When that write arrives, the tombstone's row is needed
+//! to determine that the two were concurrent (concurrency-without-clocks). Once a member has applied the tombstone, its
+//! later writes are not concurrent with the tombstone. So a member has stamped all of its concurrent writes before it
+//! reports having the tombstone. Each report contains the member's newest stamp. Once stable-meta has passed all of
+//! these stamps, no concurrent write is still in transit (docs/adr/0016).
 //!
 //! Invariants: the times only move forward; the watermarks of a member count as zero until the member has reported,
 //! even if it was just added; a member's report is accepted even if its watermarks are lower than in the previous
@@ -84,9 +86,9 @@ pub struct StableView<P: Plant = Sound> {
     members: BTreeSet<DatacenterId>,
     reports: BTreeMap<DatacenterId, MemberReport>,
     times: StableTimes,
-    /// The pending value of `settled`, as (value, threshold). `settled` advances to the value once stable-meta has
-    /// reached the threshold. The threshold is the newest stamp that the members had reported when the value was
-    /// chosen.
+    /// The next value of `settled`, as (value, threshold). The value is an earlier value of stable-meta. The threshold
+    /// is the newest stamp that the members had reported at that time. `settled` advances to the value once stable-meta
+    /// has reached the threshold.
     settling: Option<(Timestamp, Timestamp)>,
 }
 
@@ -130,9 +132,9 @@ impl<P: Plant> StableView<P> {
         }
     }
 
-    /// Records the reports of one round. `members` is the committed member list of this datacenter, read after all
-    /// reports were made. A member that joins later copies a state that is at least as new as these reports. So that
-    /// member does not need any tombstones or bytes that are deleted because of these reports
+    /// Records the reports from one round of requests to all members. `members` is the committed member list of this
+    /// datacenter, read after all reports were made. A member that joins later copies a state that is at least as new
+    /// as these reports. So that member does not need any tombstones or bytes that are deleted because of these reports
     /// (silent-member-counts-zero).
     pub fn round(
         &mut self,

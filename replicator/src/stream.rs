@@ -1,11 +1,12 @@
-//! One metadata stream as a state machine: it pulls the log of one datacenter and applies it to one partition. The
-//! datacenter that wrote the log is the origin. The datacenter from which the stream pulls is the source. The source is
-//! either the origin itself, or another datacenter that relays the origin's log.
+//! The state machine of one metadata stream. A stream pulls the log of one datacenter and applies it to one partition.
+//! The datacenter that wrote the log is the origin. The datacenter from which the stream pulls is the source. The
+//! source is either the origin itself, or another datacenter that relays the origin's log. A cursor is a position in
+//! that log. The committed cursor is the position up to which the partition is known to have applied the log.
 //!
 //! The shell (the code that does the I/O) feeds events to `step` and performs the effects: it pulls, proposes, sets
 //! timers and shows the state. The shell gives every call a deadline, so each `Pull` and each `Propose` ends in exactly
-//! one event. When the source has no new entries, it delays its response, so an idle stream does not pull in a tight
-//! loop. This module reads no clock and applies nothing.
+//! one event. A source that has no new entries delays its response, so an idle stream does not pull in a tight loop.
+//! This module reads no clock and applies nothing.
 //!
 //! The stream pulls new batches while earlier batches are still being proposed. The next pull starts after the last
 //! entry that was *received*, even if that entry is not applied yet. So a replicated write does not wait for the commit
@@ -22,9 +23,9 @@
 //! - At most one pull and a bounded number of proposals are in flight. Each proposal has a number that is never reused.
 //!   By this number, the stream recognizes a late response to a proposal that was made before a failure or an election.
 //!   Such a response may advance the committed cursor, but has no other effect.
-//! - A batch is proposed only if it follows everything proposed before it (`check_batch`). The partition's `apply`
-//!   accepts a batch only if the batch starts at the applied cursor (entry-never-skipped). After any failure the stream
-//!   falls back to the committed cursor.
+//! - A batch is proposed only if it directly follows the batch that was proposed before it (`check_batch`). The
+//!   partition's `apply` accepts a batch only if the batch starts where the applied entries end (entry-never-skipped).
+//!   After any failure the stream falls back to the committed cursor.
 //! - After a failure the stream does not pull ahead. It tries one batch at a time until it makes progress. This also
 //!   applies to a held stream, which has stopped at an entry that can't be applied.
 //! - A failure stays visible, with its reason, until the stream has made progress: a retry alone does not clear it.
@@ -39,8 +40,8 @@ use crate::{Batch, BatchError, Cursor, OriginCursor, check_batch};
 const BACKOFF_MS_MIN: u64 = 100;
 /// The longest wait between retries. A restored link is therefore used again within this time.
 const BACKOFF_MS_MAX: u64 = 2_000;
-/// How often a held stream is retried. The interval is long because such a stream usually needs an operator or a full
-/// sync.
+/// How often a held stream is retried. The interval is long because such a stream usually needs an operator, or a full
+/// copy of the partition from another datacenter.
 const HELD_RETRY_MS: u64 = 5_000;
 
 /// The maximum number of batches that are proposed and not yet applied. With a 100 ms round trip and a 20 ms commit, a
@@ -59,7 +60,8 @@ pub enum Event {
     },
     /// The response to the last `Effect::Pull`; an empty batch when there is nothing new.
     Pulled(Batch),
-    /// The source refused the cursor (rollback-detected).
+    /// The source refused the cursor, for example because the cursor does not match the source's log
+    /// (rollback-detected).
     Refused {
         reason: String,
     },
@@ -80,7 +82,7 @@ pub enum Event {
         number: u64,
         reason: String,
     },
-    /// A stamp of the batch is too far ahead of the local clock, so the batch was not proposed
+    /// A timestamp in the batch is too far ahead of the local clock, so the batch was not proposed
     /// (stamps-below-durable-bound).
     Skewed {
         number: u64,
@@ -99,7 +101,7 @@ pub enum Event {
 /// What the shell has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Request the entries after `cursor` from the source. This cursor may be ahead of the applied cursor.
+    /// Request the entries after `cursor` from the source. This cursor may be ahead of the committed cursor.
     Pull { cursor: Cursor },
     /// Propose the batch to the partition's raft group, after the batches of all earlier `Propose` effects.
     Propose { number: u64, batch: Batch },
@@ -109,7 +111,8 @@ pub enum Effect {
     Report(StreamState),
 }
 
-/// The state of a stream, as status shows it. Times use the same monotonic clock as the `now_ms` argument of `step`.
+/// The state of a stream, as shown in the replication status. Times use the same monotonic clock as the `now_ms`
+/// argument of `step`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StreamState {
     /// This node is not the partition's leader.
@@ -273,7 +276,8 @@ impl Stream {
         &self.shown
     }
 
-    /// The cursor of the pull in flight. `state` may still show an older failure.
+    /// The cursor of the pull in flight, if there is one. A pull can be in flight while `state` still shows an earlier
+    /// failure.
     pub fn pulling(&self) -> Option<&Cursor> {
         match &self.phase {
             Phase::Running(pipeline) if pipeline.pulling => Some(&pipeline.received),
@@ -310,8 +314,8 @@ impl Stream {
                 effects.push(Effect::Propose { number, batch });
                 self.pull_ahead(effects);
             }
-            // The response to an older pull, sent before the stream was stopped or fell back to the committed cursor.
-            // Pull again.
+            // This batch is the response to a pull that was sent before the stream was stopped or fell back to the
+            // committed cursor. Pull again.
             Err(error @ BatchError::NotNext { expected, found, .. }) if found < expected || found <= self.furthest => {
                 self.back_off(now_ms, error.to_string(), effects);
             }
@@ -401,7 +405,8 @@ impl Stream {
     }
 
     /// Falls back to the committed cursor, and waits for `after_ms`. Proposals in flight are no longer tracked, but
-    /// they are not cancelled. This is safe because `apply` accepts a batch only if it starts at the applied cursor.
+    /// they are not cancelled. This is safe because `apply` accepts a batch only if the batch starts where the applied
+    /// entries end.
     fn wait(&mut self, now_ms: u64, after_ms: u64, effects: &mut Vec<Effect>) -> u64 {
         let until_ms = now_ms.saturating_add(after_ms);
         let cursor = *self.cursor().expect("only a started stream waits");

@@ -2,7 +2,7 @@
 //! ends, and how much of each volume is left.
 //!
 //! A log ends at the last entry that any survivor has, and a volume has the length of its longest verified mirror
-//! (`one-adopter`). The end is final when two conditions hold: no survivor accepts data directly from the lost
+//! (`one-adopter`). These ends are final when two conditions hold: no survivor accepts data directly from the lost
 //! datacenter any more, and all survivors have the same entries. The survivors pull missing entries from each other
 //! (`any-member-relays`). This module performs no I/O; the caller fetches the reports.
 //!
@@ -53,7 +53,7 @@ impl Survivors {
         self.differences_planted(Sound)
     }
 
-    /// `differences` with planted bugs for the simulation to find.
+    /// Like `differences`, but `plant` can enable deliberate bugs, which the simulation must detect.
     pub fn differences_planted(&self, plant: impl Plant) -> Vec<Difference> {
         let ends = self.ends();
         let mut found = Vec::new();
@@ -79,7 +79,8 @@ impl Survivors {
         found
     }
 
-    /// The last entry of each log that any survivor has. Partitions from which no entry has arrived are omitted.
+    /// The last entry of each log that any survivor has. A partition is omitted if no survivor has any entry of its
+    /// log.
     pub fn ends(&self) -> BTreeMap<PartitionId, OriginCursor> {
         let mut ends: BTreeMap<PartitionId, OriginCursor> = BTreeMap::new();
         for (partition, position) in self.reported().flat_map(|remains| &remains.applied) {

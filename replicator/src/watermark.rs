@@ -1,17 +1,18 @@
 //! The watermarks of a source datacenter (closed-before-watermark). W_meta is the time up to which the source's
 //! metadata is applied here. W_data is the time up to which the source's bytes are durable here too.
 //!
-//! W_data of a source is the minimum of three values. The first is the source's W_meta. The second is the closed
-//! timestamp of the source's volume registry: the registry lists every volume that holds anything stamped up to that
-//! time. The third is the time up to which all local mirrors of the source's volumes are complete. This module fetches
-//! and stores nothing: the shell passes in the source's reports and the local progress.
+//! W_data of a source is the minimum of three values. The first is the source's W_meta. The second comes from the
+//! source's list of its volumes, the volume registry. It is the registry's closed timestamp: the registry lists every
+//! volume that holds data with a timestamp (stamp) up to that time. The third is the time up to which all local mirrors
+//! of the source's volumes are complete. This module fetches and stores nothing: the caller passes in the source's
+//! reports and the local progress.
 //!
 //! Invariants:
 //! - W_data only moves forward, except in `restart`. Anything unknown, unreported or missing holds W_data back. A byte
 //!   range of a mirror is *parked* if the range could not be fetched. A parked range also holds W_data back.
 //! - A volume counts as complete up to a time T only if two conditions hold. First, a report has stated that all data
-//!   stamped at or below T is stored before the offset `committed`. Second, all bytes before that offset are durable
-//!   here, and none of them is parked.
+//!   stamped at or below T is stored before the offset `VolumeReport::committed`. Second, all bytes before that offset
+//!   are durable here, and none of them is parked.
 //! - A volume that is missing from a later report still counts. Its absence is never taken for a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,8 +61,8 @@ pub enum WatermarkHold {
     Meta,
     /// The source's list of volumes.
     Registry,
-    /// A mirror that is missing bytes or has a parked range, or a volume whose primary does not advance its closed
-    /// timestamp.
+    /// A mirror that is missing bytes or has a parked range, or a volume whose primary replica at the source does not
+    /// advance `VolumeReport::closed`.
     Volume(VolumeId),
 }
 
@@ -86,7 +87,7 @@ impl DataWatermark {
 }
 
 impl<P: Plant> DataWatermark<P> {
-    /// `new` with planted bugs for the simulation to find.
+    /// Like `new`, but `plant` can enable deliberate bugs, which the simulation must then detect.
     pub fn planted(plant: P, committed: Timestamp) -> Self {
         let (zero, volumes, bounds) = (Timestamp::ZERO, BTreeMap::new(), BTreeSet::new());
         Self { plant, value: committed, meta: zero, registry_closed: zero, volumes, bounds }
@@ -124,13 +125,14 @@ impl<P: Plant> DataWatermark<P> {
 
     /// Lowers this node's watermark to the timestamp `committed`. Call this when this node takes over mirrors, because
     /// its watermark has not covered these mirrors so far (closed-before-watermark). The committed watermark of the
-    /// whole datacenter stays valid, because the watermarks of the previous holders covered these mirrors.
+    /// whole datacenter stays valid, because these mirrors were covered by the watermarks of the nodes that held them
+    /// before.
     pub fn restart(&mut self, committed: Timestamp) {
         self.value = self.value.min(committed);
     }
 
-    /// Records that the mirror of a volume is durable below `offset`, except for parked ranges. Calls for an older
-    /// generation are ignored.
+    /// Records that the mirror of a volume is durable below `offset`, except for parked ranges. `generation` identifies
+    /// the volume's file, and increases with each compaction. Calls for an older generation are ignored.
     pub fn have(&mut self, volume: VolumeId, generation: FileGeneration, offset: u64) {
         let value = self.value;
         self.change(volume, |mirror| mirror.have(generation, offset, value));

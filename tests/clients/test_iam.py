@@ -475,7 +475,7 @@ def test_iam_full_access_gives_no_control_over_the_root_user_or_administrators(c
                 getattr(clerk, call)(**name, **fields)
     with refused(409, "EntityAlreadyExists"):
         clerk.create_user(UserName=root)
-    # The users `root`, `helper` and "clerk" can each still list their own access keys.
+    # The root user, the helper and the clerk can each still list their own access keys.
     assert administrator.list_access_keys(UserName=root)["AccessKeyMetadata"][0]["AccessKeyId"] == keys[root][0]
     assert (
         client_of(cluster, "iam", keys[helper]).list_access_keys()["AccessKeyMetadata"][0]["AccessKeyId"]

@@ -59,7 +59,7 @@ def test_a_move_that_fails_or_is_repeated_keeps_its_destination(cluster, s3, buc
     s3.put_object(Bucket=bucket, Key="other", Body=b"other")
     assert move(f"{folder}/old/left", f"{bucket}/other") == 502
     assert dav(cluster, "GET", f"/dav/{bucket}/other") == (200, b"other")
-    # Recreate the state after an interrupted move of a directory: one moved file, and the marker of the rename.
+    # Simulate an interrupted move of a directory: one file has moved, and the record of the unfinished rename exists.
     s3.put_object(Bucket=folder, Key="new/moved", Body=b"moved")
     s3.put_object(Bucket=folder, Key=".meridian/renames/" + hashlib.sha256(b"old\0new").hexdigest())
     assert move(f"{folder}/old/", f"{folder}/new/") == 201

@@ -5,8 +5,8 @@
 //! magic 8 | number u64 LE | size u64 LE | FNV-1a of the key u64 LE | pseudo-random bytes of number and key
 //! ```
 //!
-//! Invariants: two writes with the same number, key and size have the same bytes; any changed byte, length or order is
-//! detected.
+//! Invariants: two writes with the same number, key and size have the same bytes; a changed byte, a changed length and
+//! reordered bytes are all detected.
 
 use bytes::Bytes;
 

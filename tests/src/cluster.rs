@@ -16,7 +16,7 @@ use crate::ports::PortRange;
 use crate::s3::S3;
 use crate::tls::{HttpClient, http_client};
 
-/// The file that `dev` writes into the cluster's directory once everything is ready.
+/// The file that `meridian dev` writes into the cluster's directory once everything is ready.
 const DEV_READY_FILE: &str = "dev-ready.json";
 /// How long a cluster may take to become ready. The timeout is long, because the machine may be busy with other tests.
 const READY_DEADLINE: Duration = Duration::from_secs(90);
@@ -43,8 +43,8 @@ pub struct ClusterOptions {
     /// The binary that creates the cluster and runs its nodes. `None` selects the binary under test. `set_program`
     /// overrides it for one process.
     pub program: Option<PathBuf>,
-    /// Runs one process under a wrapper command such as `strace`. Contains the name of the process and the command.
-    /// Only for `Shape::Nodes`.
+    /// Runs one process under a wrapper command such as `strace`. The pair is the name of the process and the wrapper
+    /// command. Only for `Shape::Nodes`.
     pub wrapper: Option<(String, Vec<String>)>,
     /// The length of a day in lifecycle rules. Only for `Shape::Dev`.
     pub lifecycle_day_seconds: Option<u64>,

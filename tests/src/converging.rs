@@ -49,7 +49,7 @@ pub async fn replicate(cluster: &Cluster, via: &str, origins: &[&str], destinati
     }
 }
 
-/// Waits until the number of served requests has grown by `more`, or until a client has found a fault.
+/// Waits until the number of served requests has grown by `more`, or until a client of `traffic` has failed.
 ///
 /// # Errors
 /// The requests were not served within `NOTICE_DEADLINE`.
@@ -59,7 +59,7 @@ pub async fn served(traffic: &Traffic, journal: &Journal, more: u64) -> Result<(
     wait_until(&format!("{more} responses"), NOTICE_DEADLINE, served).await
 }
 
-/// Polls the status of the datacenter `via` until `expected` returns true, or a client has found a fault.
+/// Polls the status of the datacenter `via` until `expected` returns true, or a client of `traffic` has failed.
 ///
 /// # Errors
 /// `expected` was not true within `NOTICE_DEADLINE`. The error contains the last status.

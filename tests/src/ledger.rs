@@ -3,9 +3,9 @@
 //!
 //! Each key is modelled as a register. A mutation lasts from its request to its response, measured on a logical clock.
 //! A mutation with an unknown outcome may take effect at any moment until `settle` is called. Mutation B is *later*
-//! than mutation A if both were sent to the same datacenter, and B began after A had ended. A read returns a value that
-//! is *too old* if a later mutation was acknowledged and must be visible to that read. Inside a datacenter, forbidding
-//! such reads amounts to linearizability. The order of writes in different datacenters is not checked here.
+//! than mutation A if both were sent to the same datacenter, and B began after A had ended. A read must not return the
+//! value of A if a later mutation B was acknowledged and must be visible to that read. Inside a datacenter, this rule
+//! amounts to linearizability. The order of writes in different datacenters is not checked here.
 //!
 //! The ledger does no I/O and is independent of the protocol.
 //!
@@ -51,7 +51,7 @@ pub struct Reader<'a> {
 
 #[derive(Debug)]
 struct Mutation {
-    /// The number of the write; `None` for a delete.
+    /// The unique number that identifies the write; `None` for a delete.
     value: Option<u64>,
     datacenter: String,
     begun: Moment,
@@ -155,8 +155,8 @@ impl Ledger {
         self.state().keys.keys().cloned().collect()
     }
 
-    /// Whether the newest value of a key may come from another datacenter. Mutations are ignored if they are known to
-    /// have reached the reader's datacenter.
+    /// Whether the newest value of a key may come from another datacenter. Only mutations that may not have reached the
+    /// reader's datacenter yet are considered.
     pub fn may_have_come_from_elsewhere(&self, key: &str, reader: Reader<'_>) -> bool {
         let state = self.state();
         state.keys.get(key).into_iter().flatten().any(|mutation| {
@@ -166,8 +166,8 @@ impl Ledger {
         })
     }
 
-    /// Checks that the history of each key is linearizable (checker C1). Considers only keys that were mutated in
-    /// `datacenter` alone, and only the reads in `datacenter`. Returns the number of keys that were checked.
+    /// Checks that the history of each key is linearizable (check C1 in docs/rules.md). Considers only keys that were
+    /// mutated in `datacenter` alone, and only the reads in `datacenter`. Returns the number of keys that were checked.
     ///
     /// # Errors
     /// The history of a key has no valid order. The error names the first such key.

@@ -23,7 +23,7 @@ pub enum Action {
     Read(Value),
 }
 
-/// One operation of a client, with times on the recorder's clock.
+/// One operation of a client, with its start and end times. All times in a history come from the same clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Operation {
     pub begun: u64,

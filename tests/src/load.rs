@@ -2,8 +2,8 @@
 //! `Ledger`, which decides which values a read may return.
 //!
 //! Invariants: a healthy cluster accepts every request, so a 4xx is a fault of the cluster; after a server has crashed,
-//! a client continues its multipart upload, because S3 guarantees that an upload survives; every value that is read is
-//! checked.
+//! a client continues its multipart upload, because S3 guarantees that an upload survives a crash; every value that is
+//! read is checked.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -50,8 +50,8 @@ fn was_never_sent(error: &anyhow::Error) -> bool {
     error.downcast_ref::<hyper_util::client::legacy::Error>().is_some_and(|error| error.is_connect())
 }
 
-/// Returns the number that identifies the write whose body a GET returned. Returns `Some(None)` if the key does not
-/// exist, and `None` if the response is inconclusive, such as a 503.
+/// Each write has a number, which is encoded in its body. Returns the number in the body of a GET response. Returns
+/// `Some(None)` if the key does not exist, and `None` if the response is inconclusive, such as a 503.
 ///
 /// # Errors
 /// The bytes do not belong to a write of that key, or the status is unexpected.

@@ -57,13 +57,13 @@ fn check() -> Result<(), Lacking> {
     run("unshare", &["--net", "sh", "-c", &tried]).map(drop)
 }
 
-/// The command prefix for starting the node that `Parting` will isolate.
+/// The command prefix that starts a node under the group id `GROUP`, so that `Parting` can isolate it.
 pub fn parting_wrapper() -> Vec<String> {
     ["setpriv", "--regid", GROUP, "--clear-groups"].map(str::to_owned).into()
 }
 
-/// A network partition between one node and the other nodes of its datacenter. That node must run under
-/// `parting_wrapper`.
+/// A network partition between one node and the other nodes of its datacenter. That node must be started with the
+/// prefix from `parting_wrapper`.
 pub struct Parting {
     /// The TCP and UDP ports for traffic between nodes. `own` has the ports of the isolated node, and `others` has the
     /// ports of all other nodes.

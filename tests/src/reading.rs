@@ -25,7 +25,7 @@ const READ_DEADLINE: Duration = Duration::from_secs(20);
 /// Pause between two attempts to read a key.
 const READ_PAUSE: Duration = Duration::from_millis(25);
 
-/// The content of a key.
+/// The content of a key: the number of the write that stored it, and its ETag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     pub number: u64,

@@ -1,8 +1,8 @@
 //! Compares the volume files of a datacenter's replicas byte for byte. Gaps are ignored. A gap is a byte range that
 //! held deleted needles (blobs) and was returned to the file system.
 //!
-//! Invariants: the comparison fails if a volume is neither open nor sealed, if a file is missing, or if a sealed file
-//! is too short; the error names the difference.
+//! Invariants: the comparison fails if a volume is neither open (accepting appends) nor sealed (closed at its final
+//! length), if a file is missing, or if a sealed file is too short; the error names the difference.
 
 use std::ops::Range;
 use std::path::PathBuf;

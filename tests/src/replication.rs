@@ -17,8 +17,9 @@ pub struct ReplicationScreen(Value);
 pub struct Lag {
     /// `ok`, `warn`, `critical`, `down`, `clock`…
     pub state: String,
-    /// The watermarks of metadata and of data, as raw timestamps. The destination has every change that the source made
-    /// up to these times.
+    /// The destination has the metadata of every change that the source made up to the time `meta`, and also the bytes
+    /// of every change up to the time `data`. These times are called watermarks. See `Timestamp::from_raw` for their
+    /// format.
     pub meta: u64,
     pub data: u64,
     pub visible_ms: u64,

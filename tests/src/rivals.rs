@@ -29,7 +29,7 @@ use crate::s3::{HttpResponse, S3, object_path};
 /// Minimum time between two mutations of one key. It is far more than the difference between a stamp and the wall clock
 /// on one machine.
 const MARGIN: Duration = Duration::from_millis(10);
-/// A response that takes longer is a fault.
+/// A response that takes longer than this is a fault.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
 /// How far a stamp may lie outside the interval from request to response. It allows for rounding, because stamps are
 /// compared in whole milliseconds.

@@ -14,7 +14,7 @@ use crate::machine::{Lacking, run};
 
 const SOURCE: &str = include_str!("stepped_clock.c");
 
-/// The clock of the processes that run under `wrapper`.
+/// The clock of the processes that are started with the command prefix from `SteppedClock::wrapper`.
 pub struct SteppedClock {
     directory: TempDir,
     step: File,
@@ -22,7 +22,7 @@ pub struct SteppedClock {
 
 impl SteppedClock {
     /// # Errors
-    /// There is no C compiler.
+    /// Fails if there is no C compiler.
     pub fn new() -> Result<Self, Lacking> {
         let lacking = |error: std::io::Error| Lacking(error.to_string());
         let directory = tempfile::tempdir().map_err(lacking)?;

@@ -5,9 +5,9 @@
 //! The clients of each datacenter are numbered. Each client has its own keys. It also shares some keys with the clients
 //! that have the same number in the other datacenters, so a key has at most one writer per datacenter. Outcomes are
 //! recorded in a `Ledger`, which checks what the clients read. The mutations are also recorded with their real times in
-//! a shared history. The history predicts the final value of each key. This works because all clients share one clock:
-//! a later write gets a greater stamp (timestamp) than an earlier write, even if the two writes go to different
-//! datacenters.
+//! a shared history. The final value of each key can be predicted from this history. This works because the whole test
+//! runs on one machine, with one clock: a later write gets a greater stamp (timestamp) than an earlier write, even if
+//! the two writes go to different datacenters.
 //!
 //! Invariants: a response is a fault if it is not a success or takes longer than `LATENCY_MAX`; a mutation enters the
 //! history before its request is sent.
@@ -37,7 +37,8 @@ const SHARED_KEYS: u64 = 12;
 /// A response that takes longer is a fault. The limit is high, because the disk is shared with other tests.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
 /// If two writes in different datacenters are at least this far apart, the later write has the greater stamp. A small
-/// margin is enough, because a stamp deviates from the wall clock only to order the writes within one millisecond.
+/// margin is enough, because a stamp is the wall-clock time plus a counter that only orders the writes within one
+/// millisecond.
 const CLOCK_MARGIN: Duration = Duration::from_millis(5);
 
 /// The records of all clients.

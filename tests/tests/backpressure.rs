@@ -22,7 +22,8 @@ use tokio::task::JoinSet;
 
 const BUCKET: &str = "pressed";
 const CLIENTS: u64 = 16;
-/// Maximum lag of the data watermark (W_data) during the load, as the status shows it.
+/// Maximum lag of the data watermark (W_data) during the load, as the status shows it. This watermark is the time up to
+/// which a destination has all writes with their bytes.
 const LAG_MAX: Duration = Duration::from_secs(5);
 /// Maximum time after the load until everything is fully replicated.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
@@ -116,7 +117,7 @@ async fn check_burst_after_pause(options: ClusterOptions) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(pause_s)).await;
     let after_pause = upload_burst(&cluster, "after-pause").await?;
     println!("{after_pause:?} after {pause_s} s without writes, {warm:?} without a pause");
-    // With a short pause, the test may share the machine with other tests, so the limit is loose. The loose limit still
+    // A run with a short pause may share the machine with other tests, so the limit is loose. The loose limit still
     // detects a stalled burst, which takes 10 s or more.
     let limit = if pause_s >= 60 { warm.mul_f64(1.5) } else { warm * 3 + Duration::from_secs(4) };
     ensure!(after_pause <= limit, "{after_pause:?} after a pause, {warm:?} without");

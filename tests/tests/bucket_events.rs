@@ -103,7 +103,7 @@ impl Receiver {
                 sizes.push(object["size"].as_u64().context("a size")?);
             }
         }
-        // A client that retries a request may write the same version twice, so drop repeated sizes.
+        // A client that retries a request may write the same content twice, so drop repeated sizes.
         sizes.dedup();
         Ok(sizes)
     }

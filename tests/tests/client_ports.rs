@@ -236,9 +236,9 @@ async fn send_head_with(
     Ok(stream)
 }
 
-/// Starts a PUT whose body is never complete, so that it occupies one of the access key's request slots. Returns after
-/// `100 Continue`, which proves that the slot is taken. Retries after a 503, because an earlier request may still hold
-/// a slot for a moment after its response was sent.
+/// Starts a PUT whose body is never complete, so that it occupies one of the access key's slots for concurrent
+/// requests. Returns after `100 Continue`, which proves that the slot is taken. Retries after a 503, because an earlier
+/// request may still hold a slot for a moment after its response was sent.
 async fn hold(cluster: &Cluster, path: &str) -> Result<TcpStream> {
     let deadline = Instant::now() + DEADLINE;
     loop {

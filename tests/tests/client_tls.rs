@@ -57,7 +57,8 @@ async fn bench_connects_over_tls_to_trusted_servers_only() -> Result<()> {
     let rows = report["rows"].as_array().context("rows")?;
     assert_eq!((rows.len(), report["skipped"].as_array().map_or(0, Vec::len)), (5, 0), "{report:#}");
     assert!(rows.iter().all(|row| row["errors"] == 0 && row["operations"].as_u64() > Some(0)), "{report:#}");
-    // With `--s3-endpoint`, `bench` has no ready file to take the CA from, so it needs `--ca-file`.
+    // Commands normally take the CA from `ready.json` (the ready file). With `--s3-endpoint`, `bench` does not use that
+    // file, so it needs `--ca-file`.
     let (access_key, secret_key) = cluster.keys();
     let endpoint = cluster.s3("dc-a").endpoint().to_owned();
     let bench = |more: &[&str]| {
@@ -206,7 +207,8 @@ async fn new_certificates_are_loaded_without_a_restart_unless_invalid() -> Resul
     write_identity(&directory, &old_certificate, &old_key)?;
     wait_until("the good key being seen", DEADLINE, async || metric(&cluster, taken).await > before).await?;
 
-    // `s3` trusts only the old CA, so after the certificate changes, `s3` works only if its connection stays open.
+    // The client `s3` trusts only the old CA. After the certificate changes, this client therefore works only if its
+    // connection stays open.
     assert!(s3.get("safe", "a").await?.is_some());
     let (new_ca, new_certificate, new_key) = another_identity()?;
     write_identity(&directory, &new_certificate, &new_key)?;

@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, wait_until};
 use serde_json::Value;
 
-/// How long to wait until the replication history has an entry for each link.
+/// How long to wait until the replication history has an entry for each link between datacenters.
 const REPORTED: Duration = Duration::from_secs(60);
 
 async fn start(datacenters: u16) -> Result<(Cluster, Rest)> {

@@ -1,6 +1,6 @@
-//! Cuts and resets the links between datacenters while clients use all datacenters. Every side must continue to serve,
-//! and the status must show the problem. After the links heal, all datacenters must have the same content, with the
-//! last write of each key.
+//! Cuts and resets the links between datacenters while clients use all datacenters. Every datacenter must continue to
+//! serve its clients, and the status must show the problem. After the links heal, all datacenters must have the same
+//! content, with the last write of each key.
 //!
 //! Uses real processes. Traffic between datacenters passes through proxies (`LinkedCluster`). Each test waits for the
 //! effects of its actions, with a timeout.

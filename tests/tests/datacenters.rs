@@ -287,7 +287,7 @@ async fn adding_a_datacenter_requires_all_existing_datacenters_to_respond() -> R
     ensure!(!cluster.directory().join("dc-c").exists(), "the refused command created the directory of dc-c");
     cluster.spawn("dc-b")?;
     cluster.wait_ready().await?;
-    // Now that dc-b is back, the same command continues the operation that failed.
+    // Now that dc-b is back, repeating the command continues the `dc add` that failed.
     let added = json(&cluster, &["dc", "add", "dc-c", "--port-base", &ports])?;
     ensure!(added["id"] == 3, "{added}");
     let again = cluster.cli(&["dc", "add", "dc-b", "--port-base", &ports])?;

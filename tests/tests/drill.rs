@@ -162,8 +162,8 @@ async fn a_drill_reports_exactly_what_would_be_lost_and_what_was_refused() -> Re
         put.is_ok_and(|status| status == StatusCode::SERVICE_UNAVAILABLE)
     };
     wait_until("the cut", DEADLINE, is_cut).await?;
-    // Reset the slow links. Otherwise they would deliver buffered bytes for seconds after the drill has closed the
-    // links.
+    // Reset the connections in the proxies that slow the links. Otherwise the proxies would deliver buffered bytes for
+    // seconds after the drill has closed the links.
     linked.around("dc-a").for_each(|link| link.reset());
     // The drill closes only the links between datacenters, so dc-a still accepts writes from clients.
     let seen = counted.load(Ordering::Relaxed);

@@ -131,7 +131,7 @@ async fn acknowledged_writes_survive_the_kill_of_every_process() -> Result<()> {
 }
 
 /// A node with a failed disk must refuse requests within this time. This is shorter than the timeout of a request to a
-/// raft group, so a node that waits for its raft group fails the test.
+/// raft group. So the test fails if the node waits for that timeout.
 const AT_ONCE: Duration = Duration::from_secs(4);
 /// Maximum number of rounds of mutations. The test stops at the first round that is refused within `AT_ONCE`.
 const ROUNDS_MAX: usize = 8;
@@ -142,8 +142,8 @@ const METADATA_LOGS: &str = ".log";
 
 /// Describes the sync failures that a test injects.
 struct FailedSync {
-    /// Which calls fail, in the notation of strace: `5` means the fifth call of a thread, and `5+` means the fifth and
-    /// all later calls.
+    /// Which sync calls fail, in the notation of strace: `5` means the fifth call of a thread, and `5+` means the fifth
+    /// and all later calls.
     when: &'static str,
     /// A file name extension: `DATA_FILES` or `METADATA_LOGS`. The load runs until a sync of such a file has failed.
     kind: &'static str,
@@ -378,8 +378,8 @@ async fn acknowledged_writes_survive_a_power_cut_of_all_nodes() -> Result<()> {
     agree(&cluster, &ledger).await
 }
 
-/// Tests the checker itself. Syncs report success without writing anything, so the power cut loses acknowledged writes,
-/// and the checker must notice that.
+/// Tests that the checks in this file can detect lost writes. Syncs report success without writing anything, so the
+/// power cut loses acknowledged writes. Reading the writes back must then fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_power_cut_after_false_sync_confirmations_is_detected() -> Result<()> {
     let disk = SyncFault::check().and_then(|()| PowerDisk::create());

@@ -7,8 +7,9 @@ use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, S3, Shape, set_timing};
 
 const BUCKET: &str = "sessions";
-/// The node's clock is first behind and then ahead by this much. Both offsets are within the 15 minutes of clock skew
-/// that signatures tolerate. The clock jumps by 28 minutes, which is longer than the token's lifetime of 15 minutes.
+/// The node's clock is first set back by this much, and later set ahead of the real time by this much. Both offsets are
+/// within the 15 minutes of clock skew that signatures tolerate. The clock jumps by 28 minutes, which is longer than
+/// the token's lifetime of 15 minutes.
 const APART_MS: i64 = 14 * 60_000;
 
 async fn restarted(cluster: &mut Cluster, clock_offset_ms: i64) -> Result<()> {

@@ -50,12 +50,12 @@ async fn expired_blobs_are_gone_and_their_volume_is_dropped_in_every_datacenter(
     ensure!(put(&a, &stays, "stays").await? == StatusCode::CREATED);
 
     // Retry: the nodes need a few seconds to learn that all of them support volumes with a time to live. On a busy
-    // machine, a fid may also expire before it is written.
+    // machine, a fid (blob id) may also expire before it is written.
     let (mut first, mut written) = (String::new(), Instant::now());
     let is_written = async || {
         first = assign(&a, "?ttl=8s").await.unwrap_or_default();
         written = Instant::now();
-        // The PUT has no `ttl` parameter, so the blob gets the TTL with which its fid (blob id) was assigned.
+        // The PUT has no `ttl` parameter, so the blob gets the TTL with which its fid was assigned.
         put(&a, &first, "expires").await.is_ok_and(|status| status == StatusCode::CREATED)
             && has_ttl(&cluster, &first, 8000).unwrap_or(false)
     };

@@ -150,8 +150,8 @@ async fn the_list_of_lost_writes_matches_the_records_of_the_clients() -> Result<
     Ok(())
 }
 
-/// Each object that dc-a writes is copied to only one other datacenter. After dc-a is lost, the surviving datacenters
-/// make a second copy.
+/// Each object that dc-a writes is copied to only one other datacenter. After dc-a is lost, that copy is the only one,
+/// so the surviving datacenters make a second copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn objects_with_one_surviving_copy_are_copied_to_a_second_datacenter() -> Result<()> {
     let mut cluster = Cluster::start(ClusterOptions { code: Some("100"), ..ClusterOptions::new(Shape::Nodes) }).await?;

@@ -1,7 +1,7 @@
-//! A datacenter is cut off for longer than the others retain their logs. Both sides continue to write, and both
-//! truncate their logs. Each side must then copy all metadata of the other side (a full copy). The test restarts the
-//! source and the destination during that copy. In the end all datacenters have the same content, and nothing that was
-//! deleted has returned.
+//! A datacenter is cut off for longer than the others retain their replication logs. Both sides continue to write, and
+//! both truncate their logs. Each side must then copy all metadata of the other side (a full copy). The test restarts
+//! the source and the destination during that copy. In the end all datacenters have the same content, and nothing that
+//! was deleted has returned.
 //!
 //! The test uses real processes, and traffic between datacenters passes through proxies. `log.retain_bytes` is small,
 //! so that a few thousand writes exceed the log retention.

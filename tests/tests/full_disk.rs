@@ -162,7 +162,7 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
     let (directory, logs) = (Some(disk.path().join("cluster")), Some(disk.outside()));
     let options = ClusterOptions { datacenters: 1, directory, logs, ..ClusterOptions::new(Shape::Nodes) };
     let mut cluster = Cluster::create(options)?;
-    // Only full volumes return the space of deleted objects, so use small volumes that fill up quickly.
+    // The space of deleted objects is freed only in full volumes, so use small volumes that fill up quickly.
     set_number(&cluster, "dc-a", "limits", "volume_size_mib", 16)?;
     cluster.run().await?;
     let s3 = cluster.s3("dc-a");

@@ -237,8 +237,8 @@ impl Fuzz<'_> {
         if !self.one_in(4) {
             headers.extend(self.signature(method, &uri, &headers, &body, is_s3).unwrap_or_default());
         }
-        // Never announce too large a length, because the server would just wait for its body timeout. With too small a
-        // length, the server parses the rest of the body as another request.
+        // Never announce too large a length, because the server would just wait for its body timeout. Sometimes
+        // announce too small a length, so that the server parses the rest of the body as another request.
         let length = if self.one_in(20) { body.len() / 2 } else { body.len() };
         let mut text =
             format!("{method} {uri} HTTP/1.1\r\nhost: fuzz\r\nconnection: close\r\ncontent-length: {length}\r\n")

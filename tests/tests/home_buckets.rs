@@ -138,8 +138,8 @@ async fn conditional_writes_are_atomic_across_datacenters() -> Result<()> {
     let late = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[ABSENT], complete.clone()).await?;
     ensure!(late.status == StatusCode::PRECONDITION_FAILED, "{} {}", late.status, late.text());
     let done = a.call(Method::POST, &format!("{path}?uploadId={upload}"), &[], complete).await?.ok()?;
-    // The write was forwarded to the home. With the token from the response, the client can read the object in the
-    // client's own datacenter.
+    // The write was forwarded to the home. The response has a token that identifies the write. A read with this token
+    // waits for the write, so the client can read the object in its own datacenter.
     let token = done.header("x-meridian-token").context("a token")?;
     let read = a.call(Method::GET, &path, &[("x-meridian-after", token)], "").await?.ok()?;
     ensure!(read.text() == "part", "{}", read.text());

@@ -1,6 +1,7 @@
 //! Imports buckets from another store while clients use them. No object may be missing, and the import must not
-//! overwrite what clients wrote to the new cluster. After the cut-over, the other store can be destroyed. Here the
-//! other store is a second Meridian cluster; tests/clients/test_import.py covers MinIO, SeaweedFS and Garage.
+//! overwrite what clients wrote to the new cluster. After the cut-over (the end of the import), the other store can be
+//! destroyed. Here the other store is a second Meridian cluster; tests/clients/test_import.py covers MinIO, SeaweedFS
+//! and Garage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,8 +39,8 @@ async fn wait_for_state(cluster: &Cluster, states: &[&str]) -> Result<()> {
     waited.await.with_context(|| format!("not {states:?}: {last:#}"))
 }
 
-/// Waits until the cluster reaches the feature level that imports need. A new cluster raises its feature level only
-/// after it has learned the software version of every node.
+/// Waits until the cluster reaches the feature level (the version of the data formats) that imports need. A new cluster
+/// raises its feature level only after it has learned the software version of every node.
 async fn wait_until_imports_are_known(cluster: &Cluster) -> Result<()> {
     let are_known = async || {
         let status = json(cluster, &["status"]).unwrap_or_default();

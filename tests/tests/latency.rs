@@ -1,6 +1,6 @@
 //! Tests that measure time. They check the latency of requests and of replication while other datacenters are far away
-//! or frozen. They also check that a starting node accepts writes only after comparing its clock with the clocks of its
-//! peers.
+//! or frozen (stopped with SIGSTOP). They also check that a starting node accepts writes only after comparing its clock
+//! with the clocks of its peers.
 //! Runs alone, because other load would distort the results.
 //!
 //! The tests use real processes, and traffic between datacenters passes through proxies (`LinkedCluster`).

@@ -14,8 +14,8 @@ const COORDINATOR: &str = "dc-a";
 /// Long enough for a restart and a few requests on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Starts a cluster with a bucket. The coordinator will pause when it reaches the stop point `place` in its code. The
-/// coordinator creates a file when it pauses. Returns the cluster and the path of that file.
+/// Starts a cluster with a bucket. When the coordinator reaches the point in its code that `place` names, it creates a
+/// file and pauses. Returns the cluster and the path of that file.
 async fn start(place: &str) -> Result<(Cluster, std::path::PathBuf)> {
     let mut cluster = Cluster::create(ClusterOptions::new(Shape::Nodes))?;
     let held = cluster.node_directory(COORDINATOR).join("held");

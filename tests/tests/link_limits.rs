@@ -117,9 +117,9 @@ async fn wait_retries_a_request_lost_with_its_connection() -> Result<()> {
     Ok(())
 }
 
-/// `replication wait` queries the origin for its current position, and the destination for its progress. The command
-/// runs in dc-a, so only its request to dc-b crosses the interrupted link. dc-b is the origin in the first round, and
-/// the destination in the second.
+/// `replication wait` asks the datacenter that accepted the writes (the origin) for its current position, and the
+/// destination for its progress. The command runs in dc-a, so only its request to dc-b crosses the interrupted link.
+/// dc-b is the origin in the first round, and the destination in the second.
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_succeeds_over_a_repeatedly_interrupted_link() -> Result<()> {
     const BREAKS: u32 = 40;

@@ -20,7 +20,8 @@ use tokio::task::JoinSet;
 
 const BOTH: [&str; 2] = ["dc-a", "dc-b"];
 const GUARDED: &str = "guarded";
-/// A bucket without a budget, for comparison. It must lose more than the budget of `GUARDED` allows.
+/// A bucket without a budget, for comparison. The test expects this bucket to lose more than the budget of `GUARDED`
+/// allows.
 const PLAIN: &str = "plain";
 const WRITERS: u64 = 3;
 const BUDGET_MS: u64 = 2_000;

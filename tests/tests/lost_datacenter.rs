@@ -2,9 +2,9 @@
 //! The last status before the loss must have reported each of these writes as not yet replicated (promise 6 in
 //! docs/rules.md).
 //!
-//! The links of the lost datacenter are slow, so that there are writes to lose. The test never inspects that
-//! datacenter's disks. It records which writes were acknowledged and when. Then it isolates each survivor and checks
-//! which writes that survivor has.
+//! The links of the datacenter that will be lost are slow, so that some of its writes are not yet replicated when it is
+//! killed. The test never inspects that datacenter's disks. It records which writes were acknowledged and when. Then it
+//! isolates each survivor and checks which writes that survivor has.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -31,8 +31,9 @@ const DELAY: Duration = Duration::from_millis(150);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(100_000).expect("it is not 0");
 /// Minimum number of writes before the loss.
 const WRITES_MIN: u64 = 400;
-/// Tolerance for comparing the time of a write with a watermark. Both come from the same clock, but have a resolution
-/// of a millisecond.
+/// A watermark is the time up to which a datacenter has another datacenter's writes. This is the tolerance for
+/// comparing the time of a write with a watermark. Both times come from the same clock, but have a resolution of a
+/// millisecond.
 const STAMP_MARGIN_MS: u64 = 2;
 /// Number of concurrent GETs in one surviving datacenter. It is high because many GETs are slow: if an object's bytes
 /// are missing, the GET tries to fetch them from datacenters that are unreachable.
@@ -211,8 +212,8 @@ fn check(shown: &Shown, writes: &[Write], survivors: &[(&str, Vec<Found>)]) -> R
     ensure!(!lost.is_empty(), "nothing was lost: the links were not slow enough to show anything");
     let known: Vec<&&Write> = lost.iter().filter(|write| write.ended_ms < shown.at_ms).collect();
     let (count, bytes) = (known.len(), known.iter().map(|write| write.size).sum::<u64>());
-    // After the loss, the status shows the last report of dc-a and marks it as stale. The exposure row of dc-a is
-    // missing if no report got through the slow link.
+    // After the loss, the status shows the last report of dc-a and marks it as stale. The exposure row of dc-a shows
+    // what would be lost with dc-a. This row is missing if no report got through the slow link.
     let exposure = shown.screen.exposure("dc-a").ok();
     ensure!(exposure.is_some() || shown.via == "dc-c", "the status has no exposure row for dc-a");
     if let Some(exposure) = exposure.as_ref().filter(|exposure| !exposure.stale) {

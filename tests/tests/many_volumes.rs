@@ -53,15 +53,14 @@ const CONSOLE: [(&str, &str); 14] = [
 const CONSOLE_ROUNDS: usize = 9;
 
 /// Returns the number of small objects, and the limit for the median latency of a console request. The limit is higher
-/// in a short run, which shares the machine with other tests.
+/// in a short run (without `MERIDIAN_TEST_FULL`), because such a run shares the machine with other tests.
 fn console_size() -> (usize, Duration) {
     let is_full = std::env::var_os("MERIDIAN_TEST_FULL").is_some();
     if is_full { (1_000_000, Duration::from_millis(200)) } else { (2_000, Duration::from_secs(2)) }
 }
 
 /// Returns the number of volumes, and the percentage of a core that an idle node may use. The design target is at most
-/// 3 %. A short run (without `MERIDIAN_TEST_FULL`) has a higher limit, because a test build is slower and uses much CPU
-/// time even on an empty node.
+/// 3 %. A short run has a higher limit, because a test build is slower and uses much CPU time even on an empty node.
 fn size() -> (usize, f64) {
     if std::env::var_os("MERIDIAN_TEST_FULL").is_some() { (10_000, 3.0) } else { (560, 25.0) }
 }

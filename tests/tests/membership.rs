@@ -1,7 +1,8 @@
 //! Changes the nodes of a datacenter while clients work: nodes are replaced, added, drained and removed.
 //!
-//! `MERIDIAN_TEST_FULL=1` uses 16 clients, 16 partitions and volumes of 64 MiB, and limits the retries of clients. It
-//! needs 20 GB of disk, and a machine that does nothing else.
+//! `MERIDIAN_TEST_FULL=1` uses 16 clients, 16 partitions and volumes of 64 MiB, and makes the checks stricter: failed
+//! client requests can fail a test even if a later retry succeeds. This mode needs 20 GB of disk, and a machine that
+//! does nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +70,8 @@ impl Clients {
         wait_until("further writes", SETTLED, async || writes() >= target).await
     }
 
-    /// Stops the clients. Returns the last acknowledged round of each key.
+    /// Stops the clients. Returns, for each key, the round (iteration of the client's loop) of the last acknowledged
+    /// write.
     async fn end(mut self) -> Result<BTreeMap<usize, usize>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut written = BTreeMap::new();

@@ -1,9 +1,9 @@
-//! Tests `meridian mount`. Files that programs write are visible through S3 and in other datacenters. Attributes are
-//! kept, and locks work across mounts. A mount fails over when its datacenter is down, and its memory stays bounded
-//! when nothing can be stored.
+//! Tests `meridian mount`. The tests check that files written by programs are visible through S3 and in other
+//! datacenters. Attributes are kept, and locks work across mounts. A mount fails over when its datacenter is down, and
+//! its memory stays bounded when nothing can be stored.
 //!
-//! The tests are skipped on machines without FUSE. With `MERIDIAN_TEST_FULL=1`, the outage test writes six files of
-//! 1 GiB and stops the store for 30 s.
+//! The tests are skipped on machines without FUSE. With `MERIDIAN_TEST_FULL=1`, the outage test stops the Meridian
+//! cluster (the store) for 30 s while it writes six files of 1 GiB.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -240,7 +240,8 @@ fn memory(process: u32) -> Result<usize> {
 
 /// A Python program that writes pieces of one MiB, and prints a line for each. The writers must be separate processes.
 /// If the test process had the files open, it would pass their descriptors to the Meridian process that it restarts.
-/// That process would close the descriptors. Each close waits until the file is stored, so the restart would hang.
+/// That process would close the descriptors before it is ready. Each close waits until the file is stored, which needs
+/// that same process, so the restart would hang.
 const WRITER: &str = "\
 import os, sys
 path, first, count = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
@@ -342,9 +343,9 @@ impl Program {
     }
 }
 
-/// Checks that no part of the 16 MiB write buffer has leaked. The buffer has room for two upload parts, and each file
-/// that is being written reserves one. So a write to each of two files must succeed while the store is frozen and no
-/// upload can free memory.
+/// Checks that no part of the 16 MiB write buffer has leaked. The buffer has room for two parts of multipart uploads,
+/// and each file that is being written reserves room for one part. So a write to each of two files must succeed even
+/// while the store is suspended with SIGSTOP, when no upload can free memory.
 async fn check_whole_budget(cluster: &Cluster, mount: &Mount) -> Result<()> {
     let mut program = Program::start(mount)?;
     program.run("one, other = (open(name, 'wb', 0) for name in ('one', 'other'))").await?;

@@ -54,8 +54,8 @@ async fn uploads_are_usable_from_every_datacenter_while_the_owning_datacenter_is
     let completed = c.call(Method::POST, &listing, &[], complete(&chosen)).await?.ok()?;
     let again = b.call(Method::POST, &listing, &[], complete(&chosen)).await?.ok()?;
     ensure!(completed.elements("ETag") == again.elements("ETag"), "a repeated Complete returned another ETag");
-    // The causal token comes from dc-a, which completed the upload. A read with this token sees the object in any
-    // datacenter.
+    // The response has a causal token, which identifies this write. The token comes from dc-a, which completed the
+    // upload. A read with this token sees the object in any datacenter.
     let token = completed.header("x-meridian-token").context("a token")?.to_owned();
     let read = b.call(Method::GET, &path, &[("x-meridian-after", &token)], "").await?.ok()?;
     ensure!(read.body == bodies.concat(), "wrong body of {} bytes", read.body.len());

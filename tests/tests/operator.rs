@@ -37,7 +37,8 @@ fn missing_bytes(screen: &Value, datacenter: &str, to: &str) -> Option<u64> {
     missing.iter().find(|row| row["datacenter"] == to)?["bytes"].as_u64()
 }
 
-/// Whether a status shows that all writes are replicated, and that all datacenters have the same catalog position.
+/// Whether a status shows that all writes are replicated, and that all datacenters have applied the same number of
+/// changes to buckets and users (`catalog_position`).
 fn is_settled(screen: &Value) -> bool {
     let rows = |name: &str| screen[name].as_array().cloned().unwrap_or_default();
     let positions: Vec<u64> = rows("datacenters").iter().filter_map(|row| row["catalog_position"].as_u64()).collect();

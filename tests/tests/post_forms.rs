@@ -59,8 +59,8 @@ impl Target {
         Ok(Self { endpoint, bucket, access_key: access_key.to_owned(), secret_key: secret_key.to_owned() })
     }
 
-    /// Adds a policy and its signature to a form. The policy contains `conditions`, and allows the current value of
-    /// every other field of the form.
+    /// Adds a policy and its signature to a form. The policy contains `conditions`, and an exact-match condition for
+    /// every field of the form that `conditions` does not mention.
     fn sign(&self, mut form: Fields, conditions: &[Value], expiration: &str) -> Fields {
         let credential = format!("{}/{DAY}/dc-a/s3/aws4_request", self.access_key);
         form.extend(fields(&[

@@ -33,11 +33,11 @@ struct Form {
     keys: usize,
     requests: u64,
     cut: Duration,
-    /// Pause between two requests of one rival.
+    /// Pause between two requests of one rival (a client that writes to `FOUGHT_FOR`).
     pause: Duration,
 }
 
-/// Number of rivals (clients that write the contested keys) in each datacenter.
+/// Number of rivals in each datacenter.
 const RIVALS: usize = 2;
 
 impl Form {

@@ -1,9 +1,9 @@
-//! All disks of a datacenter are lost, and it is started again with empty disks. It recovers the data that the other
-//! datacenters have, without any further command. Meanwhile every status screen shows what has happened and what is at
-//! risk (rules `one-founding-again`, `lost-disks-hold-nothing`).
+//! Tests the *rebuild* of a datacenter that has lost all of its disks and is started again with empty ones. The
+//! datacenter recovers its data from the other datacenters, without any further command. Meanwhile every status screen
+//! shows what has happened and what is at risk (rules `one-founding-again`, `lost-disks-hold-nothing`).
 //!
-//! Uses real processes. In the first test, dc-c is down when the rebuild begins, so the rebuild has to wait for dc-c.
-//! Otherwise the rebuild could end before the test sees it in the status.
+//! The tests use real processes. In the first test, dc-c is down when the rebuild begins, so the rebuild has to wait
+//! for dc-c. Otherwise the rebuild could end before the test sees it in the status.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ const VERSIONED: &str = "documents";
 const OBJECTS: usize = 60;
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(300);
-/// A new datacenter waits briefly for the others, and then starts alone. This duration is longer than that wait. A
-/// datacenter that lost its disks must not start alone, so it must still be waiting after this time.
+/// A time that is longer than the short wait after which a new datacenter starts alone, without the other datacenters.
+/// A datacenter that lost its disks must not start alone, so it must still be waiting after this time.
 const ALONE: Duration = Duration::from_secs(12);
 const LOST: &str = "lost all of its disks";
 

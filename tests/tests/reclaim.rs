@@ -1,9 +1,10 @@
-//! The space of overwritten and deleted data is returned in every datacenter, including a datacenter that was cut off
-//! during the overwrites and deletes. No live data is lost.
+//! The space of overwritten and deleted data is returned to the file system in every datacenter, including a datacenter
+//! that was cut off during the overwrites and deletes. No live data is lost. The background work that deletes the bytes
+//! of such data is called reclaim.
 //!
-//! `MERIDIAN_SPACE_MIB` sets how many MiB are written. A value of 2048 or more is called the full size below. With
-//! `MERIDIAN_TEST_FULL=1`, the tests create and delete 500,000 keys, kill nodes 200 times, and measure latencies in
-//! five rounds with strict limits.
+//! `MERIDIAN_SPACE_MIB` sets how many MiB are written. In this file, "the full size" means a value of 2048 or more.
+//! With a second variable, `MERIDIAN_TEST_FULL=1`, the tests create and delete 500,000 keys, kill nodes 200 times, and
+//! measure latencies in five rounds with strict limits.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -203,8 +204,8 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
     linked.cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
     let (stable_at, is_full_size) = (Instant::now(), total_bytes >= FULL_BYTES);
     if !is_full_size {
-        // In a short run, the size check below could pass without any reclaim, because the allowances may exceed what
-        // was written. So wait for reclaim explicitly.
+        // In a short run, the size check below could pass without any reclaim, because the space that it allows for
+        // metadata and open volumes may exceed what was written. So wait for reclaim explicitly.
         all_reclaimed(&linked.cluster).await?;
     }
     for (datacenter, peak) in ALL.iter().zip(peaks) {
@@ -300,11 +301,12 @@ async fn listings_stay_fast_after_many_deletes_and_logs_are_trimmed() -> Result<
     Ok(())
 }
 
-/// The write number and size of each key, from which `describing_body` recreates its content.
+/// For each key, the round in which it was last written and its size. `describing_body` recreates the content from
+/// these values.
 type Contents = BTreeMap<String, (u64, usize)>;
 
-/// Writes, overwrites and deletes its own keys until `stop` is set, and retries each request until it succeeds. Returns
-/// the keys that exist at the end.
+/// Writes, overwrites and deletes the keys of one worker until `stop` is set, and retries each request until it
+/// succeeds. Returns the keys that exist at the end.
 async fn churn(s3: S3, worker: u64, random: Random, stop: Arc<AtomicBool>) -> Result<Contents> {
     let mut live = Contents::new();
     for round in 0.. {
@@ -395,8 +397,8 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
     Ok(())
 }
 
-/// Compares the p99 latency with and without reclaim of many small objects. Clients use a quarter of the node's
-/// capacity.
+/// Compares the p99 latency of clients while many small objects are reclaimed with their p99 latency while none are.
+/// Clients use a quarter of the node's capacity.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     // A short run shares the machine with other tests, so its limits are loose and detect only a stall.

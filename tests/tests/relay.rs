@@ -1,10 +1,11 @@
-//! Two datacenters can't reach each other, but a third datacenter reaches both. The third datacenter relays their logs
-//! and bytes, so that neither falls behind. When the direct link is healed, the two datacenters use it again.
+//! Tests relaying. Two datacenters can't reach each other, but a third datacenter reaches both. The third datacenter
+//! relays their logs and bytes, so that neither falls behind. When the direct link is healed, the two datacenters use
+//! it again.
 //!
 //! The tests use real processes, and traffic between datacenters passes through proxies. The first test uses the
-//! replication status to measure how far the destination is behind the relay. It repeats the measurement and prints the
-//! median. The default limit for this median is loose enough for a busy machine. `MERIDIAN_TEST_FULL=1` cuts the link
-//! for five minutes, and allows a median of one second.
+//! replication status to measure how far the destination (dc-c) is behind the relaying datacenter (dc-b). The test
+//! repeats the measurement and prints the median. The default limit for this median is loose enough for a busy machine.
+//! `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a median of one second.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

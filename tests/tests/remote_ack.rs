@@ -75,7 +75,7 @@ async fn remotely_acknowledged_writes_survive_the_loss_of_their_datacenter() -> 
     ensure!(tagged.ok()?.elements("Value") == ["v"]);
 
     // When the response arrives, the bucket has also been created or deleted in the other datacenters. This needs its
-    // own check, because a separate task creates and deletes buckets.
+    // own check, because buckets are created and deleted by a background task, not by the task of the request.
     remote(&a, Method::PUT, "/short-lived", &[], "").await?.ok()?;
     for other in ["dc-b", "dc-c"] {
         linked.cluster.s3(other).call(Method::HEAD, "/short-lived", &[], "").await?.ok().context(other)?;

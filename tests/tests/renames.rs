@@ -23,8 +23,8 @@ const SIZE: usize = 50_000;
 /// several batches to replicate. The log of the second partition is not replicated during that time.
 const BACKLOG: usize = 8_000;
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(250_000).expect("it is not 0");
-/// How long reclaim may take on a busy machine. Reclaim first waits until every datacenter has the deletes, and until
-/// running reads have ended.
+/// How long reclaim (the removal of the bytes of deleted objects) may take on a busy machine. Reclaim first waits until
+/// every datacenter has the deletes, and until running reads have ended.
 const DEADLINE: Duration = Duration::from_secs(300);
 
 fn names(number: usize) -> [String; 2] {
@@ -45,8 +45,8 @@ async fn start() -> Result<LinkedCluster> {
         s3.put(BUCKET, &names(number)[0], body(number)).await?;
     }
     linked.cluster.wait_replicated("dc-b", &[])?;
-    // A rename copies the bytes until both datacenters are known to support renaming without a copy. Wait until a trial
-    // rename writes no bytes.
+    // Until both datacenters are known to support renaming without a copy, every rename copies the bytes. Wait until a
+    // trial rename writes no bytes.
     let is_offered = async || {
         let written = async {
             s3.put(BUCKET, "first", "x").await?;

@@ -41,7 +41,7 @@ async fn read(cluster: &Cluster, node: &str, range: std::ops::Range<usize>) -> R
     Ok(())
 }
 
-/// The nodes of dc-b that hold the mirrors of dc-a's sealed volumes.
+/// The nodes of dc-b that hold the mirrors of dc-a's sealed (read-only) volumes.
 fn sealed_mirrors(cluster: &Cluster) -> Result<BTreeMap<u64, String>> {
     let volumes = json(cluster, "dc-a-1", &["volume", "list"])?;
     let sealed = volumes.as_array().context("a list")?.iter().filter(|volume| volume["state"] == "sealed");
@@ -130,9 +130,9 @@ async fn a_reboot(cluster: &mut Cluster) -> Result<()> {
     .await
 }
 
-/// Loses the only replica of an open volume. The data watermark is the time up to which dc-b has all bytes of dc-a, and
-/// the lost volume keeps this watermark from advancing. So no write with `x-meridian-ack: remote` is acknowledged until
-/// the node is removed as lost.
+/// Destroys the node that has the only replica of an open volume. The data watermark is the time up to which dc-b has
+/// all bytes of dc-a, and the lost volume keeps this watermark from advancing. So no write with
+/// `x-meridian-ack: remote` is acknowledged until the node is removed as lost.
 async fn a_loss(cluster: &mut Cluster) -> Result<()> {
     let volumes = json(cluster, "dc-a-1", &["volume", "list"])?;
     let open = volumes.as_array().into_iter().flatten().filter(|volume| volume["state"] == "open");

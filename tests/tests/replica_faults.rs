@@ -1,6 +1,6 @@
-//! Tests replicated volumes under faults (kills, freezes, network partitions, failing disks), with real processes under
-//! load. After each fault nothing acknowledged is lost, the history of every key is linearizable, and all replicas of
-//! all volumes have the same bytes.
+//! Tests replicated volumes under faults (killed and frozen processes, network partitions, failing disks), with real
+//! processes under load. After each fault nothing acknowledged is lost, the history of every key is linearizable, and
+//! all replicas of all volumes have the same bytes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,8 +18,8 @@ const CLIENTS: u64 = 4;
 const NODES: [&str; 3] = ["dc-a-1", "dc-a-2", "dc-a-3"];
 /// How long the other nodes may take to detect a failed node and seal its volumes.
 const MISSED: Duration = Duration::from_secs(60);
-/// How long an empty volume on a dead node may delay replication to other datacenters. It covers failure detection by
-/// gossip, with a generous margin for a busy machine.
+/// How long an empty volume on a dead node may delay replication to other datacenters. This time covers failure
+/// detection by gossip, with a generous margin for a busy machine.
 const PASSED_OVER: Duration = Duration::from_secs(40);
 
 /// One datacenter of three nodes, with two copies of each volume. The scene also contains load clients, which are
@@ -117,8 +117,8 @@ async fn node_killed_during_a_seal() -> Result<()> {
     let mut scene = Scene::start("killed-mid-seal").await?;
     let sealer = NODES[1];
     let held = scene.cluster.node_directory(sealer).join("held");
-    // Restart the node with a stop point in its next seal. It pauses after it has fenced the replicas (made them refuse
-    // further appends), and before it commits the seal in the volume registry.
+    // Restart the node with `MERIDIAN_STOP_AT`, so that its next seal pauses. The seal pauses after it has fenced the
+    // replicas (made them refuse further appends), and before it commits the seal in the volume registry.
     scene.cluster.kill(sealer)?;
     let words = ["env".to_owned(), format!("MERIDIAN_STOP_AT=seal-decided={}", held.display())];
     scene.cluster.set_wrapper(Some((sealer.to_owned(), words.to_vec())));
@@ -168,7 +168,8 @@ async fn two_datacenters() -> Result<Cluster> {
 }
 
 /// Kills a node after its new volume is registered: once before the volume's file exists, and once before the volume
-/// accepts appends. The volume must be abandoned, so that replication to dc-b completes while the node is still down.
+/// accepts appends. The volume must be abandoned (sealed while it is empty), so that replication to dc-b completes
+/// while the node is still down.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_killed_between_volume_registration_and_first_append() -> Result<()> {
     let mut cluster = two_datacenters().await?;
@@ -196,7 +197,7 @@ async fn node_killed_between_volume_registration_and_first_append() -> Result<()
         cluster.set_wrapper(None);
         let mut creating = Value::Null;
         // The queried node may learn of the volume a moment later. On a busy machine the other nodes may have abandoned
-        // the volume already, because they do not know yet that the node has restarted.
+        // the volume already, because they do not know yet that `victim` has restarted.
         let is_listed = async || {
             let made = led(&cluster).unwrap_or_default();
             let mut made = made.into_iter().map(|volume| volume["volume"].clone());
@@ -260,8 +261,8 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
 
 /// The primary is killed with an unacknowledged needle (blob) on its disk, and the volume is still open when the node
 /// is back. The node must decide whether the needle is committed, even if no further write arrives. Until then the
-/// volume's closed timestamp does not advance, so replication can't be reported as complete (rule
-/// `closed-before-watermark`).
+/// volume's closed timestamp (its promise that all further needles get later timestamps) does not advance, so
+/// replication can't be reported as complete (rule `closed-before-watermark`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_primary_killed_during_an_append_does_not_block_replication() -> Result<()> {
     let mut cluster = two_datacenters().await?;
@@ -308,8 +309,8 @@ async fn primary_frozen_and_resumed() -> Result<()> {
     let mut scene = Scene::start("cut-off-primary").await?;
     let load = scene.load();
     load.acknowledged(40).await?;
-    // The primary is frozen with appends in progress. After it resumes, it must not acknowledge appends that the seal
-    // has excluded.
+    // The primary is frozen with appends in progress. After it resumes, it must not acknowledge appends that lie beyond
+    // the length at which the other nodes have sealed the volume.
     let primary = NODES[1];
     scene.cluster.freeze(primary)?;
     load.acknowledged(30).await?;

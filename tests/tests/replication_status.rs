@@ -1,7 +1,7 @@
 //! If a bucket has a replication configuration, `x-amz-replication-status` reports the replication between datacenters.
-//! The origin reports PENDING until all datacenters have the object, and then COMPLETED. The other datacenters report
-//! REPLICA. A second test checks that `meridian replication status` shows what is lost if a datacenter is destroyed
-//! directly after a write.
+//! The datacenter that accepted the write reports PENDING until all datacenters have the object, and then COMPLETED.
+//! The other datacenters report REPLICA. A second test checks that `meridian replication status` shows what is lost if
+//! a datacenter is destroyed directly after a write.
 
 use std::time::Duration;
 

@@ -225,7 +225,7 @@ async fn invalid_blob_requests_are_rejected_with_the_matching_status() -> Result
     assert_eq!(put(&[("content-type", "multipart/mixed; boundary=x")], hello()).await?, 415);
     assert_eq!(put(&[("content-type", "multipart/form-data")], hello()).await?, 400);
     assert_eq!(put(&[("content-encoding", "gzip")], hello()).await?, 415);
-    // A blob that is too large is refused because of its Content-Length, before any of its body is sent.
+    // If the Content-Length is too large, the blob is refused before any of its body is sent.
     let mut large = TcpStream::connect(a.address()).await?;
     let head = format!("PUT {fresh} HTTP/1.1\r\nhost: {}\r\ncontent-length: {}\r\n\r\n", a.address(), (16 << 20) + 1);
     large.write_all(head.as_bytes()).await?;

@@ -1,6 +1,6 @@
 //! A datacenter restarts from an old copy of its disk (rule `rollback-detected`). It must report this, and continue
-//! with a new incarnation of its replication log and with new volumes. The other datacenters must lose nothing. Their
-//! cursors (read positions in that log) must not skip any write made after the restore.
+//! with new volumes and with a new incarnation (a new generation) of its replication log. The other datacenters must
+//! lose nothing. Their cursors (read positions in that log) must not skip any write made after the restore.
 //!
 //! The tests use real processes. Each step waits for the effects of its actions, with a timeout.
 
@@ -103,7 +103,8 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         wait_until(&format!("status of {via} showing the streams of dc-a as held"), NOTICE_DEADLINE, shown).await?;
     }
     // The log of dc-a has now grown past the cursors of the other datacenters. Replication from dc-a must still be held
-    // (stopped), because dc-a now has different entries at those positions than the other datacenters applied.
+    // (stopped), because its entries at those positions differ from the entries that the other datacenters have
+    // applied.
     for datacenter in ["dc-b", "dc-c"] {
         let s3 = cluster.s3(datacenter);
         for number in 0..FORGOTTEN {
@@ -147,7 +148,7 @@ async fn a_node_refuses_writes_once_a_peer_reveals_that_its_disk_is_old() -> Res
     let data = cluster.node_directory("dc-a").join("data");
     let saved = cluster.directory().join("saved");
     // All bodies have the same length. The needles (blobs) written after the restore then get the same offsets in a
-    // volume as the needles that were lost.
+    // volume as the needles that the restore has removed.
     let body = |of: &str| of.repeat(BLOB_SIZE_BYTES);
     let forgotten = key_in(0, partitions, "forgotten")?;
     let alone = [key_in(0, partitions, "alone")?, key_in(1, partitions, "alone")?];
@@ -156,8 +157,9 @@ async fn a_node_refuses_writes_once_a_peer_reveals_that_its_disk_is_old() -> Res
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     cluster.stop("dc-a")?;
     copy(&data, &saved)?;
-    // The node is started only once between the copy and the restore, on the next line. When the node later starts from
-    // the restored copy, it gets the same boot counter again. So the counter does not reveal the rollback.
+    // A node counts its starts in a boot counter on its disk. The next line is the only start between the copy and the
+    // restore. When the node later starts from the restored copy, the counter reaches the same value again. So the
+    // counter does not reveal the rollback.
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     a.put(BUCKET, &forgotten, body("f")).await?;

@@ -250,7 +250,7 @@ async fn the_get_fast_path_returns_the_same_responses_as_the_general_one() -> Re
             ]
             .map(|response| {
                 let mut all = comparable(response);
-                // Ignore the session token, because it contains the timestamp of each write.
+                // Ignore the header `x-meridian-token`, because it contains the write's timestamp.
                 all.1.retain(|(name, _)| name != "x-meridian-token");
                 all
             });

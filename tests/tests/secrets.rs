@@ -17,7 +17,8 @@ use tokio::task::JoinSet;
 
 const BUCKET: &str = "sealed";
 const ENCRYPTED: (&str, &str) = ("x-amz-server-side-encryption", "AES256");
-/// The access key and secret key of a user. The catalog stores the secret key encrypted under the cluster key.
+/// The access key and secret key of a user. The cluster stores this secret key encrypted with the cluster key, one of
+/// the secrets that are rotated.
 const USER: (&str, &str) = ("LOADKEY", "load-secret");
 const CLIENTS: usize = 3;
 /// How long a client pauses between two objects, and before it retries a request at the next node.

@@ -116,7 +116,8 @@ async fn session_reads_that_can_not_be_satisfied_fail_with_the_reason() -> Resul
     call(&b, Method::GET, &path, &after, "").await?.ok().map(drop)
 }
 
-/// dc-b can't fetch any replication log, but can reach the gateway of dc-a. So dc-b must forward session reads to dc-a.
+/// dc-b can't fetch any replication log, but can reach the gateway of dc-a. So dc-b must forward reads that carry a
+/// token to dc-a.
 #[tokio::test(flavor = "multi_thread")]
 async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()> {
     let linked = LinkedCluster::start_prepared(ClusterOptions::new(Shape::Nodes), |cluster| {
@@ -151,7 +152,7 @@ async fn session_reads_are_forwarded_if_the_write_has_not_arrived() -> Result<()
     ensure!(listed.elements("Key") == ["far"], "{}", listed.text());
     let gone = call(&b, Method::GET, &object_path(BUCKET, "none"), &next, "").await?;
     ensure!(gone.elements("Code") == ["NoSuchKey"] && gone.elements("RequestId").len() == 1, "{}", gone.text());
-    // A write is not forwarded, and an unauthenticated read does not even wait.
+    // A write is not forwarded, and an unauthenticated read is refused without waiting for replication.
     let write = call(&b, Method::PUT, &path, &next, "x").await?;
     ensure!(write.status == StatusCode::SERVICE_UNAVAILABLE && write.text().contains("dc-a"), "{}", write.text());
     let stranger = S3::new(b.endpoint(), "dc-b", "nobody", "nothing");

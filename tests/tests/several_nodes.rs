@@ -203,7 +203,8 @@ async fn a_power_failure_and_a_replaced_disk_lose_no_acknowledged_object() -> Re
         let is_whole = async || read(&cluster, node, 0..OBJECTS).await.is_ok();
         wait_until("every acknowledged object", SETTLED, is_whole).await?;
     }
-    // The registry must still know every used volume. Otherwise it would issue the same id again.
+    // The datacenter's list of volumes must still contain every volume that was used. Otherwise the id of such a volume
+    // would be issued again.
     let known = volumes(&cluster, behind)?;
     let is_known = |volume: &Value| known.iter().any(|it| it["volume"] == volume["volume"]);
     // A volume was used if it is longer than its 64-byte header.
@@ -234,7 +235,7 @@ async fn a_frozen_node_blocks_requests_only_briefly() -> Result<()> {
     let cluster = Cluster::start(options()).await?;
     cluster.s3("dc-a-1").create_bucket(BUCKET).await?;
     write(&cluster, &NODES[1..], 0..10).await?;
-    // The node that is frozen next leads a third of the partitions. The other nodes must detect that the frozen node
+    // Freeze a node that leads a third of the partitions. The other nodes must detect that the frozen node
     // does not respond, although its ports still accept connections.
     cluster.freeze(NODES[0])?;
     let waited = first_write(&cluster, NODES[1], 10).await?;
@@ -376,7 +377,8 @@ async fn nodes_are_listed_and_marked_as_draining() -> Result<()> {
     Ok(())
 }
 
-/// Simulates a node of an older release by limiting its feature level (`feature_level_max`).
+/// Simulates a node of an older release by limiting its feature level (`feature_level_max`), the version of the formats
+/// that the node understands.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_feature_level_rises_once_all_nodes_support_it_and_older_nodes_are_then_refused() -> Result<()> {
     let old = NODES[2];

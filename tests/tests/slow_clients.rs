@@ -108,7 +108,7 @@ impl Targets {
     }
 }
 
-/// The path of a newly assigned fid.
+/// Asks the node to assign a new blob id (fid), and returns the URL path of that blob.
 async fn assigned(rest: &S3) -> Result<String> {
     let response = rest.call(Method::GET, "/dir/assign", &[], Bytes::new()).await?.ok()?;
     let assigned: serde_json::Value = serde_json::from_slice(&response.body)?;

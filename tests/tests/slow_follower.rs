@@ -27,8 +27,8 @@ const COPIED: Duration = Duration::from_secs(400);
 /// Time until the raft log is trimmed. If a follower has responded recently, the leader keeps the entries that the
 /// follower needs. The leader checks every 10 s whether it can trim the log.
 const TRIMMED: Duration = Duration::from_secs(25);
-/// The maximum number of bytes that may be sent until the node has caught up. A snapshot transfer that started over
-/// would exceed it.
+/// The maximum number of bytes that may be sent while the node catches up. A snapshot transfer that started over would
+/// exceed this limit.
 const BYTES_MAX: u64 = 130 << 20;
 /// Timeout of an election on a busy machine, and of the first write after it.
 const WRITES_GO_ON: Duration = Duration::from_secs(30);
@@ -91,8 +91,8 @@ async fn a_follower_behind_a_slow_link_catches_up() -> Result<()> {
     wait_until("a write", WRITES_GO_ON, async || put(&clients[1], OBJECTS + 1, 0).await.is_ok()).await?;
     let sent = links.delivered_bytes() - before;
     ensure!(sent < BYTES_MAX, "{sent} bytes were sent: the snapshot transfer restarted");
-    // Retry the reads: the last bytes of the killed node's open volumes are readable only after these volumes are
-    // sealed.
+    // The last bytes of the killed node's open volumes are readable only after these volumes are sealed (closed at a
+    // final length). So the reads are retried.
     wait_until("reads at the slow node", WRITES_GO_ON * 2, async || read(&cluster.s3(slow)).await.is_ok()).await?;
     read(&cluster.s3(slow)).await
 }

@@ -10,12 +10,13 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, set_number, volumes, wait_until};
 
-/// How long it may take to return space on a busy machine. Volumes must first be sealed and searched for deleted data.
-/// These steps involve the control groups of both datacenters.
+/// How long it may take to return space on a busy machine. Volumes must first be sealed (closed for appends) and
+/// searched for deleted data. These steps involve the raft groups that manage the volumes (the control groups) in both
+/// datacenters.
 const RETURNED: Duration = Duration::from_secs(120);
 const WRITERS: usize = 16;
-/// Maximum number of fids that are requested for one blob. The volume of a fid may become full before the blob is
-/// written.
+/// Maximum number of blob ids (fids) that are requested for one blob. A fid names a volume. If that volume becomes full
+/// before the blob is written, another fid is needed.
 const ATTEMPTS_MAX: usize = 20;
 const BLOBS: usize = 6000;
 /// In the first half of the blobs, every `KEPT`-th blob is kept. The rest of that half and the whole second half are
@@ -144,8 +145,7 @@ async fn small_blobs_that_remain_are_packed_and_survive_kills() -> Result<()> {
         if kill == kills {
             wait_until("a volume to be packed", RETURNED, async || is_packed().is_ok_and(|packed| packed)).await?;
         } else {
-            // The worker searches for deleted data every 5 seconds. Each kill interrupts the worker at a different
-            // moment.
+            // The node searches for deleted data every 5 seconds. Each kill interrupts this work at a different moment.
             tokio::time::sleep(Duration::from_millis(5000 + 97 * kill)).await;
         }
         cluster.kill_all()?;

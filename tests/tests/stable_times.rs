@@ -1,7 +1,8 @@
 //! A tombstone is kept until every datacenter has it, and is then removed (rule `reclaim-after-all-members`). The test
 //! uses real processes, and stops one of them for a while.
 //!
-//! The number of tombstones is read from the metrics. Each step waits for the effects of its actions, with a timeout.
+//! The number of tombstones is read from the metrics. Each step of the test waits, with a timeout, until its actions
+//! have taken effect.
 
 use std::time::Duration;
 
@@ -10,9 +11,9 @@ use meridian_tests::{Cluster, ClusterOptions, Shape, plain_get, wait_until};
 
 const BUCKET: &str = "graves";
 const ALL: [&str; 3] = ["dc-a", "dc-b", "dc-c"];
-/// How long the removal of a tombstone may take. This covers two rounds. In a round, each datacenter closes a
-/// timestamp: it promises that no later change gets an older stamp. The other datacenters then fetch this closed
-/// timestamp.
+/// How long the removal of a tombstone may take. Replication proceeds in rounds. In a round, each datacenter promises
+/// that no later change gets a timestamp below a certain value, and the other datacenters fetch this promise. The
+/// deadline allows for two rounds.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
 /// The stable time is the time up to which every datacenter has every change. If the stable time is more than this many
 /// seconds old, it has not advanced for several rounds, and the test considers it stalled.

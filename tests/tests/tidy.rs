@@ -21,7 +21,8 @@ const BANNED_WORDS: [(&str, &str); 8] = [
     ("patience", "timeout"),
     ("hands", "sends, transfers"),
 ];
-/// Crates without I/O. They receive the current time and events as arguments, and return the effects to execute.
+/// The *pure* crates, which do no I/O. They receive the current time and events as arguments, and return the effects to
+/// execute.
 const PURE_CRATES: [&str; 5] = ["proto/types", "topology", "replicator", "node/index", "node/policy"];
 /// The modules of the S3 gateway. Each module may use only the modules that are listed before it.
 const S3_MODULES: [&str; 6] = ["protocol", "auth", "object", "bucket", "iam", "server"];

@@ -40,12 +40,13 @@ async fn begin_upload(cluster: &Cluster, s3: &S3) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// The length of all volumes of dc-a.
+/// The total committed length of all volumes of dc-a.
 fn committed_bytes(cluster: &Cluster) -> Result<u64> {
     Ok(volumes(cluster, "dc-a")?.iter().filter_map(|volume| volume["committed"].as_u64()).sum())
 }
 
-/// Live bytes of the volumes of dc-a, in all copies with this role.
+/// The bytes that are not deleted (live bytes) in the volumes of dc-a, summed over all copies that have `role`, such as
+/// `primary` or `mirror`.
 fn live_bytes(cluster: &Cluster, role: &str) -> Result<u64> {
     let volumes = volumes(cluster, "dc-a")?;
     let copies = volumes.iter().filter_map(|volume| volume["copies"].as_array()).flatten();

@@ -1,9 +1,9 @@
 //! A rolling upgrade under load: two datacenters of three nodes go from the previous release to this one, node by node.
 //!
-//! The previous release is the commit in `tests/previous-release`. That release is the newest one whose feature level
-//! is lower than that of this build. A feature level is the version of the commands and rows that a binary understands.
-//! The previous binary also creates the files of the cluster, as in a real installation. After each release, put the
-//! commit of that release into `tests/previous-release`.
+//! A feature level is the version of the commands and rows that a binary understands. The *previous release* is the
+//! newest release whose feature level is lower than that of this build. Its commit is named in
+//! `tests/previous-release`. The previous binary also creates the files of the cluster, as in a real installation.
+//! After each release, put the commit of that release into `tests/previous-release`.
 //!
 //! Invariants: no acknowledged object is ever missing or wrong at any node; every request is served by some node.
 

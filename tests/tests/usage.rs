@@ -1,5 +1,5 @@
 //! Tests usage and quotas with two datacenters. Both must report the same usage. A quota that is set in one datacenter
-//! is enforced in the other. The counts are preserved when a node is killed.
+//! is enforced in the other. The usage counts are preserved when a node is killed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -4,7 +4,8 @@
 //! A node with a replaced disk has forgotten the votes and log entries that other nodes counted on. Together with a
 //! node that was down for a while, it could form a majority that is missing acknowledged writes. So a booting node asks
 //! the other nodes whether they remember an earlier boot of it, and waits for enough responses. The caller of this
-//! module evaluates the responses. It refuses to start a node that has booted before but now has an unused disk.
+//! module evaluates the responses. It refuses to start a node that has booted before but now has an unused disk, that
+//! is, a disk with which the node has never voted.
 //!
 //! Invariants: an unused disk never counts towards a majority, even if it is the booting node's own disk. Unless a
 //! majority of the voters has intact disks, a boot needs a response from every voter. If no voter remembers an earlier
@@ -28,7 +29,7 @@ pub enum DiskState {
 pub struct Boot<'a> {
     pub node: NodeId,
     pub disk: DiskState,
-    /// The voters of the control group.
+    /// The voters of the control group, the raft group that manages the datacenter.
     pub voters: &'a BTreeSet<NodeId>,
     /// Every node of the datacenter.
     pub nodes: &'a BTreeSet<NodeId>,

@@ -2,9 +2,9 @@
 //! function from the current plan and the nodes to the next plan.
 //!
 //! Each call changes a few groups. In each group it adds, removes or replaces one node, or changes the leader. The
-//! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, and then leaving
-//! nodes. Next, each group is grown or shrunk to the right size for the number of nodes. Finally, replicas and
-//! preferred leaders are balanced over the nodes.
+//! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, followed by nodes
+//! that are leaving. Next, each group is grown or shrunk to the right size for the number of nodes. Finally, replicas
+//! and preferred leaders are balanced over the nodes.
 //!
 //! Invariants: a group that has lost its majority is left as it is, because raft can't change it; one call removes at
 //! most half of a group's existing replicas; as long as at least three nodes stay in the datacenter, no group shrinks
@@ -26,7 +26,8 @@ pub const PARTITIONS_CHANGED_MAX: usize = 8;
 /// The members of the raft groups of a datacenter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupPlan {
-    /// The voters of the control group and of the catalog. The first voter is the preferred leader of both groups.
+    /// The voters of two raft groups: the control group, which stores the datacenter's topology, and the catalog, which
+    /// stores buckets and users. The first voter is the preferred leader of both groups.
     pub control: Vec<NodeId>,
     /// The other nodes, which replicate both groups without a vote.
     pub learners: Vec<NodeId>,
@@ -131,7 +132,7 @@ impl<'n> Planner<'n> {
     }
 
     /// The member nodes in those racks where the group has no replica. The result is empty if the replicas are already
-    /// in different racks, or if one replica is on a node that is not a member.
+    /// in different racks, or if any replica is on a node that is not a member.
     fn uncovered(&self, replicas: &[NodeId]) -> Vec<NodeId> {
         if !self.is_whole(replicas) {
             return Vec::new();
@@ -241,8 +242,8 @@ impl<'n> Planner<'n> {
         }
         if is_surplus {
             // Remove one replica. Prefer a replica that shares its rack with another replica. Among those, prefer the
-            // replica on the node with the highest load. On a tie, remove the replica that is later in the list,
-            // because the first voter leads the control group.
+            // replica on the node with the highest load. On a tie, remove the replica that is later in the list. This
+            // keeps the first voter, which leads the control group.
             let others = replicas.iter().copied().enumerate();
             let surplus = others.max_by_key(|(place, node)| {
                 (racks_without(Some(*node)).contains(self.running[node]), load(*node), *place)

@@ -1,8 +1,8 @@
 //! Decides which nodes of a datacenter vote in its raft groups: the control group's voters and each partition's
-//! replicas. The module does no I/O.
+//! replicas. The control group is the raft group that stores the datacenter's topology. The module does no I/O.
 //!
-//! This placement is used to bootstrap the groups. It is deterministic, so every node that knows the members computes
-//! the same groups. A peer in another datacenter therefore knows which node to query.
+//! This placement is used to bootstrap the groups. It is deterministic, so every node that knows the datacenter's nodes
+//! computes the same groups. A peer in another datacenter therefore knows which node to query.
 //!
 //! Invariants: a group names no node twice; the replica counts of any two nodes differ by at most one, and so do their
 //! leader counts; a group consists of consecutive nodes of one circular list. That list takes one node from each rack
@@ -43,7 +43,8 @@ pub const fn control_voters_count(nodes: usize) -> usize {
     }
 }
 
-/// The voters of the control group and of the catalog, spread over the racks; the first one is the initial leader.
+/// The voters of the control group and of the catalog (the raft group for buckets and users), spread over the racks.
+/// The first voter is the initial leader.
 #[must_use]
 pub fn control_voters(members: &[Member]) -> Vec<NodeId> {
     let mut voters = interleaved(members);

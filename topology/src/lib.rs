@@ -1,9 +1,9 @@
 //! Models the tree of datacenters, racks and nodes, and decides where to place the copies that a replica code requires.
 //! The crate does no I/O.
 //!
-//! One policy both selects and validates placements. The crate also has the planners for repair, for moving raft groups
-//! and for verifying volumes. It does not track which nodes are alive. Its results are proposals: only the control
-//! group commits them. The control group is the raft group that stores a datacenter's topology.
+//! The same type, `Policy`, both selects and validates placements. The crate also has the planners for repair, for
+//! moving raft groups and for verifying volumes. It does not track which nodes are alive. Its results are only
+//! proposals. They are committed by the control group, the raft group that stores a datacenter's topology.
 //!
 //! Invariants: a placement has exactly the copies that its replica code specifies, and is never silently degraded; a
 //! refusal names what is missing; the same tree gives the same result everywhere.

@@ -72,8 +72,8 @@ impl Policy {
         Ok(LocalSet { primary, secondaries })
     }
 
-    /// Checks that `set` meets y and z exactly, on live nodes of `datacenter`. Free space is not checked, because the
-    /// copies exist already.
+    /// Checks that `set` has exactly the copies that the code's y and z require, all on live nodes of `datacenter`.
+    /// Free space is not checked, because the copies exist already.
     ///
     /// # Errors
     /// The first problem that is found in the set.
@@ -122,7 +122,7 @@ impl Policy {
         Ok(mirrors)
     }
 
-    /// Whether `mirrors` are x different members other than `owner`.
+    /// Checks that `mirrors` lists exactly x distinct members of the cluster, and does not list `owner`.
     ///
     /// # Errors
     /// `Mirror` if a datacenter is the owner, is not a member, or is listed twice. `Datacenters` if the number

@@ -22,10 +22,10 @@ use meridian_types::{NodeId, Plant, Planted, ReplicaCode, Sound, VolumeId};
 pub enum Standing {
     #[default]
     Live,
-    /// The node has been unreachable briefly. The volumes for which it is the primary are sealed.
+    /// The node has been unreachable briefly. The volumes for which it is the primary are sealed (closed for appends).
     Missed,
     /// The node has been unreachable for longer, but is expected to return with its files. Other nodes take over its
-    /// writes and its growing mirrors.
+    /// writes, and those of its mirrors that are still receiving bytes.
     Silent,
     /// The node is no longer expected to return soon. Its files are recreated on other nodes.
     Gone,
@@ -70,9 +70,9 @@ pub struct RepairVolume {
 /// The progress of a mirror, which is the local copy of another datacenter's volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MirrorStage {
-    /// The volume is still open, or its last bytes have not arrived. This datacenter commits a data watermark for the
-    /// datacenter that owns the volume. `caught_up` means that the node with the mirror has reached this watermark. The
-    /// mirror then has all bytes that count as durable here.
+    /// The volume is still open, or its last bytes have not arrived. `caught_up` means that the mirror has all bytes
+    /// that count as durable here, because its node has reached the committed *data watermark*. That watermark is the
+    /// time up to which this datacenter has stored all bytes of the datacenter that owns the volume.
     Growing { caught_up: bool },
     /// The volume is sealed, and all of it is here.
     Whole,
@@ -152,7 +152,7 @@ pub fn plan_repair(state: &RepairState, budget: RepairBudget) -> Vec<RepairStep>
     plan_repair_planted(Sound, state, budget)
 }
 
-/// `plan_repair`, with planted bugs for a simulation to find.
+/// Like `plan_repair`, but with deliberate ("planted") bugs, which a simulation must detect.
 #[must_use]
 pub fn plan_repair_planted(plant: impl Plant, state: &RepairState, budget: RepairBudget) -> Vec<RepairStep> {
     let planner = Planner::new(state);
@@ -186,7 +186,7 @@ struct Planner<'a> {
 /// A volume with a replica that must be replaced. The sort order puts the most urgent first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Need {
-    /// Whether no copy is missing and a replica only has to move. A replica moves if its node is draining, or if the
+    /// True if a replica only has to move, and no copy is missing. A replica moves if its node is draining, or if the
     /// replicas are not in the racks that the replica code requires.
     is_move: bool,
     copies_left: usize,
@@ -240,8 +240,8 @@ impl<'a> Planner<'a> {
                 // No other node has this volume's bytes. So wait for its node to return, and seal only if the node is
                 // lost (rule `lost-node-seals`).
                 RepairStage::Open | RepairStage::Sealing if secondaries.is_empty() => self.is_lost(*primary),
-                // Without its primary, the volume's closed timestamp stops advancing. That stalls the data watermark,
-                // so seal at once.
+                // Only the primary advances the time up to which the volume's appends are known to be committed.
+                // Without the primary, the data watermarks of other datacenters stall, so seal at once.
                 RepairStage::Open | RepairStage::Sealing if is_missed => true,
                 // Writes need all secondaries. Seal only when one of them is `Silent`, because a `Missed` node may only
                 // be restarting.

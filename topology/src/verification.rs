@@ -1,10 +1,10 @@
 //! Decides in which order and at what pace a node rereads its volumes, to find bytes that its disks have changed or
 //! lost. The module does no I/O.
 //!
-//! The files are read in rounds, in the order of their volume ids. A round is spread over `ROUND_PERCENT` of the
-//! verification period, and the next one begins as soon as it ends. Each byte is therefore read again within the
-//! period. The pace is computed from the round's start time and progress, so a round speeds up after downtime or after
-//! data was added.
+//! The files are read in rounds, in the order of their volume ids. Each byte must be read again within the verification
+//! period. So a round is spread over `ROUND_PERCENT` of this period, and the next round begins as soon as it ends. The
+//! pace is computed from the round's start time and progress, so a round speeds up after downtime or after data was
+//! added.
 //!
 //! Invariants: a round ends only when every file was read to its end; the same position, files and time give the same
 //! step.

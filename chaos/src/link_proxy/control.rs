@@ -28,7 +28,8 @@ pub enum Flow {
     /// Sent bytes wait until the link is open again. This imitates a short outage, after which TCP retransmits them.
     Held,
     /// Sent bytes are lost, and so are FIN and RST. TCP can't continue after lost bytes, so the connection stays silent
-    /// in that direction until the client or the target closes it. Healing the link does not revive the connection.
+    /// in that direction until the client or the target closes it. Reopening the link with `LinkControl::heal` does not
+    /// revive the connection.
     Lost,
 }
 
@@ -96,7 +97,8 @@ impl LinkControl {
         self.change(|now| now.way_mut(direction).flow = flow);
     }
 
-    /// Opens both directions and ends a blackhole, so that new connections work again. Delay and rate are unchanged.
+    /// Opens both directions and ends the effect of `blackhole`, so that new connections work again. Delay and rate are
+    /// unchanged.
     pub fn heal(&self) {
         self.change(|now| {
             Direction::BOTH.into_iter().for_each(|direction| now.way_mut(direction).flow = Flow::Open);

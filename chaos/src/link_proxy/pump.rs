@@ -3,8 +3,8 @@
 //! The end of a connection is treated like bytes: a FIN or an RST reaches the other side after the bytes that were sent
 //! before it. If the link delays or loses these bytes, it also delays or loses the FIN or RST.
 //!
-//! Invariants: at most `BUFFER_SIZE_MAX` plus `EARLY_SIZE_MAX` bytes and `PIECES_MAX` pieces are in transit; once bytes
-//! are lost, no later bytes are delivered; if the receiver disconnects, the sender's bytes are still read.
+//! Invariants: at most `BUFFER_SIZE_MAX + EARLY_SIZE_MAX` bytes are in transit, in at most `PIECES_MAX` pieces; once
+//! bytes are lost, no later bytes are delivered; if the receiver disconnects, the sender's bytes are still read.
 
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ impl<'a> Pump<'a> {
     }
 
     /// Delivers `early` first, and then all further bytes until the sender closes the connection. `early` holds the
-    /// bytes that were received during the handshake.
+    /// bytes that were received before the connection to the target was established.
     pub async fn carry(self, early: Vec<u8>, from: ReadHalf<'_>, to: WriteHalf<'_>) -> Result<(), Broken> {
         let (sender, receiver) = mpsc::channel(PIECES_MAX);
         let taker = Taker { direction: self.direction, settings: self.settings.clone(), tally: self.tally, sender };

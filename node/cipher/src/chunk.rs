@@ -1,8 +1,8 @@
-//! Seals (encrypts) and opens (decrypts) the blocks of one chunk.
+//! Seals (encrypts) and opens (decrypts) one chunk, which is a piece of an object. The chunk is divided into blocks,
+//! and each block is encrypted separately.
 //!
-//! The key belongs to this chunk alone, so the block number can serve as the nonce: no nonce is used twice with the
-//! same key. The key is derived from the chunk's position and length, so no additional authenticated data (AAD) is
-//! needed.
+//! Each chunk has its own key, so the block number can serve as the nonce: no nonce is used twice with the same key.
+//! The key is derived from the chunk's position and length, so no additional authenticated data (AAD) is needed.
 //!
 //! Invariant: every byte that is returned was authenticated.
 

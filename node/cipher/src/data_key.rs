@@ -1,4 +1,5 @@
-//! The data key of one object, and the keys derived from it.
+//! The data key of one object, and the keys derived from it. An object is stored in pieces called chunks. Each chunk is
+//! stored as one blob (a needle), whose address is called a fid.
 //!
 //! Invariants: two chunks have different keys unless their object, needle, position and length are all the same. The
 //! data key is wiped from memory on drop.

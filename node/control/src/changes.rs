@@ -1,5 +1,6 @@
-//! Tracks which volume and mirror rows were changed by commands. A node rereads only these rows, because a full read
-//! would be too slow: there may be 100,000 rows, and commands are applied every second.
+//! Tracks which volume and mirror rows were changed by the commands of the control group. To update its in-memory copy
+//! of the rows, a node rereads only the changed ones, because a full read would be too slow: there may be 100,000 rows,
+//! and commands are applied every second.
 //!
 //! Tracking relies on `ControlState::registry_version`, which increases whenever a volume or mirror row changes. The
 //! version in the stored rows is compared with the last version that was tracked. The two versions differ if the state

@@ -1,5 +1,6 @@
-//! The cluster map: the nodes of a datacenter and the members of its raft groups, as one value with a version. This
-//! module is part of the control group's state machine, so it performs no I/O.
+//! The cluster map: the nodes of a datacenter and the members of its raft groups, as one value with a version. The map
+//! is stored in the control group, the raft group that holds a datacenter's topology. This module is part of that
+//! group's state machine, so it performs no I/O.
 //!
 //! Each datacenter changes only its own map. It also keeps the newest map that it has received from each other
 //! datacenter. Every node can therefore find the other datacenters after a restart, even if the remote nodes that its
@@ -79,7 +80,8 @@ pub struct PartitionMembers {
 /// The members of the raft groups of a datacenter.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GroupMap {
-    /// The voters of the control group and of the catalog; the first one is the preferred leader.
+    /// The voters of the control group and of the catalog (the raft group for buckets and users). The first voter is
+    /// the preferred leader.
     pub control: Vec<NodeId>,
     /// The nodes that replicate the control group and the catalog, but do not vote.
     pub learners: Vec<NodeId>,
@@ -295,9 +297,9 @@ pub(crate) fn set_node_state(
     Ok(committed(view, state))
 }
 
-/// Whether a node is still needed. It is needed while it holds a volume, a mirror, or a replaced file that has not been
-/// deleted yet. A node is also needed while a volume is being copied to it, or while its replica of a volume is being
-/// replaced by a copy on another node.
+/// Whether a node is still needed. It is needed while it holds a volume or a mirror, and while it has an old volume
+/// file that is replaced by a file on another node but has not been deleted yet. A node is also needed while a volume
+/// is being copied to it, or while its replica of a volume is being replaced by a copy on another node.
 fn is_needed(view: &Overlay<'_>, node: NodeId) -> Result<bool, Failure> {
     let (first, end) = replaced_files_of(node);
     if !Row::read_between(view, &first, &end)?.is_empty() {

@@ -1,4 +1,5 @@
-//! The commands of the control group, and the responses that its state machine returns from `apply`. See
+//! The commands of the control group, and the responses that its state machine returns from `apply`. The control group
+//! is the raft group that stores a datacenter's nodes and its list of volumes (the registry). See
 //! docs/formats/control.md.
 //!
 //! An encoded command is the payload of a raft entry, so its encoding is stored on disk. Each command is safe to retry
@@ -25,16 +26,20 @@ const RESPONSE_VERSION: u8 = 1;
 /// A change of the control group's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Registers a node that has started. The node's boot counter must be greater than at its previous registration,
-    /// unless the command is a retry with the same session and counter (rollback-detected).
+    /// Registers a node that has started. `boot_counter` is the number of times that the node has started. It must be
+    /// greater than at the node's previous registration, unless the command is a retry with the same session and
+    /// counter (rollback-detected).
     RegisterNode { node: NodeId, info: NodeInfo, boot_counter: u64, session: RequestId },
     /// Records the boot counter of a node of another datacenter. Refused if the counter has decreased within one
-    /// incarnation (rollback-detected).
+    /// incarnation (rollback-detected). A datacenter begins a new incarnation after its disks were lost or restored
+    /// from an older copy.
     RegisterPeer(PeerRecord),
-    /// Reserves the next `count` needle keys for `node`. They are never issued again (ids-issued-once).
+    /// Reserves the next `count` needle keys for `node`. A needle is one record in a volume. Its key is never issued
+    /// again (ids-issued-once).
     LeaseKeys { node: NodeId, count: u64 },
-    /// Registers a volume under the next id (ids-issued-once). `created` is the proposer's stamp. The command is
-    /// refused unless that stamp is above the registry's closed timestamp (closed-before-watermark).
+    /// Registers a volume under the next id (ids-issued-once). `created` is the proposer's timestamp. The command is
+    /// refused unless `created` is above the registry's closed timestamp, which is explained at `CloseRegistry`
+    /// (closed-before-watermark).
     CreateVolume {
         code: ReplicaCode,
         primary: NodeId,
@@ -45,17 +50,20 @@ pub enum Command {
     /// The volume's files were created. From now on the volume may accept appends, and a missing file means that a
     /// replica was lost.
     OpenVolume { volume: VolumeId },
-    /// Fences the volume: no append under `epoch` is acknowledged any more (seal-keeps-acknowledged). The volume's
-    /// epoch is incremented. Repeating the same command changes nothing.
+    /// Begins to seal the volume, which closes it for appends. The volume is fenced: its epoch is incremented, and no
+    /// append with the old `epoch` is acknowledged any more (seal-keeps-acknowledged). Repeating the same command
+    /// changes nothing.
     BeginSeal { volume: VolumeId, epoch: Epoch },
-    /// Sets the final length of the volume. Every complete replica that replied to the seal in `epoch` has at least
-    /// `length` bytes.
+    /// Sets the final length of the volume. A replica is complete if it has lost no acknowledged bytes. Every complete
+    /// replica that replied to the seal in `epoch` has at least `length` bytes.
     FinishSeal { volume: VolumeId, epoch: Epoch, length: u64 },
-    /// Promises that no further volume is created with a stamp at or below `at` (closed-before-watermark).
+    /// Raises the registry's closed timestamp to `at`. This is a promise that no further volume is created with a
+    /// timestamp at or below `at` (closed-before-watermark).
     CloseRegistry { at: Timestamp },
     /// Reports one node's replication progress for all source datacenters. `partitions` is the cluster's number of
-    /// partitions. `close` closes the registry like `CloseRegistry`. A datacenter's watermark is the minimum over its
-    /// nodes and partitions (closed-before-watermark).
+    /// partitions. `close` closes the registry like `CloseRegistry`. The progress is a watermark: the time up to which
+    /// all writes of a source have arrived. The watermark of this datacenter is the minimum over its nodes and
+    /// partitions (closed-before-watermark).
     Report { node: NodeId, partitions: u16, reports: Vec<NodeReport>, close: Option<Timestamp> },
     /// Assigns mirrors of other datacenters' volumes to a node. A mirror that is already assigned stays on its node.
     AssignMirrors { volumes: Vec<VolumeId>, node: NodeId },
@@ -83,7 +91,7 @@ pub enum Command {
     FinishCopy { volume: VolumeId, to: NodeId },
     /// Cancels a copy. The partial file is deleted.
     CancelCopy { volume: VolumeId, to: NodeId },
-    /// Lets a node delete files that were replaced by files on other nodes.
+    /// Allows a node to delete its volume files that were replaced by copies on other nodes.
     DropFiles { node: NodeId, volumes: Vec<VolumeId> },
     /// The node has deleted the files that `DropFiles` named.
     FilesDropped { node: NodeId, volumes: Vec<VolumeId> },
@@ -98,11 +106,12 @@ pub enum Command {
     ReportEmpty { node: NodeId, volumes: Vec<VolumeId> },
     /// These volumes were dropped by the datacenters that own them, so `node` deletes its mirrors.
     DropMirrors { node: NodeId, volumes: Vec<VolumeId> },
-    /// Stores the first cluster map of this datacenter, or a newer map of another datacenter.
+    /// Stores the first cluster map (the nodes and the members of the raft groups) of this datacenter, or a newer map
+    /// of another datacenter.
     LearnMap(DatacenterMap),
     /// Adds a node to the map, under an id that was never used.
     AddNode(NodeAddresses),
-    /// Marks a node as leaving, cancels that, or removes a node that is no longer needed.
+    /// Marks a node as leaving, marks it as no longer leaving, or removes a node that is no longer needed.
     SetNodeState { node: NodeId, state: NodeState },
     /// Sets the voters of the raft groups. `version` is the version of the cluster map when the change was planned. The
     /// command is refused if the map has changed since.

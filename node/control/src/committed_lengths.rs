@@ -1,9 +1,9 @@
-//! Reports how many bytes of a volume were committed. A node that seals the volume uses this length, and so does not
-//! have to rely on its local replica (seal-keeps-acknowledged).
+//! Reports how many bytes of a volume were committed. A node that seals the volume (closes it for appends at a final
+//! length) uses this length, and so does not have to rely on its local replica (seal-keeps-acknowledged).
 //!
-//! The replication driver provides this length, because it knows the primaries in this datacenter and the mirrors in
-//! other datacenters. The driver starts after `Control`, so the driver is attached to `Control` later
-//! (`Control::attach_known_lengths`).
+//! The replication driver, which runs replication on this node, provides this length, because it knows the primary
+//! replicas in this datacenter and the mirrors in other datacenters. The driver starts after `Control`, so the driver
+//! is attached to `Control` later (`Control::attach_known_lengths`).
 //!
 //! Invariant: the length was committed at some time, so a shorter replica has lost bytes that were acknowledged.
 
@@ -13,9 +13,9 @@ use meridian_types::VolumeId;
 /// Reports how many bytes of a volume are known to be committed. A seal uses this to avoid losing acknowledged bytes.
 #[async_trait]
 pub trait CommittedLengths: Send + Sync {
-    /// The greatest committed length of a volume, in bytes, according to sources other than this node's replica.
-    /// Returns 0 if no node knows a length. The call waits at most one second, so that an unreachable mirror does not
-    /// delay a seal.
+    /// The greatest committed length of a volume, in bytes, as known to other nodes. This node's replica is not
+    /// consulted. Returns 0 if no node knows a length. The call waits at most one second, so that an unreachable mirror
+    /// does not delay a seal.
     async fn committed(&self, volume: VolumeId) -> u64;
 
     /// The length of a volume's longest mirror, in bytes; 0 for a volume without mirrors. Every datacenter that should

@@ -1,9 +1,10 @@
-//! What `Control` knows about the datacenters of the cluster. `Control` keeps the cluster map of every datacenter, but
-//! places mirrors of new volumes only in members. A member is a datacenter that is neither joining nor leaving. Both
-//! the set of all datacenters and the set of members change while the node runs.
+//! What `Control` knows about the datacenters of the cluster. A datacenter that is neither joining nor leaving is
+//! called a member. `Control` keeps the cluster map (the nodes and raft groups) of every datacenter, but puts mirrors
+//! of new volumes only in members. Both the set of all datacenters and the set of members change while the node runs.
 //!
-//! The catalog decides membership. This module only holds the membership that was last passed to it. Invariant: a new
-//! volume gets mirrors only in members, never in a datacenter that is joining or leaving (code-fits-machines).
+//! The catalog (the cluster-wide metadata) records which datacenters are members. This module only holds the membership
+//! that was last passed to it. Invariant: a new volume gets mirrors only in members, never in a datacenter that is
+//! joining or leaving (code-fits-machines).
 
 use std::collections::BTreeSet;
 

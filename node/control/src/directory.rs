@@ -1,4 +1,5 @@
-//! Looks up the replicas of a volume in the control group, for `node/volume-replicas`.
+//! Tells `node/volume-replicas` which nodes store the replicas of a volume. This information comes from the registry:
+//! the list of the datacenter's nodes and volumes. The registry is stored in a raft group, the control group.
 //!
 //! Invariants: results come from this node's own copy of the registry; after `Control` is dropped, lookups find
 //! nothing.

@@ -1,14 +1,16 @@
 //! Drops volumes that no longer contain a live needle. This module is part of the control group's state machine, so it
 //! performs no I/O.
 //!
-//! Each node reports the sealed volumes that are empty on its disk. When the last replica has reported, the volume is
-//! dropped, and all of its nodes may delete their files. Other datacenters see in the volume's record that the volume
-//! is dropped. They then drop their mirrors of the volume, and delete those files too.
+//! A volume is empty when all its needles (blobs) have been deleted. Each node reports the sealed volumes that are
+//! empty on its disk. When the last replica has reported, the volume is dropped, and all of its nodes may delete their
+//! files. Other datacenters see in the volume's record that the volume is dropped. They then drop their mirrors of the
+//! volume, and delete those files too.
 //!
 //! Invariants:
 //! - A volume is dropped only when every replica has reported that it is empty. A delete is never undone, so an empty
 //!   replica stays empty.
-//! - A dropped volume keeps its record, so its id stays known. Late reads and deletes find no needle.
+//! - A dropped volume keeps its record, so its id stays known. Reads and deletes that arrive after the drop find no
+//!   needle.
 //! - A node deletes a file only after a row that orders the deletion has been committed (`rows-delete-files`).
 
 use meridian_index::kv::Overlay;

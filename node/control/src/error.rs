@@ -1,8 +1,9 @@
-//! The errors that requests to the control group can return.
+//! The errors that requests to the control group can return. The control group is the raft group that stores a
+//! datacenter's nodes and volumes.
 
 use meridian_types::{DatacenterId, NodeId, NodeName, ReplicaCode, VolumeId};
 
-/// Why control refused or failed a request.
+/// Why a request to the control group was refused or has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     #[error("this node does not lead the control group (leader: {leader:?})")]

@@ -1,14 +1,17 @@
 //! Volumes for blobs with a time to live (TTL). Such a volume is dropped as a whole, without a delete for each blob.
 //!
-//! Each volume is created for one TTL. Two times are fixed at its creation: when it stops assigning fids, and when it
-//! expires. The primary seals the volume once no more blobs can be written. After the volume has expired, the leader of
-//! the control group drops it. Other datacenters then drop their mirrors (`dropped_volumes`).
+//! Each volume is created for one TTL. A client first requests a fid (the id of a new blob) in the volume, and then
+//! writes the blob. Two times are fixed at the volume's creation: when it stops assigning fids, and when it expires.
+//! Once no more blobs can be written, the volume's primary replica seals it (closes it for appends). After the volume
+//! has expired, the leader of the control group (the raft group that stores the volume registry) drops it. Other
+//! datacenters then drop their mirrors (`dropped_volumes`).
 //!
 //! Invariants:
 //! - No blob expires after its volume. `node/object` refuses a write that would violate this, so the guarantee does not
 //!   depend on synchronized clocks.
 //! - A volume is dropped only some time after its expiry, because the clocks of nodes differ. The leader gets the
-//!   current time by issuing a new stamp. A node whose clock is not trusted can't issue stamps, so it drops nothing.
+//!   current time by issuing a new timestamp. A node whose clock is not trusted can't issue timestamps, so it drops
+//!   nothing.
 //! - A node deletes a file only after a committed row orders the deletion (`rows-delete-files`).
 //! - The volumes that still assign fids have at most `TTLS_MAX` different TTLs.
 
@@ -48,7 +51,7 @@ const DROPPED_AFTER_MS: u64 = 10_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct VolumeClass {
     pub(crate) code: ReplicaCode,
-    /// The time to live of its blobs; `None` for objects, and blobs that do not expire.
+    /// The time to live of its blobs; `None` for objects, and for blobs that do not expire.
     pub(crate) ttl_ms: Option<u64>,
 }
 

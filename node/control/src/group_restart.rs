@@ -1,9 +1,11 @@
 //! Rewrites the control group's state when a datacenter restarts from its only surviving node (`explicit-restart`).
-//! This module performs no I/O. It changes the rows directly, while the group is not running.
+//! The control group is the raft group that stores the cluster map (the datacenter's nodes and the members of its raft
+//! groups) and the registry (a record for each volume). This module performs no I/O. It changes the rows directly,
+//! while the group is not running.
 //!
 //! The other nodes are declared lost, and the surviving node becomes the only member of every raft group. The control
-//! group's last commands may have been lost with those nodes. So the id counters and the version of the cluster map
-//! jump above any value that the lost commands can have used.
+//! group's last commands may have been lost with those nodes. So the id counters and the version of the cluster map are
+//! raised above any value that the lost commands may have used.
 //!
 //! Invariants:
 //! - No id is issued twice (ids-issued-once).
@@ -40,7 +42,8 @@ pub struct GroupRestart<'a> {
     pub files: &'a [VolumeStatus],
     /// The volumes of this datacenter that have mirrors in other datacenters.
     pub kept: &'a BTreeMap<VolumeId, KeptVolume>,
-    /// The latest incarnation of the datacenter's logs that any node remembers.
+    /// The latest incarnation of the datacenter's logs that any node remembers. The incarnation is a counter that
+    /// increases whenever the datacenter starts new replication logs.
     pub incarnation: Incarnation,
 }
 
@@ -112,8 +115,8 @@ impl GroupRestart<'_> {
     }
 
     /// Creates or updates the record of each volume whose local file is newer than the registry. A file is newer if the
-    /// command that registered, opened or sealed the volume was lost. These volumes will be sealed, because the restart
-    /// seals every volume that the node was able to append to.
+    /// command that registered, opened or sealed the volume (closed it for appends) was lost. These volumes will be
+    /// sealed, because the restart seals every volume that was still open for appends on this node.
     fn register_files(&self, view: &mut Overlay<'_>) -> Result<(), ControlError> {
         let own = self.files.iter().filter(|file| !file.mirror);
         for file in own.filter(|file| file.header.volume.datacenter() == self.datacenter) {

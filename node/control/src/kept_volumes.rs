@@ -1,9 +1,10 @@
 //! Describes the volumes of this datacenter that have mirrors in other datacenters. If this datacenter loses the
-//! registry record of such a volume, the volume is registered again. It is then sealed at the length of its longest
-//! mirror (`one-adopter`). This module performs no I/O.
+//! registry record of such a volume, the volume is registered again. It is then sealed (closed for appends) at the
+//! length of its longest mirror (`one-adopter`). This module performs no I/O.
 //!
-//! Invariants: the sealed volume includes every byte that any mirror has; the new epoch is above the epoch of every
-//! mirror, so that a lost primary can't append (seal-keeps-acknowledged).
+//! Invariants: the sealed volume includes every byte that any mirror has. Replicas refuse appends that carry an older
+//! epoch (a counter that increases with each seal). The volume's new epoch is above the epoch of every mirror, so its
+//! former primary can't append any more (seal-keeps-acknowledged).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,8 +28,8 @@ pub struct KeptVolume {
 }
 
 impl KeptVolume {
-    /// Merges another datacenter's mirror of the same volume. If the generations differ, only the mirror with the later
-    /// generation is used.
+    /// Merges another datacenter's mirror of the same volume. The generation of a volume increases when its file is
+    /// rewritten. If the generations differ, only the mirror with the later generation is used.
     fn add(&mut self, other: &KeptVolume) {
         if other.generation > self.generation {
             *self = other.clone();

@@ -1,4 +1,5 @@
-//! The needle keys that this node may issue: one leased range in use and one in reserve.
+//! The needle keys that this node may issue. A needle is a blob in a volume, and its key is a unique number. The node
+//! leases ranges of keys, and holds up to two of them: one in use and one in reserve.
 //!
 //! This module performs no I/O. It receives leases, and reports when to request the next one. Invariants: a key is
 //! issued at most once; a range is kept in memory only, so a restarted node leases a new range and never continues an

@@ -1,4 +1,6 @@
-//! The control group of a datacenter: node and volume registries, leases, watermark reports.
+//! The control group is the raft group that manages a datacenter. It stores the registries of nodes and volumes, the
+//! leases of needle keys, and the watermarks. A needle is one blob in a volume, and a lease reserves a range of needle
+//! keys for one node. A watermark is the time up to which this datacenter has all changes of another datacenter.
 //!
 //! The group stores the few facts of a datacenter that need consensus before any node acts on them. It does not store
 //! object metadata (see `meta`) or object bytes (see `volume`). Gossip tracks which nodes are live, but only this group
@@ -6,8 +8,8 @@
 //!
 //! Invariants: a volume accepts no append before its registration is committed (closed-before-watermark); volume ids
 //! and needle keys are never issued twice (ids-issued-once); watermarks only move forward; a node is refused if its
-//! boot counter has decreased, because a decrease means that its disk was restored from an older copy
-//! (rollback-detected).
+//! boot counter (the number of its starts) has decreased, because a decrease means that its disk was restored from an
+//! older copy (rollback-detected).
 
 mod changes;
 mod cluster_map;

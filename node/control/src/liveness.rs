@@ -1,4 +1,5 @@
-//! What gossip reports about the nodes of the datacenter. It is advisory: only the control group makes decisions.
+//! What gossip reports about the nodes of the datacenter. These reports are advisory: decisions are made only by the
+//! control group, the raft group that manages the datacenter.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ impl Liveness {
         Self { feature_levels: Arc::new(feature_levels), ..self }
     }
 
-    /// The feature level of a live node; `None` until the node has reported it.
+    /// The feature level of a live node, which says which formats its release understands; `None` until the node has
+    /// reported it.
     pub fn feature_level(&self, node: NodeId) -> Option<FeatureLevel> {
         (self.feature_levels)(node)
     }

@@ -1,10 +1,11 @@
-//! The repair work that runs on this node. There are three tasks. If the registry lists the node as a replica of a
-//! sealed volume, the node fetches any missing bytes and seals the volume file. If the leader has chosen the node as
-//! the target of a copy, the node fetches that volume. If the registry marks a local volume file as dropped, the node
-//! deletes the file.
+//! The repair work that runs on this node. There are three tasks. If the registry (the control group's list of volumes)
+//! lists the node as a replica of a volume that is sealed (closed for appends), the node fetches any missing bytes and
+//! seals its own file. If the leader of the control group has chosen the node to receive a copy of a volume, the node
+//! fetches that volume. If the registry marks a local volume file as dropped (no longer needed), the node deletes the
+//! file.
 //!
-//! This module makes no decisions. Each action follows from a committed row, may be repeated, and continues after a
-//! restart.
+//! This module makes no decisions. Each action follows from a row that the control group has committed, may be
+//! repeated, and continues after a restart.
 //!
 //! Invariants: at most `COPIES_AT_ONCE_MAX` copies to this node run at a time. A file is deleted only if a committed
 //! row marks it as dropped (`rows-delete-files`). A file is never deleted while it is being copied.
@@ -146,8 +147,8 @@ async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, h
         replicas.copy_here(volume).await.map_err(replica_error)?;
         if let Some(holders) = holders {
             proposing.propose(Command::FinishCopy { volume, to: proposing.node }).await?;
-            // Fetch the deletes that this copy missed. Until a node learns of the new replica, it sends deletes only to
-            // the old replicas.
+            // Until a node learns of the new replica, it sends deletes only to the old replicas. So this copy may have
+            // missed some deletes. Fetch them from the old replicas.
             replicas.take_deletes(volume, &holders).await;
         }
         Ok(())

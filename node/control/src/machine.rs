@@ -1,11 +1,13 @@
-//! The state machine of the control group: how each committed command changes the rows.
+//! The state machine of the control group, which is the raft group that stores a datacenter's topology and volume
+//! registry. This module defines how each committed command changes the group's rows.
 //!
 //! The machine does not issue timestamps or touch files. The proposer chooses where a volume is placed, and the machine
 //! only validates that choice.
 //!
 //! Invariants:
 //! - The machine is deterministic, and a refused command writes nothing.
-//! - Counters, epochs and watermarks only move forward.
+//! - Counters, the epochs of volumes, and watermarks only move forward. An epoch increases when its volume is sealed
+//!   (closed for appends). A watermark is the time up to which the writes of another datacenter have arrived here.
 //! - A volume goes through the states `Creating → Open → Sealing → Sealed → Dropped`. From `Creating` it may also go
 //!   directly to `Sealing` or `Sealed`. It never returns to an earlier state.
 
@@ -74,7 +76,7 @@ impl Machine for ControlMachine {
     }
 }
 
-/// A `ControlMachine` with planted bugs for a simulation to find.
+/// A `ControlMachine` in which `plant` can enable deliberate bugs, to check that a simulation finds them.
 #[derive(Debug, Clone, Copy)]
 pub struct PlantedControl<P> {
     pub machine: ControlMachine,
@@ -108,8 +110,8 @@ impl ControlMachine {
                     if known.session == session && known.boot_counter == boot_counter {
                         return Ok(Response::NodeRegistered { boot_counter: state.boot_counter });
                     }
-                    // rollback-detected: a node raises its boot counter at every start. If a new session has the same
-                    // or a lower counter, the node's disk was copied or restored.
+                    // rollback-detected: a node raises its boot counter at every start. If a new registration
+                    // (`session`) has the same or a lower counter, the node's disk was copied or restored.
                     if boot_counter <= known.boot_counter {
                         return Err(Refusal::BootCounterWentBack { registered: known.boot_counter }.into());
                     }
@@ -291,8 +293,8 @@ impl ControlMachine {
                 continue;
             }
             put(view, Row::Mirror(MirrorRecord { volume, node }));
-            // closed-before-watermark: from now on this node's progress limits the source's data watermark (W_data).
-            // The progress starts at zero.
+            // closed-before-watermark: the data watermark (W_data) of the volume's datacenter now depends on how far
+            // `node` has fetched its mirrors. That progress starts at zero.
             let source = volume.datacenter();
             if Row::read(view, &progress_key(source, node))?.is_none() {
                 put(

@@ -1,11 +1,12 @@
-//! Changes of the cluster map: those that an operator requests, and those that the leader of the control group makes.
+//! Changes of the cluster map, which lists a datacenter's nodes and the members of its raft groups. Some changes are
+//! requested by an operator. Others are made by the leader of the control group, the raft group that stores the map.
 //!
 //! The leader commits three kinds of change: the first map, which comes from the configuration; the planned members of
 //! the raft groups; and the removal of nodes that are no longer needed. `cluster_map` defines the effect of each change
 //! on the map.
 //!
-//! Invariants: no map is written before all nodes support `MAP_LEVEL`; voters are planned only from nodes that
-//! have joined and are not leaving.
+//! Invariants: no map is written before all nodes support the feature level `MAP_LEVEL`; only nodes that have joined
+//! and are not leaving are chosen as voters.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +19,11 @@ use crate::registry::Registry;
 use crate::shell::{Control, Inner};
 use crate::{Command, ControlError, Refusal, Response};
 
-/// From this level on all nodes understand the cluster map.
+/// The first feature level (version of the data formats) that includes the cluster map.
 pub(crate) const MAP_LEVEL: FeatureLevel = FeatureLevel(2);
 
 impl Control {
-    /// Whether the group has a leader, as far as this node knows.
+    /// Whether the control group has a leader, as far as this node knows.
     pub fn is_led(&self) -> bool {
         self.inner.proposing.is_led()
     }
@@ -158,7 +159,7 @@ pub struct GroupWork {
     pub next: Option<GroupPlan>,
     /// The current plan has a lost node as a voter, so the groups may never complete that plan.
     pub names_lost: bool,
-    /// Some leaving or lost node can be removed once the groups have their planned members.
+    /// At least one leaving or lost node can be removed once the groups have their planned members.
     pub has_done: bool,
 }
 
@@ -166,7 +167,8 @@ fn standing(state: NodeState) -> GroupStanding {
     match state {
         NodeState::Removed => GroupStanding::Lost,
         NodeState::Member => GroupStanding::Member,
-        // A joining node follows the control group and the catalog as a learner. The node cannot register otherwise.
+        // A joining node follows the control group and the catalog as a raft learner, because it could not register
+        // otherwise. The catalog is the raft group that stores buckets and users.
         NodeState::Joining => GroupStanding::Joining,
         NodeState::Leaving => GroupStanding::Leaving,
     }

@@ -8,8 +8,9 @@
 //! - A mirror is never removed from a datacenter that is still a member.
 //! - When this datacenter leaves, each of its volumes gets one more mirror than the volume's replica code requires.
 //!   Each volume gets at least two mirrors, if there are enough datacenters.
-//! - A new mirror counts as empty at first, so the data watermark (W_data) of the mirroring datacenter is held back
-//!   until the bytes have been fetched (closed-before-watermark).
+//! - A new mirror counts as empty at first. So until its bytes have been fetched, it holds back the mirroring
+//!   datacenter's data watermark (W_data), the time up to which that datacenter has all bytes
+//!   (closed-before-watermark).
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,15 @@
-//! Assigns the mirrors of other datacenters' volumes to nodes, and adjusts the watermarks when a mirror moves.
+//! Assigns the mirrors of other datacenters' volumes to nodes, and adjusts the data watermark when a mirror moves. The
+//! source of a mirror is the datacenter that owns the volume. The data watermark (W_data) for a source is the time up
+//! to which this datacenter has the writes of that source, including their bytes.
 //!
-//! The repair planner decides which mirrors move (`meridian_topology::plan_repair`). The new holder fetches the bytes
-//! from their source.
+//! The repair planner decides which mirrors move (`meridian_topology::plan_repair`). The node to which a mirror moves
+//! fetches the bytes from the source.
 //!
-//! The source of a mirror is the datacenter that owns the volume. W_data is this datacenter's data watermark for that
-//! source. Invariants (closed-before-watermark):
-//! - When the mirror of a growing volume moves, the new node's progress is reset to zero. That node's reports count
-//!   only after they reflect the move. Until then W_data is stalled.
-//! - Once some node here has mirrored a sealed volume completely, that volume no longer limits W_data. This holds even
-//!   while another node fetches the volume again (`old-mirror-counts`).
+//! Invariants (closed-before-watermark):
+//! - When the mirror of a growing volume moves, the new node's progress is reset to zero. Progress reports of that node
+//!   count only if the node made them after it learned of the move. W_data is stalled until such a report arrives.
+//! - Once some node here has mirrored a sealed (read-only) volume completely, that volume no longer limits W_data. This
+//!   holds even while another node fetches the volume again (`old-mirror-counts`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,7 +95,8 @@ impl Control {
     }
 }
 
-/// Resets a node's progress on a source. Only reports that reflect this reset count from now on.
+/// Resets the progress of a node's mirrors of `source` to zero. From now on, a report of the node counts only if the
+/// node made it after it learned of this reset.
 fn count_from_zero(view: &mut Overlay<'_>, source: DatacenterId, node: NodeId) -> Result<(), Failure> {
     let (moves, parked, held) = match Row::read(view, &progress_key(source, node))? {
         Some(Row::Progress(known)) => (known.moves, known.parked, known.held),

@@ -1,11 +1,11 @@
 //! This node's current view of the datacenter, used to choose the nodes of new volumes.
 //!
-//! This module builds the tree that `topology` selects nodes from, and checks whether all nodes of a volume are
-//! writable. This module does not decide which nodes are lost. It only keeps new writes away from nodes that do not
-//! respond.
+//! This module builds the tree of racks and nodes from which the `topology` crate selects nodes, and checks whether all
+//! nodes of a volume are writable. This module does not decide which nodes are lost. It only keeps new writes away from
+//! nodes that do not respond.
 //!
 //! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
-//! nearly full disk; this node always counts as live.
+//! nearly full disk; the local node always counts as live.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,8 +67,8 @@ impl PlacementView {
         *self.datacenters.write() = Arc::new(known);
     }
 
-    /// Returns `class` with a replica code that can be met now. While a datacenter is gone, the returned code may
-    /// require fewer mirrors than the original code.
+    /// Returns `class` with a replica code that can be met now. If a datacenter has left the cluster, is leaving or was
+    /// lost, the returned code may require fewer mirrors than the original code.
     pub(crate) fn possible(&self, class: VolumeClass) -> VolumeClass {
         VolumeClass { code: self.datacenters.read().possible(class.code), ..class }
     }
@@ -106,7 +106,7 @@ impl PlacementView {
         full.map(|node| format!("; the disk of {} is nearly full", node.info.name)).collect()
     }
 
-    /// Whether this node's disk accepts no more needles.
+    /// Whether this node's disk accepts no more needles (the blobs that volumes store).
     pub(crate) fn is_full_here(&self) -> bool {
         !self.replicas.volumes().has_room()
     }
@@ -117,7 +117,8 @@ impl PlacementView {
         record.replicas().all(|node| self.is_usable(node))
     }
 
-    /// Selects the replicas of a new volume. This node is the primary if the code allows it.
+    /// Selects the replicas of a new volume. If the replica code allows it, this node becomes the primary: the replica
+    /// that receives the appends.
     ///
     /// # Errors
     /// `PlacementError` says what is missing to meet the code.
@@ -182,7 +183,7 @@ impl PlacementView {
         policy.select_local(&tree, self.datacenter.0, None).map(drop)
     }
 
-    /// Whether the code can be met once every node that is not draining is back.
+    /// Whether the code could be met if all nodes were usable, except for those that are draining.
     pub(crate) fn could_meet(&self, registry: &Registry, code: ReplicaCode) -> bool {
         let tree = self.tree(registry, |_| true);
         tree.and_then(|tree| Policy::new(code, 0).select_local(&tree, self.datacenter.0, None)).is_ok()

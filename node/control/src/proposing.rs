@@ -1,4 +1,4 @@
-//! Proposes commands to the control group from this node.
+//! Proposes commands from this node to the control group, the raft group that manages the datacenter.
 //!
 //! This module finds the leader, converts errors to `ControlError`, and issues the stamps that some commands carry.
 //!
@@ -6,8 +6,9 @@
 //! - Every call ends within the configured wait.
 //! - A command with an unknown outcome is retried. This is safe for every command (see `command`).
 //! - After the reply, the command is visible in this node's own view.
-//! - The volume registry has a closed timestamp, and refuses a command whose stamp is at or below it. Such a command is
-//!   retried with a stamp above the closed timestamp (closed-before-watermark).
+//! - The volume registry has a *closed timestamp*: a promise that no further volume is created with a stamp at or below
+//!   that time. A command that would break this promise is refused, and is then retried with a stamp above the closed
+//!   timestamp (closed-before-watermark).
 
 use std::sync::Arc;
 use std::time::Duration;

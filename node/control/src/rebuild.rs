@@ -1,12 +1,15 @@
-//! What the control group records when a datacenter is founded again after all of its disks were lost: which ids it
-//! must not issue, and which of its volumes other datacenters mirror.
+//! A datacenter that has lost all of its disks is "founded again": it restarts empty, and recovers its data from the
+//! other datacenters. Its control group (the raft group that stores the volume registry) then records which ids must
+//! not be issued, and which volumes of this datacenter have mirrors in other datacenters.
 //!
-//! After the loss, no local state shows which ids were issued. So new needle keys begin above the highest key that an
-//! earlier incarnation could have issued. No volume is created until all other datacenters have reported which volumes
-//! of this datacenter they mirror.
+//! The incarnation is a counter that increases whenever the datacenter starts new replication logs, as it does after
+//! losing its disks. After the loss, no local state shows which volume ids and needle keys (the ids of stored blobs)
+//! were issued. So new needle keys begin above the highest key that could have been issued in an earlier incarnation.
+//! No volume is created until all other datacenters have reported which volumes of this datacenter they mirror.
 //!
-//! Invariants: nothing is issued twice (ids-issued-once); the stage only moves forward; a volume that is adopted
-//! (registered again after the loss) is sealed at the length of its longest mirror (`one-adopter`).
+//! Invariants: nothing is issued twice (ids-issued-once); the `RebuildStage` only moves forward; a volume that is
+//! adopted (registered again after the loss) is sealed (closed for appends) at the length of its longest mirror
+//! (`one-adopter`).
 
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_types::{DatacenterId, Incarnation, NodeId, Timestamp, VolumeId};
@@ -23,9 +26,9 @@ use crate::{Control, ControlError, VolumeRecord, VolumeState};
 /// The progress of a datacenter that was founded again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RebuildStage {
-    /// The volumes that other datacenters mirror are not registered yet, and no volume is created.
+    /// The volumes that other datacenters mirror are not registered yet. No new volume may be created in this stage.
     Volumes,
-    /// Rows and bytes are copied from other datacenters.
+    /// Metadata and the bytes of volumes are being copied from other datacenters.
     Copying,
     /// All data that the other datacenters had is restored.
     Complete,

@@ -1,4 +1,8 @@
-//! The rows of the control group, their keys and their encoding. See docs/formats/control.md.
+//! The rows of the control group, their keys and their encoding. The control group is the raft group that stores a
+//! datacenter's registries of nodes and volumes. See docs/formats/control.md.
+//!
+//! Below, a *source* is another datacenter whose changes are replicated to this one. A *watermark* is the time up to
+//! which all changes of a source have arrived here. A *sealed* volume is closed for appends.
 //!
 //! ```text
 //! s                     the counters of the group
@@ -40,8 +44,8 @@ use crate::rebuild::RebuildRecord;
 use crate::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
 
 const ROW_VERSION: u8 = 1;
-/// A metadata stream is *held* when it has stopped at an entry that can't be applied. This is the maximum length of the
-/// stored reason, in bytes.
+/// The stream of log entries from a source (the metadata stream) is *held* when it has stopped at an entry that can't
+/// be applied. This is the maximum length of the stored reason, in bytes.
 pub const HELD_REASON_LENGTH_MAX: usize = 512;
 
 /// Where a node is and how it is reached; addresses are `host:port`.
@@ -60,7 +64,7 @@ pub struct NodeInfo {
 pub struct NodeRecord {
     pub id: NodeId,
     pub info: NodeInfo,
-    /// The greatest boot counter that it registered with (rollback-detected).
+    /// The greatest boot counter (number of starts) that the node has reported in a registration (rollback-detected).
     pub boot_counter: u64,
     /// Identifies the registration. A retry after an unknown outcome has the same session and boot counter, and is
     /// accepted. The same boot counter with another session means that the node's disk was copied or restored.
@@ -79,7 +83,8 @@ pub struct PeerRecord {
     /// A random id that the node generates each time it starts. A different session with the same `boot_counter` means
     /// that the disk was restored from an older copy.
     pub session: RequestId,
-    /// The incarnation of its datacenter's log.
+    /// The incarnation of the log of the node's datacenter. This counter increases when the datacenter starts a new
+    /// log, after its disks were lost or restored.
     pub incarnation: Incarnation,
 }
 
@@ -99,10 +104,11 @@ pub enum VolumeState {
     /// Registered; its files are being created. Only in this state may a missing file be created.
     Creating,
     Open,
-    /// The epoch was raised to stop appends, and the final length is not committed yet (seal-keeps-acknowledged).
+    /// The volume's epoch was raised, so its replicas refuse appends of older epochs. The final length is not committed
+    /// yet (seal-keeps-acknowledged).
     Sealing,
     Sealed,
-    /// The volume had no live needles left, so its files are deleted. Its id stays in the registry.
+    /// The volume had no live needles (stored blobs) left, so its files are deleted. Its id stays in the registry.
     Dropped,
 }
 
@@ -119,20 +125,20 @@ pub struct VolumeRecord {
     pub secondaries: Vec<NodeId>,
     /// The datacenters that hold a mirror.
     pub mirrors: Vec<DatacenterId>,
-    /// Set once sealed.
+    /// The final length of the volume. `None` until the volume is sealed.
     pub sealed_length: Option<u64>,
-    /// When the volume was created. Every needle in the volume has a later stamp. The registry refuses a new volume
-    /// unless this time is later than `ControlState::registry_closed` (closed-before-watermark).
+    /// When the volume was created. Every needle in the volume has a later timestamp (stamp). The registry refuses a
+    /// new volume unless this time is later than `ControlState::registry_closed` (closed-before-watermark).
     pub created: Timestamp,
 }
 
 impl VolumeRecord {
-    /// Whether a node has a replica of it; a dropped volume has none.
+    /// Whether `node` has a replica of the volume. A dropped volume has no replicas.
     pub fn is_on(&self, node: NodeId) -> bool {
         self.state != VolumeState::Dropped && self.replicas().any(|holder| holder == node)
     }
 
-    /// The nodes that hold it in this datacenter, the primary first.
+    /// The nodes that hold the volume in this datacenter, the primary first.
     pub fn replicas(&self) -> impl Iterator<Item = NodeId> {
         std::iter::once(self.primary).chain(self.secondaries.iter().copied())
     }
@@ -206,9 +212,9 @@ pub struct MirrorRecord {
 /// The counters of the group. They never decrease, so no id is issued twice (ids-issued-once).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlState {
-    /// The counter of the next volume id.
+    /// The counter value from which the next volume id is built.
     pub next_volume: u32,
-    /// The first needle key that is not leased.
+    /// The first needle key that has not been leased to a node yet. Nodes lease ranges of keys for their new needles.
     pub next_key: u64,
     /// The registry's closed timestamp: no further volume is created with a stamp at or below it
     /// (closed-before-watermark).

@@ -1,4 +1,5 @@
-//! The control group's rows as one consistent snapshot, and the cache of that snapshot on this node.
+//! The registry, which is a consistent snapshot of the control group's rows, and its cache on this node. The control
+//! group is the raft group that records the nodes and volumes of a datacenter.
 //!
 //! The cache serves the many readers (gateways, replication, status) without scanning the rows for each read. A read
 //! never waits for a leader. The registry shows what this node has applied.
@@ -36,7 +37,9 @@ pub(crate) struct Registry {
     pub(crate) watermarks: Vec<WatermarkReport>,
     pub(crate) peers: Vec<PeerRecord>,
     pub(crate) mirrors: BTreeMap<VolumeId, NodeId>,
-    /// The mirrors that no longer limit the data watermark (W_data), and whether each mirror is complete on its node.
+    /// The mirrors of sealed (read-only) volumes that some node here has fetched completely. A mirror may have moved
+    /// since then, so the value says whether the mirror is complete on its current node. These mirrors no longer limit
+    /// the data watermark (W_data), the time up to which this datacenter has the bytes of another datacenter.
     pub(crate) sealed_mirrors: BTreeMap<VolumeId, bool>,
     /// The progress that each node has reported for its mirrors, by source datacenter and node.
     pub(crate) progress: BTreeMap<(DatacenterId, NodeId), NodeProgress>,
@@ -55,8 +58,9 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// The nodes of a datacenter that are not lost. Until the datacenter's cluster map is committed, the result also
-    /// includes configured nodes that have not registered yet, because such nodes may run an older release.
+    /// The nodes of a datacenter that are not lost. Until the datacenter's cluster map (its list of nodes and raft
+    /// group members) is committed, the result also includes configured nodes that have not registered yet, because
+    /// such nodes may run an older release.
     pub(crate) fn expected_nodes(&self, datacenter: DatacenterId, configured: &GroupMembers) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         if !self.maps.contains_key(&datacenter) {
@@ -206,8 +210,8 @@ impl Registry {
     }
 }
 
-/// A consistent snapshot of the volumes and the registry's closed timestamp. Hold the snapshot only briefly: while it
-/// is held, an update has to clone the whole registry.
+/// A consistent snapshot of the volumes and the registry's closed timestamp (see `closed`). Hold the snapshot only
+/// briefly: while it is held, an update has to clone the whole registry.
 #[derive(Debug, Clone)]
 pub struct VolumeRegistry(pub(crate) Arc<Registry>);
 
@@ -217,8 +221,8 @@ impl VolumeRegistry {
         &self.0.volumes
     }
 
-    /// The registry's closed timestamp. If a volume holds data that is stamped at or below this timestamp, the volume
-    /// is included in `volumes`.
+    /// The registry's closed timestamp: the time up to which the list of volumes is complete. Every volume that holds
+    /// data written at or before this time is included in `volumes`.
     pub fn closed(&self) -> Timestamp {
         self.0.state.registry_closed
     }

@@ -1,14 +1,15 @@
 //! Handles a rollback of this datacenter's disks, and looks up the last recorded boot of other nodes
 //! (rollback-detected).
 //!
-//! A volume registry that was restored from an older copy would issue volume ids and needle keys a second time. The
-//! restored volumes would also accept appends at offsets where the mirrors already hold different bytes. A *renewal*
-//! prevents both problems. It seals every volume that could accept appends. It also raises the counters of volume ids
-//! and needle keys above all values that may have been issued in the lost period. The lost period is the time since the
-//! copy was made.
+//! A volume registry that was restored from an older copy would issue volume ids and needle keys (the ids of the
+//! records in volumes) a second time. The restored volumes would also accept appends at offsets where the mirrors
+//! already hold different bytes. A *renewal* prevents both problems. It seals (permanently closes) every volume that
+//! could accept appends. It also raises the counters of volume ids and needle keys above all values that may have been
+//! issued since the copy was made. That time span is called the *lost period*.
 //!
-//! Invariants: this renewal happens once per incarnation, however often it is requested; no counter decreases
-//! (ids-issued-once).
+//! Invariants: a renewal happens once per incarnation, however often it is requested; no counter decreases
+//! (ids-issued-once). The incarnation is a number that increases when the datacenter starts a new replication log, as
+//! it does after a rollback.
 
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_types::{DatacenterId, Epoch, FeatureLevel, Incarnation, NodeId, VolumeId};
@@ -66,15 +67,16 @@ pub(crate) fn renew(
     Ok(Response::Renewed)
 }
 
-/// What a datacenter's control group remembers of a node: the node's last boot counter, and the last log incarnation
-/// that the node has reported.
+/// What a datacenter's control group remembers of a node: the node's last boot counter (its number of starts), and the
+/// last incarnation that the node has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RememberedBoot {
     pub boot_counter: u64,
     pub incarnation: Incarnation,
 }
 
-/// Reads the datacenter's feature level from the control rows in `view`.
+/// Reads the datacenter's feature level from the control rows in `view`. The level determines which formats may be
+/// written.
 ///
 /// # Errors
 /// `Damaged` when the row can't be read.

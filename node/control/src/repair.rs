@@ -1,4 +1,4 @@
-//! One round of the reconciler: the leader of the control group collects the state of nodes and volumes, passes it to
+//! One round of repair planning: the leader of the control group collects the state of nodes and volumes, passes it to
 //! `plan_repair`, and commits the planned steps.
 //!
 //! Each node carries out the steps that are assigned to it (`local_repair`). Committed steps are stored as rows, so a
@@ -30,7 +30,7 @@ use crate::{ControlError, VolumeRecord, VolumeState};
 /// The limits on concurrent copies in one datacenter and to one node.
 const BUDGET: RepairBudget = RepairBudget { copies_max: 16, copies_per_node_max: 4 };
 
-/// From this level on all nodes understand the commands and rows of repair.
+/// From this feature level on, all nodes understand the commands and rows that repair uses.
 pub(crate) const REPAIR_LEVEL: FeatureLevel = FeatureLevel(1);
 
 /// How long all nodes must have been live before data is moved to balance the nodes. The delay lets a returning node
@@ -43,8 +43,8 @@ const JOINING_WAIT_MAX: Duration = Duration::from_secs(600);
 /// How long a node may be missing from gossip before other nodes take over its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingLimits {
-    /// After this delay, the missing node's mirrors of growing volumes move to other nodes. Open volumes that have a
-    /// replica on the missing node are sealed at the same time.
+    /// After this delay, the missing node's mirrors of growing volumes move to other nodes. At the same time, open
+    /// volumes that have a replica on the missing node are sealed (closed for appends).
     pub silent_after: Duration,
     /// After this delay, the missing node's files are copied to other nodes.
     pub repair_after: Duration,
@@ -68,9 +68,10 @@ impl Inner {
         let mut sealed = Vec::new();
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
         // A progress row records how far a node has mirrored the volumes of a source datacenter. The data watermark
-        // (W_data) of that source can't advance past the row. A silent node no longer advances its row. If the node
-        // mirrors no growing volume of the source, the row must not hold back the watermark. A `MoveMirrors` command
-        // without volumes removes the row.
+        // (W_data) of a source is the time up to which this datacenter has all of the source's writes, including their
+        // bytes. The watermark can't advance past any progress row. A silent node (one that has been missing for
+        // `silent_after`) no longer advances its row. If that node mirrors no growing volume of the source, its row
+        // must not hold back the watermark. So remove the row, by committing a `MoveMirrors` command without volumes.
         for (source, node) in registry.progress.keys() {
             let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Silent);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
@@ -147,8 +148,8 @@ impl Inner {
         let MissingLimits { silent_after, repair_after } = self.config.missing;
         let standing = |node: NodeId| {
             if self.is_live(node) || !missing.is_missed(node, now) {
-                // A node that gossip has not found yet counts as live for a while, because the local node may have just
-                // started.
+                // The local node may have just started. So a node that gossip has not found yet counts as live for a
+                // while.
                 Standing::Live
             } else if registry.lost_nodes.contains(&node) || missing.lasts(node, repair_after, now) {
                 Standing::Gone
@@ -226,7 +227,8 @@ fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
     registry.progress.get(&(source, node)).is_some_and(|progress| progress.data >= committed)
 }
 
-/// Converts a volume's record for the repair planner. Returns `None` for a dropped volume, which has no copies.
+/// Converts a volume's record for the repair planner. Returns `None` for a dropped (deleted) volume, which has no
+/// copies.
 pub(crate) fn repair_volume(record: &VolumeRecord) -> Option<RepairVolume> {
     Some(RepairVolume {
         volume: record.id,

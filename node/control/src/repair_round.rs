@@ -1,6 +1,6 @@
 //! Rounds of repair for the simulation, which has neither gossip nor a raft group. This module builds the repair
 //! planner's input from the rows of the control group, and converts the planner's steps into commands. Production nodes
-//! run their rounds in `repair`, with the same helper functions.
+//! run their rounds in the module `repair`, with the same helper functions.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ impl RepairRound {
         state
     }
 
-    /// The command that commits a step; `None` for a seal, which needs several commands.
+    /// The command that commits a step; `None` for sealing a volume (closing it for appends), which needs several
+    /// commands.
     pub fn command(&self, step: RepairStep, began: Timestamp) -> Option<Command> {
         match step {
             RepairStep::Seal { .. } => None,

@@ -1,12 +1,13 @@
-//! The rows that repair stores in the control group, and the commands that change them. The rows describe running
-//! copies of volumes, replaced files and lost nodes. Pure: part of the state machine.
+//! The rows that repair stores in the control group, and the commands that change them. The rows describe volumes that
+//! are being copied, volume files that were replaced, and lost nodes. This module is part of the control group's state
+//! machine and performs no I/O.
 //!
 //! Invariants:
-//! - A copy is committed as a row before it begins. The row lists the replicas that the volume had when the copy was
-//!   planned. The finished copy replaces a replica only if the volume still has these replicas
+//! - A row that describes a copy is committed before the copying begins. The row lists the replicas that the volume had
+//!   when the copy was planned. The finished copy replaces a replica only if the volume still has these replicas
 //!   (`steps-name-their-plan`).
-//! - A replica is first removed from the volume's record. The replica's node deletes the file only after a committed
-//!   row has marked the file as dropped (`rows-delete-files`).
+//! - A replica is removed in two steps. First it is removed from the volume's record. Then a committed row marks its
+//!   file as dropped, and only then does the replica's node delete the file (`rows-delete-files`).
 //! - A node that was declared lost never registers again.
 
 use meridian_index::kv::Overlay;
@@ -47,8 +48,9 @@ pub struct ReplacedFile {
     pub dropped: bool,
 }
 
-/// A mirror of a sealed volume. This row is written once a node of this datacenter has the complete mirror. From then
-/// on the mirror no longer limits the data watermark, W_data, even while it moves to another node
+/// A mirror of a sealed volume. This row is written once a node of this datacenter has the complete mirror. The data
+/// watermark (W_data) is the time up to which this datacenter has another datacenter's writes and their bytes. Once
+/// this row exists, the mirror no longer holds W_data back, even while the mirror moves to another node
 /// (`old-mirror-counts`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedMirror {
@@ -258,7 +260,7 @@ pub(crate) fn check_count(volumes: &[VolumeId]) -> Result<(), Failure> {
     if volumes.len() > MIRRORS_IN_COMMAND_MAX { Err(Refusal::TooManyMirrors.into()) } else { Ok(()) }
 }
 
-/// Writes the state, which wakes the watchers of the registry, and returns `RepairCommitted`.
+/// Writes `state` and returns `RepairCommitted`. The write notifies the tasks that watch the volume registry.
 pub(crate) fn committed(view: &mut Overlay<'_>, state: ControlState) -> Response {
     put_state(view, state);
     Response::RepairCommitted

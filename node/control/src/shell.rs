@@ -1,11 +1,11 @@
-//! `Control` is the handle through which this node uses the control group.
+//! `Control` is this node's handle to the control group, which stores the datacenter's nodes and its volume registry.
 //!
-//! This module starts the group in the order that rollback detection requires (rollback-detected). It contains the
-//! public API, and the task that prepares volumes and needle keys in advance. `machine` defines what a command changes,
-//! and `writable` decides which volumes are writable.
+//! This module contains the public API, the startup, and the task that prepares volumes and needle keys (the ids of the
+//! records in volumes) in advance. `machine` defines what a command changes; `writable` decides which volumes to use.
 //!
 //! Invariants: `start` registers this node before any volume is created or any key is issued. The registered boot
-//! counter is higher than all earlier ones. The background tasks end at `shutdown`, or when the last handle is dropped.
+//! counter (the number of starts) must exceed all earlier ones. This check reveals a disk that was restored from an
+//! older copy (rollback-detected). The background tasks end at `shutdown`, or when the last handle is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -43,8 +43,8 @@ use crate::{
 
 /// The default for `ControlConfig::wait_ms_max`. It is longer than an election takes.
 pub const WAIT_MS_MAX_DEFAULT: u64 = 10_000;
-/// The maximum `count` of `next_keys`. It is small compared with a leased range of keys, because the rest of a range is
-/// discarded if it has fewer than `count` keys.
+/// The maximum `count` of `next_keys`. The rest of a leased range of keys is discarded if it has fewer than `count`
+/// keys, so this limit is small compared with a range.
 pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
 /// How often the maintenance task prepares volumes and needle keys if nothing wakes it earlier.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3);
@@ -78,7 +78,7 @@ pub struct SpaceView {
 #[derive(Debug, Clone)]
 pub struct ControlConfig {
     pub datacenter: DatacenterId,
-    /// For messages such as "110 needs a second rack in dc-a".
+    /// Used in error messages, such as "110 needs a second rack in dc-a" for the replica code 110.
     pub datacenter_name: DatacenterName,
     pub node: NodeId,
     /// The voters of the control group, and the other nodes of the datacenter as learners.
@@ -86,7 +86,7 @@ pub struct ControlConfig {
     pub node_info: NodeInfo,
     /// The boot counter from the node's identity file. It is incremented each time the node starts.
     pub boot_counter: u64,
-    /// The cluster's number of partitions, without the catalog.
+    /// The cluster's number of partitions, without the catalog (the partition that stores buckets and users).
     pub partitions: u16,
     /// The liveness of the nodes according to gossip.
     pub liveness: Liveness,
@@ -97,7 +97,7 @@ pub struct ControlConfig {
     /// Set if this datacenter's disks were lost or restored from an older copy (rollback-detected).
     pub renewal: Option<Renewal>,
     pub missing: MissingLimits,
-    /// This datacenter's cluster map from the configuration. It is used until a map has been committed.
+    /// This datacenter's nodes and raft groups according to the configuration. Used until a cluster map is committed.
     pub first_map: Option<DatacenterMap>,
     /// The longest that `start` waits for a leader.
     pub join_wait_ms_max: u64,
@@ -120,7 +120,7 @@ pub(crate) struct Inner {
     keys: Mutex<KeyLeases>,
     /// Serializes key leases, so that only one range is leased even if many writers wait for keys.
     leasing: tokio::sync::Mutex<()>,
-    /// Wakes the maintenance.
+    /// Wakes the maintenance task.
     wake: Arc<Notify>,
     /// Wakes `local_repair`.
     local_wake: Arc<Notify>,
@@ -229,8 +229,8 @@ impl Control {
         Ok(volume)
     }
 
-    /// A fid that was never issued before, with a fresh cookie. Waits only if the current range of keys is used up
-    /// before the next range has been leased.
+    /// Returns a fid (the full id of a needle) that was never issued before, with a new random cookie. Waits only if
+    /// the current range of keys is used up before the next range has been leased.
     ///
     /// # Errors
     /// The error that prevented leasing keys.
@@ -248,8 +248,8 @@ impl Control {
         self.inner.next_keys(count).await
     }
 
-    /// Reports that an append failed or that the volume is full. The volume is no longer leased, and is sealed in the
-    /// background. A volume that is not in use here is left as it is.
+    /// Reports that an append failed or that the volume is full. `lease_volume` no longer returns the volume, and it is
+    /// sealed (closed for appends) in the background. A volume that is not in use here is left as it is.
     pub async fn report_failed(&self, volume: VolumeId) {
         self.inner.report_failed(volume);
     }
@@ -272,8 +272,8 @@ impl Control {
     }
 
     /// Closes the registry at `t`: every later volume gets a creation time above `t` (closed-before-watermark). Returns
-    /// the closed timestamp, which is at least `t`. Needs no round trip if the registry is already closed that far. The
-    /// replication driver decides when to close.
+    /// the time up to which the registry is now closed (its closed timestamp), which is at least `t`. Needs no round
+    /// trip if the registry is already closed that far. The replication driver decides when to close.
     ///
     /// # Errors
     /// The errors that any command can return. A retry is always safe.
@@ -330,8 +330,8 @@ impl Control {
     }
 
     /// How many times mirrors of `source` were moved to this node. A progress report includes this count, so that a
-    /// watermark from before the last move is ignored. Read the count first, and only then call `mirrors` to compute
-    /// the watermark of the report (closed-before-watermark).
+    /// watermark (the time up to which all data has arrived) from before the last move is ignored. Read the count
+    /// before you call `mirrors` to compute the watermark of the report (closed-before-watermark).
     pub fn mirror_moves(&self, source: DatacenterId) -> u64 {
         let registry = self.inner.proposing.cache.get();
         registry.progress.get(&(source, self.inner.config.node)).map_or(0, |progress| progress.moves)
@@ -372,7 +372,7 @@ impl Control {
         registry.mirrors.iter().filter(|(volume, holder)| **holder == node && volume.datacenter() == source).count()
     }
 
-    /// Whether the mirror of a sealed volume is whole on the node that holds it.
+    /// Whether the mirror of a sealed volume is complete on the node that holds it.
     pub fn is_whole_mirror(&self, volume: VolumeId) -> bool {
         self.inner.proposing.cache.get().sealed_mirrors.get(&volume) == Some(&true)
     }
@@ -497,12 +497,12 @@ impl Control {
         self.inner.proposing.leadership.borrow().serving
     }
 
-    /// The committed reports, by source (status-from-destination).
+    /// The committed reports of replication progress, by source datacenter (status-from-destination).
     pub fn watermarks(&self) -> Vec<WatermarkReport> {
         self.inner.proposing.cache.get().watermarks.clone()
     }
 
-    /// Records a peer's boot counter, and refuses a counter that has decreased within an incarnation
+    /// Records a peer datacenter's boot counter. Refuses a lower counter, unless the peer has begun a new incarnation
     /// (rollback-detected). The same counter may be registered again, because a peer sends it on every connection.
     ///
     /// # Errors
@@ -632,7 +632,8 @@ impl Inner {
         }
     }
 
-    /// Skips the ids that may have been issued before a rollback (ids-issued-once, rollback-detected).
+    /// Skips the ids that may have been issued before the disks were lost or restored (ids-issued-once,
+    /// rollback-detected).
     async fn renew(&self) -> Result<(), ControlError> {
         let Some(renewal) = self.config.renewal else { return Ok(()) };
         match self.proposing.propose(renewal.command(self.config.node, self.proposing.clock.wall())).await? {
@@ -733,8 +734,8 @@ impl Inner {
         if self.space.is_level_in_force() && !self.registry().repair.paused {
             self.writable.leave_garbage();
         }
-        // Run both concurrently, because each may wait seconds for a silent replica and neither may delay the other:
-        // writers wait for new volumes, and the data watermark (W_data) waits for seals.
+        // Creating and sealing volumes can each wait seconds for an unresponsive replica. They run concurrently,
+        // because both are urgent: writers wait for new volumes, and the data watermark (W_data) waits for seals.
         let (grown, ()) = futures::join!(self.writable.grow_all(), self.writable.seal_retired());
         if let Err(error) = grown {
             tracing::warn!(%error, "could not create a spare volume");
@@ -765,8 +766,8 @@ async fn maintain(inner: Weak<Inner>, wake: Arc<Notify>, mut stop: watch::Receiv
     }
 }
 
-/// Notifies the watchers of the registry when its version changes. Also wakes the background tasks when the repair rows
-/// or a cluster map change.
+/// Notifies the watchers of the registry when its version changes. Also wakes the background tasks when the committed
+/// state of repair or a cluster map changes.
 async fn follow(inner: Weak<Inner>, mut applied: watch::Receiver<u64>, mut stop: watch::Receiver<bool>) {
     let mut steps_before = (0, 0);
     loop {

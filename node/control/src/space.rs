@@ -1,9 +1,10 @@
 //! Frees the space of deleted data on this node's disk.
 //!
-//! A worker looks for sealed volumes and mirrors with deleted needles, and punches holes in place of these needles
-//! (`meridian_volume::HolePunch`). When a volume has no live needles left, the worker reports the volume to the control
-//! group, which then drops the volume. An open volume with much garbage is sealed early, because space is freed only in
-//! sealed volumes. The worker also moves the indexes of sealed volumes and mirrors from memory to the disk.
+//! A worker looks for deleted needles (stored blobs) in mirrors and in sealed volumes, which accept no more appends. It
+//! punches holes in place of these needles (`meridian_volume::HolePunch`). When a volume has no live needles left, the
+//! worker reports the volume to the control group, which then drops the volume. Space is not freed in open volumes, so
+//! an open volume with much deleted data is sealed early. The worker also moves the indexes of sealed volumes and
+//! mirrors from memory to the disk.
 //!
 //! Invariants: the worker changes only this node's files, and punches holes without agreement from other nodes. It
 //! frees no space while repair is paused. It throttles itself in favour of clients (see `pause_after`).
@@ -22,15 +23,15 @@ use crate::command::{Command, MIRRORS_IN_COMMAND_MAX};
 use crate::shell::{Inner, stopped};
 use crate::{ControlError, VolumeState};
 
-/// The feature level that allows gaps in volume files and the dropping of volumes. No space is freed until all nodes of
-/// all datacenters support this level.
+/// The feature level (version of the data formats) that allows holes in volume files and the dropping of volumes. No
+/// space is freed until all nodes of all datacenters support this level.
 pub(crate) const SPACE_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The pause between two searches for deleted data.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of bytes that one node frees per second.
 const FREED_PER_SECOND_MAX: u64 = 512 << 20;
-/// The number of bytes that one step of hole punching or packing processes.
+/// The number of bytes that one step of hole punching or packing (see `pack`) processes.
 const STEP_SIZE: u64 = 4 << 20;
 /// After each step, the worker sleeps for the step's duration multiplied by this factor. On a busy disk, the steps take
 /// longer, and so do the pauses. Clients therefore always get at least four fifths of the disk's time.
@@ -78,7 +79,7 @@ impl SpaceWork {
 /// For each volume: the number of deleted bytes at the last search, and the time of that search.
 type Searched = BTreeMap<VolumeId, (u64, Instant)>;
 
-/// Runs until `stop` is set or the last handle is gone.
+/// Runs until `stop` is set or `inner` has been dropped.
 pub(crate) async fn run(inner: Weak<Inner>, volumes: Arc<VolumeSet>, mut stop: watch::Receiver<bool>) {
     let mut searched = Searched::new();
     loop {

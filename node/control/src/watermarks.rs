@@ -1,9 +1,11 @@
-//! Derives the watermarks of the datacenter from the reports of its nodes. This module is part of the state machine and
-//! does no I/O.
+//! Derives the watermarks of the datacenter from the reports of its nodes. A watermark is the timestamp up to which
+//! this datacenter has all changes of another datacenter, the source. This module is part of the control group's state
+//! machine and does no I/O.
 //!
-//! Each source datacenter has two watermarks. The leader of each partition, and of the catalog, reports how far it has
-//! applied the source's changes. The metadata watermark, W_meta, is the minimum of these timestamps. The data
-//! watermark, W_data, is the minimum of W_meta and the progress of each node that holds mirrors of the source.
+//! Each source datacenter has two watermarks. The leader of each partition, including the catalog (which stores buckets
+//! and users), reports how far it has applied the source's changes. The metadata watermark, W_meta, is the minimum of
+//! these timestamps. The data watermark, W_data, is the minimum of W_meta and the progress of each node that holds
+//! mirrors of the source. A node's progress is the timestamp up to which its mirrors have the source's bytes.
 //!
 //! Invariants (closed-before-watermark):
 //! - The progress of a partition, or of a node with mirrors, counts as zero until its first report.

@@ -1,16 +1,18 @@
-//! The volumes that this node writes to. They are created in advance, and retired when they are full or have failed.
+//! The volumes that this node writes to. They are created in advance. A volume that is full or has failed is retired
+//! (taken out of use), and then sealed (closed for appends at a final length).
 //!
-//! This module lets `lease_volume` return without a round trip. It creates the files of the volumes that were
-//! registered for this node, and seals full and failed volumes. It does not append, and it does not decide where copies
-//! go (`placement_view` and `topology` do).
+//! Because volumes are created in advance, `lease_volume` can return one without a network round trip. The registry is
+//! the datacenter's list of volumes, and is stored in a raft group called the control group. This module creates the
+//! files of the volumes that were registered for this node, and seals full and failed volumes. It does not append, and
+//! it does not decide where copies go (`placement_view` and `topology` do).
 //!
 //! This node is normally the primary of the volumes that it writes to. If a replica code can't be met with this node as
 //! the primary, another node is the primary, and appends are sent there. The leader of the control group also seals the
 //! volumes that the repair planner selects for sealing.
 //!
-//! Invariants: a volume is writable here only once its registration and its `OpenVolume` are committed and its files
-//! exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, and a lost file is
-//! never created again; a retired volume never becomes writable again.
+//! Invariants: a volume is writable here only once its registration and its `OpenVolume` command are committed and its
+//! files exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, and a lost file
+//! is never created again; a retired volume never becomes writable again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -68,7 +70,7 @@ pub(crate) struct Writable {
     growing: tokio::sync::Mutex<()>,
 }
 
-/// The volumes of this node that are not sealed yet. Each is in at most one of `open` and `retiring`.
+/// The volumes of this node that are not sealed yet. A volume is never in both `open` and `retiring`.
 #[derive(Default)]
 struct OpenVolumes {
     /// The writable volumes of each class (a replica code and an optional time to live). The first volume of a class is
@@ -127,8 +129,8 @@ impl Writable {
     }
 
     /// Creates a volume to write to, unless another task has just created one. After a temporary failure, retries until
-    /// `VOLUME_WAIT_MAX` has passed since the first failure for this class. After that time, callers get the error
-    /// without waiting.
+    /// `VOLUME_WAIT_MAX` has passed since the first failure for this class. While the failures continue beyond that
+    /// time, callers get the error without waiting.
     pub(crate) async fn make_first(&self, class: impl Into<VolumeClass>) -> Result<VolumeId, ControlError> {
         let class = self.place.possible(class.into());
         loop {
@@ -181,7 +183,7 @@ impl Writable {
         self.missing.lock().listen(others, &self.place.liveness, Instant::now());
     }
 
-    /// Retires the volumes that the repair planner wants sealed; `seal_retired` does the rest.
+    /// Retires the volumes that the repair planner wants sealed; `seal_retired` seals them later.
     pub(crate) fn retire_orphans(&self, orphans: Vec<VolumeId>) {
         let mut leased = self.leased.lock();
         for volume in orphans {
@@ -385,9 +387,10 @@ impl Writable {
         unmade.map_or(Ok(()), Err)
     }
 
-    /// An append may have been in flight when this node last stopped. This function decides whether that append is
-    /// committed. Until that is decided, the volume's closed timestamp does not advance. Without this call, the volume
-    /// would hold back the data watermark (W_data) until its next append (closed-before-watermark).
+    /// Decides whether an append that was in flight when this node last stopped is committed. Until that is decided,
+    /// the volume can't report that its bytes are complete up to a later time. This holds back the data watermark
+    /// (W_data), the time up to which other datacenters are known to have all writes with their bytes. Without this
+    /// call, the decision would be made only at the volume's next append (closed-before-watermark).
     fn resume(&self, volume: VolumeId) {
         if let Err(error) = self.replicas.resume(volume) {
             tracing::warn!(%volume, %error, "could not recover an interrupted append; sealing the volume");
@@ -396,7 +399,8 @@ impl Writable {
     }
 
     fn add(&self, record: &VolumeRecord) {
-        // closed-before-watermark: every needle's stamp must be later than the creation time of the volume.
+        // closed-before-watermark: every needle (appended blob) must get a timestamp that is later than the creation
+        // time of the volume.
         self.proposing.clock.observe(record.created);
         let class = self.proposing.cache.get().class_of(record);
         let mut leased = self.leased.lock();
@@ -475,9 +479,9 @@ impl Writable {
             VolumeState::Sealing | VolumeState::Sealed => record.clone(),
             VolumeState::Dropped => return Ok(()),
         };
-        // seal-keeps-acknowledged: each replica first makes the new epoch durable, so that it refuses appends of the
-        // old epoch. Only then does it report its length. The registry decides the final length, and the replicas are
-        // sealed at that length.
+        // seal-keeps-acknowledged: sealing increases the volume's epoch. Each replica is first fenced: it makes the new
+        // epoch durable, so that it refuses appends of the old epoch. Only then does it report its length. The registry
+        // decides the final length, and the replicas are sealed at that length.
         let epoch = record.epoch;
         let is_sole = record.secondaries.is_empty() && record.primary == self.place.node;
         let length = match record.sealed_length {
@@ -539,8 +543,8 @@ impl Writable {
     }
 
     /// Returns the final length of a volume when each of its replicas is either lost or shorter than a mirror
-    /// (`lost-node-seals`). The length is the end of the last needle that any mirror has. No other data of the volume
-    /// is left, and W_data is stalled until the volume is sealed.
+    /// (`lost-node-seals`). The length is the end of the last needle that any mirror has. Waiting for more data would
+    /// not help: none is left, and W_data is stalled until the volume is sealed.
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, ControlError> {
         let known = self.known.get().ok_or(ControlError::Stopped)?;
         let length = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
@@ -563,7 +567,7 @@ impl Writable {
     ///
     /// Call this before anything is created. `files` must have been listed before this node added itself to the
     /// registry. A later listing could cause a false alarm: another node may seal a volume at any time, and the new
-    /// epoch may reach the local file before the local registry.
+    /// epoch may reach the local file before it reaches this node's copy of the registry.
     pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {
         let registry = self.proposing.cache.get();
         for status in files {

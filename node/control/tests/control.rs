@@ -1,4 +1,5 @@
-//! Tests the guarantees of the control group over the real stack of one node.
+//! Tests the guarantees of the control group, the raft group that stores a datacenter's topology and its list of
+//! volumes. The tests use the real storage layers of one node.
 
 mod stack;
 
@@ -57,7 +58,7 @@ async fn an_unsatisfiable_replica_code_is_refused_with_the_reason() {
     assert_eq!(error.to_string(), "300 needs three copies in other datacenters; the cluster has two");
     let failed = stack.control.lease_volume(code("200")).await.unwrap();
     stack.control.report_failed(failed).await;
-    // The refused codes must not block others: the failed volume is still replaced.
+    // The refused replica codes must not block volumes with other codes: the failed volume is still replaced.
     stack.until(|control| control.volumes().len() > VOLUMES_OPEN_TARGET).await;
     stack.stop().await;
 }

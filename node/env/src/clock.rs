@@ -1,4 +1,5 @@
-//! Wall and monotonic time of the machine, behind a trait. The hybrid clock decides whether to trust them.
+//! Wall and monotonic time of the machine, behind a trait. This module does not check whether these times are
+//! plausible. That is left to the hybrid clock, which issues the timestamps of writes.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -39,7 +40,7 @@ impl SystemClock {
 impl Clock for SystemClock {
     fn wall(&self) -> Timestamp {
         // A clock set before 1970 reads as 1970. `ClockGuard` then detects that the clock is far behind, and refuses to
-        // issue stamps.
+        // issue timestamps.
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ms = since_epoch.as_millis() as u64;
         Timestamp::from_unix_ms(unix_ms.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)))

@@ -2,7 +2,7 @@
 //!
 //! The metadata store cannot continue after a write to its log has run out of space. It therefore checks the free space
 //! before each sync, and waits while there is too little. During the wait the store acknowledges no writes, but it
-//! still serves reads. The ballast is a file beside the log that exists only to reserve space. The ballast is deleted
+//! still serves reads. A file beside the log, called the ballast, exists only to reserve space. It is deleted
 //! shortly before the store would have to wait. The store can then delete objects and trim its log, which frees more
 //! space.
 //!
@@ -85,7 +85,8 @@ pub struct DiskRoom {
 }
 
 impl DiskRoom {
-    /// Watches the disk of `directory`. Object data is refused below `reserve` bytes of free space.
+    /// Watches the disk of `directory`. `reserve` is the amount of free space, in bytes, below which object data is
+    /// refused.
     pub fn new(directory: PathBuf, reserve: u64) -> Self {
         Self::with_free(directory, reserve, Box::new(|path| free_bytes(path).ok()))
     }

@@ -38,12 +38,12 @@ fn array<const LENGTH: usize>() -> [u8; LENGTH] {
     })
 }
 
-/// A new id for one proposal (retry-under-request-id).
+/// A new id for one raft proposal. Retries of the proposal use the same id (retry-under-request-id).
 pub fn request_id() -> RequestId {
     RequestId(array())
 }
 
-/// A new cookie for a needle.
+/// A new cookie: the random part of the id of a needle (a blob in a volume).
 pub fn cookie() -> Cookie {
     Cookie(u32::from_le_bytes(array()))
 }

@@ -1,4 +1,4 @@
-//! The hybrid clock of a node: the only source of stamps in the process.
+//! The hybrid clock of a node: the only source of stamps (the timestamps that order writes) in the process.
 //!
 //! `ClockGuard` decides which stamps may be issued. This module adds the lock, the wall clock, and a thread that
 //! persists the bound: an upper limit for stamps, written in advance so that a restart never repeats a stamp. The
@@ -30,8 +30,8 @@ const RETRY_MS: u64 = 20;
 /// How long a request for a stamp waits after the wall clock has jumped. The new time must first be compared with the
 /// peers' clocks, which takes a second or two.
 const STEP_WAIT_MS: u64 = 4_000;
-/// The longest wait after a restart, as a multiple of the allowed skew. A longer wait means that the wall clock went
-/// back, and is an error.
+/// The longest wait after a restart, as a multiple of the allowed clock skew. If a longer wait would be needed, the
+/// wall clock has gone back, and the request for a stamp fails.
 const RESTART_WAIT_SKEWS_MAX: u64 = 2;
 
 /// Issues strictly increasing stamps, also across restarts.
@@ -150,8 +150,9 @@ impl HybridClock {
         }
     }
 
-    /// Advances the clock to a timestamp from this datacenter, so that later stamps are greater. The timestamp may come
-    /// from an applied entry or a chunk, or be a closed timestamp.
+    /// Advances the clock to a timestamp from this datacenter, so that later stamps are greater. The timestamp may be
+    /// the stamp of an applied log entry or of a chunk of an object. It may also be a closed timestamp: a promise that
+    /// no later write gets a stamp at or below it.
     pub fn observe(&self, seen: Timestamp) {
         self.shared.state.lock().guard.observe(seen);
     }

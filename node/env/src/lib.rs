@@ -1,8 +1,8 @@
 //! This crate provides all access to the clock, entropy and the disk. Other code in `node/` uses these resources
 //! through a trait or a handle, so that tests and simulations can replace them.
 //!
-//! This crate makes no decisions about data: `ClockGuard` decides which stamps may be issued, and the code that owns a
-//! file defines the file's contents.
+//! This crate makes no decisions about data: `ClockGuard` decides which stamps (the timestamps of changes) may be
+//! issued, and the code that owns a file defines the file's contents.
 //!
 //! Invariants: a disk whose sync failed accepts nothing more (failed-sync-is-final); no stamp is issued above the upper
 //! bound that the clock has stored on disk (stamps-below-durable-bound).

@@ -60,8 +60,8 @@ impl Delivery {
             let name = &self.rule.webhook;
             let problem = format!("this node has no webhook {name:?}: add it to node.toml and restart the node");
             self.show(None, Some(&problem));
-            // Never finish. The log keeps all entries after the committed progress, so a later leader that has the
-            // webhook can still send the events.
+            // Never finish. The replication log keeps all entries after the committed progress, so a later leader that
+            // has the webhook can still send the events.
             return std::future::pending().await;
         };
         let mut delivery = EventDelivery::new(reported);
@@ -78,8 +78,8 @@ impl Delivery {
                     oldest = page.events.first().map(|event| event.stamp.timestamp);
                     place = oldest.and_then(|_| webhook.free_place());
                     if oldest.is_some() && place.is_none() {
-                        // Many deliveries may wait here for a slow receiver. To save memory, drop the events and read
-                        // them again afterwards.
+                        // No permit to send (`place`) is free. If the webhook is slow, many deliveries may wait here
+                        // for a permit. To save memory, drop the events and read them again afterwards.
                         page.events = Vec::new();
                         events.clear();
                         self.show(oldest, delivery.problem());
@@ -125,8 +125,8 @@ impl Delivery {
         }
     }
 
-    /// Returns the committed progress of the rule. For a new rule, this function first commits an initial progress,
-    /// which points to the time when the rule was added.
+    /// Returns the committed progress of the rule. For a new rule, this function first commits a starting position: the
+    /// log position that corresponds to the time when the rule was added.
     async fn committed(&self) -> Result<DeliveryProgress, DeliveryError> {
         let progress = {
             let (view, target) = (self.meta.local_view(self.partition)?, self.target());

@@ -6,9 +6,9 @@
 //!   a row of the partition     ◀── progress, committed
 //! ```
 //!
-//! `meridian_index` reads events out of the log, `meridian_replicator::EventDelivery` decides what is sent when, and
-//! `meridian_object::EventRule` describes which events a bucket's owner wants. This crate connects these three parts
-//! with the network.
+//! `meridian_index` reads events from a partition's replication log, `meridian_replicator::EventDelivery` decides what
+//! is sent when, and `meridian_object::EventRule` describes which events a bucket's owner wants. This crate connects
+//! these three parts with the network.
 //!
 //! Invariants: an event is sent at least once by the datacenter that accepted the write, and the events of a key are
 //! sent in order (events-wait-for-accept); each webhook has a limit on concurrent requests; every request has a

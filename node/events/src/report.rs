@@ -1,4 +1,5 @@
-//! Delivery status for operators: each rule's backlog, the cause of that backlog, and totals for `/metrics`.
+//! The status of event delivery to webhooks, for operators: the backlog of each event rule of a bucket, the cause of
+//! that backlog, and totals for `/metrics`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,7 +50,7 @@ pub(crate) struct WebhookCounts {
     pub failed_requests: AtomicU64,
 }
 
-/// A delivery that runs on this node.
+/// A delivery that runs on this node. A delivery sends the events of one rule from one partition.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Running {
     pub webhook: String,

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A request ends within `REQUEST_TIMEOUT` plus `REST_TIMEOUT`, and at most `REQUESTS_MAX` run at once.
-//! - A redirect is not followed, because it would carry the secret header to another address.
+//! - A redirect is not followed, because that would send the webhook's secret (`SecretHeader`) to another address.
 //! - The secret is never logged.
 
 use std::fmt;
@@ -153,8 +153,8 @@ fn in_words(error: &(dyn std::error::Error + 'static)) -> String {
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// Classifies a response. Statuses such as 401, 403 and 404 suggest that the receiver is not set up yet, so the events
-/// are retried and not counted as refused.
+/// Classifies a response. Statuses such as 401, 403 and 404 suggest that the receiver is not set up yet, so they count
+/// as `Failed`, and the events are retried. They do not count as `Refused`.
 fn judge(status: StatusCode) -> DeliveryEvent {
     let reason = format!("the receiver responded with {status}");
     match status {

@@ -8,8 +8,8 @@
 //! Invariants:
 //! - On this node, a rule has at most one delivery per partition. The old delivery ends before the next one begins.
 //! - Each partition stores how far the events of each rule are delivered. This progress is deleted only if the rule no
-//!   longer exists. To check this, the node reads the rules from the catalog's leader. That read must happen after the
-//!   node has become the leader of the partition.
+//!   longer exists. To check this, the node reads the rules from the leader of the catalog, the partition that stores
+//!   buckets and their settings. That read must happen after the node has become the leader of the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -309,7 +309,8 @@ impl Worker {
     /// Reads the rules if they may have changed. Returns whether the rules were read.
     async fn read_rules(&mut self) -> Result<bool, EventsError> {
         let began = Instant::now();
-        // Read the catalog's position before the rules, so that a concurrent change causes another read.
+        // Read the catalog's log position before the rules. If the rules change in between, the position is out of date
+        // in the next round, and the rules are read again.
         let catalog = self.inner.position(PartitionId::CATALOG);
         let is_current = catalog.is_some() && catalog == self.catalog && self.rules_read.elapsed() < RULES_AGE_MAX;
         if is_current || began < self.rules_due {

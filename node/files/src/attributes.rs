@@ -12,10 +12,10 @@
 //!
 //! These are the names and formats of s3fs, and rclone writes `mtime` in the same format. Files therefore keep their
 //! attributes if one of these tools stored them (ADR 0207). Other metadata of the object is kept. An object without
-//! these attributes has the defaults of the mount.
+//! these attributes is shown with the mount's default owner and permissions.
 //!
-//! Invariants: `FileAttributes::of` accepts any metadata, because other clients write metadata too. It restores every
-//! attribute that `FileAttributes::metadata` has encoded.
+//! Invariants: other clients write metadata too, so `FileAttributes::of` accepts any metadata. That function restores
+//! every attribute that `FileAttributes::metadata` has encoded.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

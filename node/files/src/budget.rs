@@ -5,7 +5,8 @@
 //! waiting.
 //!
 //! Invariants:
-//! - the sum of all grants is at most the limit, except that a single grant may exceed the limit if no other is held;
+//! - the sum of all grants (the bytes that writers have been allowed to buffer) is at most the limit, except that a
+//!   single grant may exceed the limit if no other is held;
 //! - requests are granted in order of arrival, so that a large request is not overtaken for ever;
 //! - a grant is released exactly once: releasing an id that is not held changes nothing.
 

@@ -165,9 +165,9 @@ impl Client {
         let (stored, is_repeated) = self.repeat(Method::PUT, &path_of(bucket, key), &headers, body).await;
         match stored {
             Ok(response) => Ok(head_of(response.headers()).etag),
-            // An earlier attempt may have stored the object, and the response may have been lost. Check for this case.
-            // The metadata of a file contains its modification time, so another client's object can't be mistaken for
-            // this one.
+            // The condition may have failed because an earlier attempt stored the object and its response was lost. To
+            // detect this, compare the stored size and metadata. The metadata of a file contains its modification time,
+            // so another client's object can't be mistaken for this one.
             Err(FileError::Changed) if is_repeated && !metadata.is_empty() => {
                 let head = self.head(bucket, key).await?;
                 let is_same = head.size == size && metadata.iter().all(|pair| head.metadata.contains(pair));
@@ -315,7 +315,7 @@ impl Client {
         Ok(UploadedPart { etag: head_of(response.headers()).etag, size })
     }
 
-    /// Copies a part from the stored version of the same object.
+    /// Creates a part by copying `range` from the existing object with the same key. That object must have this `etag`.
     pub(crate) async fn copy_part(
         &self,
         (bucket, key): (&str, &str),

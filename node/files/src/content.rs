@@ -1,4 +1,5 @@
-//! The content of one open file: the parts that were written, layered over the stored version.
+//! The content of one open file: the parts that were written, layered over the version in the object store. The file is
+//! divided into parts of equal size, as for an S3 multipart upload.
 //!
 //! ```text
 //!   stored version   ░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░░
@@ -138,7 +139,7 @@ impl Drop for Upload {
     }
 }
 
-/// Blocks all reads and writes of a committed file while its key is changed.
+/// A guard that blocks all reads and writes of a committed file, so that its object key can be changed.
 pub struct HeldFile<'a> {
     config: &'a ContentConfig,
     state: MutexGuard<'a, State>,
@@ -625,7 +626,7 @@ impl FileContent {
         Ok(etag)
     }
 
-    /// Stores the parts that have pages, and releases the memory of the pages.
+    /// Uploads the parts that were changed by writes into pages (`scattered`), and releases the memory of the pages.
     async fn send_scattered(&self, state: &mut State) -> Result<BTreeMap<u32, UploadedPart>, FileError> {
         let Some(scattered) = state.scattered.take() else { return Ok(BTreeMap::new()) };
         let Some(upload) = &state.upload else { return Err(FileError::Changed) };

@@ -4,8 +4,9 @@
 //! Conditional writes are linearizable within a datacenter, so a lock is exclusive there. Mounts in other datacenters
 //! see the lock only after it has been replicated, so the lock does not exclude those mounts (docs/consistency.md).
 //!
-//! Invariants: a lock is reported as acquired only after it was written to the store; the locks that this mount holds
-//! are renewed three times per lease period; for each file, this mount makes only one change to the locks at a time.
+//! Invariants: a lock is reported as acquired only after it was written to the store; a lock expires after `LEASE_MS`,
+//! and this mount renews its locks three times within that period; for each file, this mount makes only one change to
+//! the locks at a time.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -39,7 +40,7 @@ pub struct Locks(Arc<Inner>);
 struct Inner {
     client: Client,
     bucket: Arc<str>,
-    /// Identifies this mount in all locks.
+    /// A random id of this mount. It is stored in each lock that this mount holds.
     mount: String,
     /// Files in which this mount has locks.
     files: Mutex<BTreeSet<String>>,
@@ -148,7 +149,7 @@ impl Locks {
         }
     }
 
-    /// Reads the table, changes it, and writes it back. Retries if the table was changed concurrently.
+    /// Reads a file's table of locks, changes it, and writes it back. Retries if the table was changed concurrently.
     async fn change(
         &self,
         key: &str,

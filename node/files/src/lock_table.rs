@@ -2,7 +2,7 @@
 //! I/O.
 //!
 //! Each lock expires unless its mount renews it, so the locks of a failed machine expire after `LEASE_MS`. Times come
-//! from the store's clock, so that the clocks of the machines do not matter.
+//! from the server's clock, so that the clocks of the machines that mount the bucket do not matter.
 //!
 //! Invariants: two owners can lock the same byte only if both locks are shared; an owner has at most one kind of lock
 //! on each byte.

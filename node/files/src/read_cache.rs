@@ -1,5 +1,5 @@
-//! An in-memory cache of object data, shared by all files of a process. This module also decides which blocks to read
-//! ahead.
+//! An in-memory cache of blocks of object data, shared by all files of a process. This module also decides which blocks
+//! to read ahead.
 //!
 //! A block belongs to one version of one object, so it never becomes stale. Blocks of old versions need no special
 //! handling: all blocks are evicted in least-recently-used order.
@@ -163,8 +163,8 @@ impl CachedReader {
         Ok(if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() })
     }
 
-    /// Notes a read of `range`. If the reader is sequential, starts to load the bytes that it will need next, and does
-    /// not wait for them.
+    /// Records a read of `range`. If the reader is sequential, starts to load the bytes that it will need next, and
+    /// does not wait for them.
     pub fn read_ahead(&self, ahead: &mut ReadAhead, range: Range<u64>) {
         let limit_bytes = self.cache.0.lock().limit_bytes;
         let previous = Block::containing(ahead.at, LARGE_SIZE);
@@ -242,7 +242,7 @@ pub(crate) struct ReadAhead {
     at: u64,
     /// The number of bytes to read ahead. It doubles with each sequential read that reaches a new small block.
     window: u64,
-    /// The offset up to which this series has been read ahead.
+    /// The offset up to which bytes have been read ahead for this series of reads.
     requested_to: u64,
 }
 

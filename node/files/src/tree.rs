@@ -4,12 +4,13 @@
 //! an empty object whose key ends with a slash, and which holds the directory's attributes. If both `a` and `a/b` are
 //! keys, `a` is shown only as a directory.
 //!
-//! Renaming a file changes its key. In the datacenter that wrote the file, no bytes are copied. A directory is renamed
-//! key by key, so during the rename readers see some files in the old directory and some in the new one. A record of
-//! the rename is stored until all keys have moved. If a rename is interrupted and then repeated, this record allows it
-//! to continue.
+//! Renaming a file changes its key. If the rename runs in the datacenter that wrote the file, no bytes are copied. A
+//! directory is renamed key by key, so during the rename readers see some files in the old directory and some in the
+//! new one. A record of the rename is stored until all keys have moved. If a rename is interrupted and then repeated,
+//! this record allows it to continue.
 //!
-//! Invariants: paths map to keys without escaping; keys below `.meridian/` belong to this layer and are not shown.
+//! Invariants: paths map to keys without escaping; keys below `.meridian/` are internal to this crate and are not
+//! shown.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +24,8 @@ use crate::attributes::{FileAttributes, FileKind, Owner};
 use crate::client::{Client, ObjectHead, Page};
 use crate::error::FileError;
 
-/// The prefix of internal keys. These keys store, for example, locks, and files that were deleted while still open.
+/// The prefix of internal keys. Among other things, these keys store locks and the files that were deleted while still
+/// open.
 pub(crate) const RESERVED: &str = ".meridian/";
 /// The maximum number of concurrent requests of one directory operation.
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;
@@ -322,7 +324,7 @@ impl FileTree {
         let prefix = if path.is_empty() { self.root.to_string() } else { format!("{}/", self.key(path)?) };
         let mut count = 0;
         loop {
-            // Always list the first page, because the keys that were changed no longer exist.
+            // Always list the first page, because `change` has removed the keys of the previous page.
             let Page { objects, .. } = self.client.list(&self.bucket, &prefix, false, None, PAGE_KEYS).await?;
             if objects.is_empty() {
                 return Ok(count);

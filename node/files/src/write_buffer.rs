@@ -1,4 +1,5 @@
-//! Limits the memory for buffered writes: a writer waits until the write budget has room for its bytes.
+//! Limits the memory for buffered writes: all writers share a budget of bytes, and a writer waits until the budget has
+//! room for its bytes.
 //!
 //! Invariant: a `Reservation` releases its bytes when it is dropped, whatever the cause: a finished upload, a truncate,
 //! an error, or the cancellation of `reserve`.

@@ -24,7 +24,8 @@ impl Connection {
     /// Call this when a request on this connection was authenticated. From then on, the server does not close this
     /// connection to make room for other connections.
     ///
-    /// Returns false if the only free connection slots of the port are reserved for administrators.
+    /// A port keeps a limited number of authenticated connections, and reserves some of them for administrators.
+    /// Returns false if no such connection is left for this client.
     #[must_use]
     pub fn authenticated(&self, is_admin: bool) -> bool {
         self.place.as_ref().is_none_or(|place| place.keep(is_admin))

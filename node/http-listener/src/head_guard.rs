@@ -34,8 +34,8 @@ pub(crate) struct HeadGuard<S> {
     /// hyper detects whether the connection uses HTTP/1 or HTTP/2.
     first_head: Option<Pin<Box<Sleep>>>,
     write_stall: Stall,
-    /// The connection's slot (see `places`). The bytes of an incomplete request head count as buffered bytes of this
-    /// slot.
+    /// The connection's slot in the pool that limits unauthenticated connections (see `places`). The bytes of an
+    /// incomplete request head count against the pool's byte limit.
     place: Arc<Place>,
     held: usize,
 }
@@ -74,7 +74,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeadGuard<S> {
         let unfinished = this.framing.unfinished_head();
         if unfinished != this.held {
             this.held = unfinished;
-            // The result can be ignored: if this slot was evicted, the listener closes the connection.
+            // The result can be ignored: if the pool has evicted this connection, the listener closes it.
             this.place.hold(unfinished);
         }
         if this.framing.heads() > 0 {

@@ -1,6 +1,6 @@
 //! Closes a connection whose client may still be sending, so that the client can read its response.
 //!
-//! A gateway that refuses a request early sends its response and closes the connection. If more of the client's bytes
+//! A server that refuses a request early sends its response and closes the connection. If more of the client's bytes
 //! arrive after that, the server's kernel resets the connection. The client's kernel then discards the response that it
 //! had received, and the client sees a broken pipe. To avoid this, the server first closes only its sending half. It
 //! then reads and discards the remaining input for a while (RFC 9112 §9.6).
@@ -115,7 +115,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Linger<S> {
     }
 }
 
-/// Ready when the client has closed, or has used up its time or bytes.
+/// Ready when the client has closed, or when the time limit or the byte limit is reached.
 fn drain<S: AsyncRead + Unpin>(
     stream: &mut S,
     until: Pin<&mut Sleep>,

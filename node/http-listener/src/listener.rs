@@ -49,14 +49,15 @@ const BUFFER_SIZE_MAX: usize = 2 * HEAD_SIZE_MAX;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(20);
-/// `connections_max` divided by this value is the number of connections that are reserved for administrators.
+/// `connections_max / RESERVED_PART` connections are reserved for administrators.
 const RESERVED_PART: usize = 64;
 /// The maximum size of incomplete request heads in bytes, summed over all connections without an authenticated request.
 const HEADS_SIZE_MAX: usize = 16 << 20;
 /// The limit on unsent response bytes that the kernel buffers for a connection. Without a limit, the kernel uses
 /// megabytes for each slow client.
 const UNSENT_BYTES: u32 = 128 << 10;
-/// Encrypted response bytes that rustls buffers in addition to `UNSENT_BYTES`: two TLS records.
+/// The limit on encrypted response bytes that rustls buffers, in addition to `UNSENT_BYTES`. It is the size of two TLS
+/// records.
 const TLS_UNSENT_BYTES: usize = 32 << 10;
 
 /// Limits of one port. Anything above them is refused or closed.

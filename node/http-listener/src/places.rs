@@ -7,8 +7,8 @@
 //! request on a connection is authenticated, the place is *kept*: it can no longer be evicted, and is released when the
 //! connection ends.
 //!
-//! Invariants: at most `max` places; a kept place is never evicted; the last `reserved` places can become kept places
-//! only for administrators; the bytes of all places that are not kept stay within `bytes_max`.
+//! Invariants: at most `max` places; a kept place is never evicted; once `max - reserved` places are kept, only the
+//! places of administrators can become kept; the bytes of all places that are not kept stay within `bytes_max`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
-//! Tracks every request at a client port. This module generates request ids, counts the bytes of bodies, and collects
-//! the gateway's information about the request. After the response has been sent, the module adds a line to the access
-//! log.
+//! Tracks every request at a port that serves clients (S3 or REST). This module generates request ids, counts the bytes
+//! of bodies, and collects the gateway's information about the request. After the response has been sent, the module
+//! adds a line to the access log.
 //!
 //! Invariants:
 //! - Each request has exactly one log line, even if the client disconnects before or during the response.
 //! - The resource in `AccessNote::held` is released when the response's body ends, and not before.
-//! - At most one large piece of a response's body waits to be sent.
+//! - At most one large piece (data frame) of a response's body waits to be sent.
 
 use std::any::Any;
 use std::hash::{BuildHasher, RandomState};
@@ -60,9 +60,10 @@ pub struct AccessNote {
     pub bucket: Option<String>,
     pub key: Option<String>,
     pub error_code: Option<String>,
-    /// 32 hex digits. Set if the request is traced, here or by its client.
+    /// 32 hex digits. Set if this node or the client traces the request.
     pub trace_id: Option<String>,
-    /// A resource that is released once the response's body has ended, such as the request's `KeyPermit`.
+    /// A resource that is released once the response's body has ended, such as the request's `KeyPermit` (its slot
+    /// among the concurrent requests of its access key).
     pub held: Option<Arc<dyn Any + Send + Sync>>,
 }
 

@@ -2,10 +2,10 @@
 //! requested server name (SNI) selects the certificate.
 //!
 //! The files are checked every few seconds and at SIGHUP. New connections get the new certificate, and open connections
-//! are not affected. If any certificate or key can't be used, all previous certificates stay in use. For example, only
-//! one of the two files may have been renewed, the key may belong to another certificate, or the key may be readable by
-//! other users. The failure is logged and counted once, and the files are loaded again when one of them changes, or at
-//! SIGHUP.
+//! are not affected. If any certificate or key can't be used, all previous certificates stay in use. This happens, for
+//! example, if only one file of a certificate and key pair was renewed, if the key belongs to another certificate, or
+//! if other users can read the key. The failure is logged and counted once, and the files are loaded again when one of
+//! them changes, or at SIGHUP.
 //!
 //! Invariants: a handshake always uses a certificate together with its matching key; if no certificate covers the
 //! requested name, the first certificate is used; a file larger than `FILE_SIZE_MAX` is refused.
@@ -81,7 +81,7 @@ struct Stamp {
 pub struct ClientTls {
     files: Vec<IdentityFiles>,
     current: RwLock<Arc<ServerConfig>>,
-    /// The stamps of the files at the last load, whether it succeeded or not.
+    /// The metadata of the files at the last load, whether it succeeded or not.
     seen: Mutex<Vec<[Option<Stamp>; 2]>>,
     pub counts: TlsCounts,
 }

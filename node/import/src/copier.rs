@@ -1,9 +1,11 @@
 //! Performs the steps of an import for one bucket: reads a version at the source, verifies it and stores it here.
 //!
-//! The source is the S3 store that the bucket is imported from. "Here" means this cluster.
+//! The source is the S3 store that the bucket is imported from. "Here" means this cluster. An import can also *write
+//! back*: it then copies the changes that clients make here to the source.
 //!
 //! Invariants: bytes that do not match the source's checksum are never stored. A version is removed here only after a
-//! second request confirms that the source no longer has it. The first response may have come from a broken source.
+//! second request confirms that the source no longer has it. The second request is needed because a faulty source may
+//! omit versions from a listing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -99,8 +101,8 @@ impl Copier {
             Some("null") => source.iter().find(|version| version.id.is_none()),
             Some(id) => source.iter().find(|version| version.id.as_deref() == Some(id)),
         };
-        // Import only the wanted version. The background passes import the other versions. Removals are also left to
-        // the passes, because the passes enforce the limit on removals.
+        // Import only the wanted version. The background scans of the source import the other versions. Removals are
+        // also left to these scans, because they enforce the limit on removals (`REMOVALS_MAX`).
         for step in reconcile(&source, &here, false) {
             let Step::Import { source, slot } = step else { continue };
             if Some(&source) != wanted {
@@ -282,7 +284,8 @@ impl Copier {
         Ok(Done::WrittenBack)
     }
 
-    /// The stamp of the object that this import last wrote to the source, if that object is still current there.
+    /// The local timestamp of the object that this import last wrote to the source, if that object is still current
+    /// there.
     async fn written_last(&self, key: &ObjectKey) -> Result<Option<String>, SourceError> {
         match self.source.head(key.as_str(), None).await {
             Ok(head) => Ok(self.written_there(key, &head).map(str::to_owned)),
@@ -291,14 +294,15 @@ impl Copier {
         }
     }
 
-    /// If this import wrote the object at the source, returns the stamp of the local version that was written back.
+    /// If this import wrote the object at the source, returns the timestamp of the local version that was written back.
     fn written_there<'h>(&self, key: &ObjectKey, head: &'h ObjectHead) -> Option<&'h str> {
         head.written_back.as_deref()?.strip_prefix(&*self.mark(key))
     }
 
     /// Returns the mark for objects that this import writes back. Their `WRITTEN_BACK` metadata is the mark followed by
-    /// a stamp. The mark depends on the import and the key. So if a client copies such an object to another key, the
-    /// copy counts as written by a client. Objects that an earlier import wrote back also count as written by a client.
+    /// the timestamp of the local version. The mark depends on the import and the key. So if a client copies such an
+    /// object to another key, the copy counts as written by a client. Objects that an earlier import wrote back also
+    /// count as written by a client.
     fn mark(&self, key: &ObjectKey) -> String {
         let mut hasher = Hasher::new(ChecksumAlgorithm::Md5);
         hasher.update(format!("{}\n{}\n{key}", self.import, self.bucket.name).as_bytes());

@@ -46,7 +46,7 @@ const OTHER_ORDER: &str =
 
 /// A bucket with its source.
 pub(crate) struct Linked {
-    /// The document that this value was parsed from.
+    /// The bucket's import configuration (`DocumentKind::Import`), from which this value was built.
     document: String,
     pub(crate) link: ImportLink,
     pub(crate) source: Arc<Source>,
@@ -63,7 +63,8 @@ pub struct Imports {
 }
 
 impl Imports {
-    /// Creates the value and registers it with `objects`, so that reads through `objects` query the import sources.
+    /// Creates the node's `Imports` and registers it with `objects`, so that reads through `objects` query the import
+    /// sources.
     pub fn new(objects: &Objects) -> Arc<Self> {
         let imports = Arc::new(Self {
             objects: objects.here_only(),
@@ -197,7 +198,7 @@ struct Found {
 }
 
 impl Imports {
-    /// Looks for a version at the source that is newer than `here`.
+    /// Looks for a version at the source that is newer than `here`, the local state of the key.
     async fn find(
         &self,
         linked: &Linked,
@@ -253,7 +254,7 @@ impl Imports {
     ) -> Result<Option<ObjectHead>, ObjectError> {
         match linked.call_source(wait, linked.source.head(key.as_str(), id)).await {
             Ok(head) => Ok(Some(head).filter(|head| differs(here, head))),
-            // A read does not import deletions or delete markers from the source. The background passes do that. The
+            // A read does not import deletions or delete markers from the source. The background import does that. The
             // response to HEAD is the same for a missing object and for a missing bucket. So if there is no local
             // object, check that the bucket still exists at the source.
             Err(error) if error.is_missing() || error.is_delete_marker() => {
@@ -385,8 +386,8 @@ struct VersionsThere {
     next: Option<String>,
 }
 
-/// Handles a failed listing of the source. Once the import has made one complete pass over the bucket, the listing is
-/// served from the local data alone. Before that, a local listing would miss keys, so the request fails.
+/// Handles a failed listing of the source. Once the import has made one complete pass over the source's bucket, the
+/// listing is served from the local data alone. Before that, a local listing would miss keys, so the request fails.
 fn without_source<T>(bucket: &BucketRow, error: SourceError) -> Result<Option<T>, ObjectError> {
     match progress_of(bucket).is_some_and(|progress| progress.complete_ms > 0) {
         true => {
@@ -483,7 +484,7 @@ fn info_of(bucket: &BucketRow, key: &ObjectKey, head: ObjectHead, tags: Vec<(Str
     };
     let name = match &head.version_id {
         None => Some(VersionName::Own(id)),
-        // A version whose id can't be kept gets a new id when it is imported.
+        // If Meridian can't use the id from the source, the version gets a new id when it is imported.
         Some(id) => ImportedVersion::kept_id(id).map(VersionName::Original),
     };
     ObjectInfo {

@@ -1,7 +1,7 @@
 //! The import of one bucket as a state machine. It makes passes over the source store, page by page. The cut-over is
 //! the moment when clients have stopped using the source. After the cut-over, the import ends as soon as a pass finds
-//! nothing new. Operators control the import through the bucket's link (`ImportLink`), a document in the catalog that
-//! names the source.
+//! nothing new. Operators control the import through the bucket's link (`ImportLink`), a document that is stored with
+//! the bucket's settings and names the source.
 //!
 //! `Job::step` takes the time and an event, and returns effects. It reads no clock and does no I/O. `worker` performs
 //! the effects and returns their results as events. The saved progress is all that a restart needs: the machine
@@ -49,8 +49,9 @@ pub struct Page {
     pub keys: Vec<KeyState>,
     /// The last key of the page; `None`: it is the last page.
     pub next: Option<String>,
-    /// Local-only keys exist here but not at the source. This field is set if the page's key range has more such keys
-    /// than one page can hold. The next page lists the local-only keys after this key.
+    /// A key is local-only if it exists in Meridian but not at the source. This field is set if the page's key range
+    /// has more local-only keys than one page can hold. It holds the key after which the next page continues to list
+    /// them.
     pub here_next: Option<String>,
 }
 
@@ -91,7 +92,7 @@ pub enum Event {
         done: Done,
     },
     Saved,
-    /// The link has been removed everywhere, and so have the delete markers that the import needed.
+    /// `Effect::Clean` has finished: the link is removed everywhere, and so are the import's temporary delete markers.
     Cleaned,
 }
 
@@ -111,7 +112,8 @@ pub enum Effect {
     /// Store this progress for display while the steps of a page are still running. This effect produces no event.
     Show(Box<ImportProgress>),
     /// Remove the link, wait until every datacenter has seen the removal, and then remove the delete markers if the
-    /// bucket has no versioning.
+    /// bucket has no versioning. In such a bucket, deletes leave markers only during an import, so that the import does
+    /// not restore the deleted objects.
     Clean,
     /// The import has ended.
     End,

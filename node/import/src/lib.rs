@@ -15,8 +15,8 @@
 //! minio      users, groups, policies and quotas from the files that MinIO exports
 //! ```
 //!
-//! This crate owns no durable format besides the two documents in `link`. `meridian-index` defines how rows with
-//! imported versions are stored and merged (import-yields).
+//! The only stored formats that this crate defines are the two documents in `link`. `meridian-index` defines how rows
+//! with imported versions are stored and merged (import-yields).
 //!
 //! Invariants: an import never overrides a client's write or delete here; every imported object is verified against the
 //! source's checksum, if the source has one.

@@ -1,6 +1,7 @@
 //! The stored state of an import. Each imported bucket has two documents. The *link* describes the source of the
 //! bucket, and is changed by operators. The *progress* document is written by the importing node. Both documents are
-//! stored in the bucket's row in the catalog, so every datacenter has them.
+//! stored in the bucket's row in the catalog, so every datacenter has them. An import runs in *passes*. Each pass lists
+//! all object versions at the source, page by page.
 //!
 //! Invariants: the importing node never changes the link, except to remove it at the end of the import. Unknown fields
 //! are ignored, and new fields have defaults, so that different releases of Meridian can read each other's documents.
@@ -42,11 +43,11 @@ pub struct ImportLink {
     /// Clients no longer use the source: the import ends when a pass finds nothing new.
     #[serde(default)]
     pub cut_over: bool,
-    /// The number of the last pass for which an operator has lifted the limit on removals. Up to and including that
-    /// pass, all versions that were deleted at the source are removed here too.
+    /// Versions that were deleted at the source are removed here too, but each pass may remove only a limited number of
+    /// them. An operator can lift this limit. It is lifted up to and including the pass with this number.
     #[serde(default)]
     pub deletes_accepted: u64,
-    /// The pass with this number begins without the usual pause between passes. Used by `verify`.
+    /// The pass with this number begins without the usual pause between passes. Used by `meridian import verify`.
     #[serde(default)]
     pub pass_wanted: u64,
     /// The versions and bytes that were counted at the source before the import began.
@@ -108,8 +109,8 @@ pub struct ImportProgress {
     pub began_ms: u64,
     /// The last key that the running pass has finished.
     pub after: Option<String>,
-    /// The last local-only key that was processed. A local-only key exists here but not at the source. This field is
-    /// set only if the key range of the current page contains too many local-only keys to process at once.
+    /// A local-only key exists here but not at the source. This is the last such key that was processed. It is set only
+    /// if the key range of the current page contains too many local-only keys to process at once.
     pub here_after: Option<String>,
     /// `seen` is the amount that the running pass has seen at the source. `here` is the part of that amount that also
     /// exists in Meridian.
@@ -133,9 +134,9 @@ pub struct ImportProgress {
     /// on removals.
     pub removals: u64,
     pub held_removals: u64,
-    /// Set if the previous pass kept versions because it exceeded the limit on removals. No version is then removed
-    /// until all kept versions are back at the source, or an operator has accepted the removals. Otherwise a damaged
-    /// source would empty the bucket over several passes.
+    /// Set if the previous pass reached the limit on removals, and therefore kept versions that are missing at the
+    /// source. No version is then removed until all kept versions are back at the source, or an operator has accepted
+    /// the removals. Without this rule, a damaged source would empty the bucket over several passes.
     pub holds_removals: bool,
     /// Failures of the running pass, and of the last complete one.
     pub errors: u64,
@@ -147,7 +148,7 @@ pub struct ImportProgress {
     /// When the last pass without errors began. Everything that was written at the source before that time has been
     /// imported.
     pub complete_ms: u64,
-    /// The running pass began after the cut-over.
+    /// The running pass began after `ImportLink::cut_over` was set.
     pub after_cut_over: bool,
     /// Why the import is blocked: the source can't be reached, or an operator must decide. Empty if it is not blocked.
     pub problem: String,

@@ -1,5 +1,5 @@
-//! Lists the objects in the source of an import, to serve the list requests of clients. The pages are always in byte
-//! order, and have common prefixes as S3 defines them.
+//! Lists the objects in the source of an import, that is, in the S3 store that is being copied. These listings serve
+//! the list requests of clients. The pages are always in byte order, and have common prefixes as S3 defines them.
 //!
 //! Sources differ. If the delimiter is not `/`, MinIO and SeaweedFS do not continue a listing after a common prefix. If
 //! a page should begin after a common prefix, Garage returns that prefix again. SeaweedFS does not list in byte order:

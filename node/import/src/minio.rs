@@ -4,11 +4,11 @@
 //! `mc admin cluster iam export` writes `iam-assets/*.json`, with all secret keys; `mc admin cluster bucket export`
 //! writes the configuration of each bucket. The formats are those of MinIO 2025 (docs/migrate.md).
 //!
-//! An access key of the root user becomes a separate user. An access key with a policy of its own also becomes a
-//! separate user, but only if its owner has unrestricted access to objects.
+//! Each access key of MinIO's root user is imported as a separate user. An access key with a policy of its own is also
+//! imported as a separate user, but only if the key's owner has unrestricted access to objects.
 //!
-//! Invariants: no user gets more rights than before. Anything that can't be expressed is omitted and listed in
-//! `left_out`.
+//! Invariants: no user gets more rights than before. Anything that can't be expressed in Meridian is omitted and listed
+//! in `left_out`.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ struct ServiceAccount {
     parent: String,
     access_key: String,
     secret_key: String,
-    /// Restricts the rights of the parent.
+    /// Limits this access key to a subset of the rights of its owner, `parent`.
     #[serde(default)]
     session_policy: Option<Value>,
     #[serde(default)]
@@ -162,7 +162,8 @@ impl MinioIam {
         Ok(iam)
     }
 
-    /// Adds a service account as another access key of its parent, or as a separate user.
+    /// Adds a service account, which is MinIO's name for an additional access key of a user (the parent). The key is
+    /// added to the parent, or imported as a separate user.
     fn add_account(&mut self, account: ServiceAccount, all: &mut BTreeMap<String, Value>) {
         let ServiceAccount { parent, access_key, secret_key, session_policy, claims, status, expiration } = account;
         let expires = expiration.as_deref().and_then(unix_ms).is_some_and(|expires_ms| expires_ms > 0);

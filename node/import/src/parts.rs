@@ -1,4 +1,5 @@
-//! Determines the part sizes of a multipart object at the source. The sizes are needed to verify the object's ETag.
+//! Determines the part sizes of a multipart object at the source, the S3 store from which the object is imported. The
+//! sizes are needed to verify the object's ETag.
 
 use crate::source::{Source, SourceError};
 

@@ -1,5 +1,6 @@
-//! Decides what an import must do for one key. The decision is a pure function of the key's versions at the source and
-//! its local versions. In this module, "here" refers to Meridian.
+//! An import copies a bucket from another S3 store, the source. This module decides what an import must do for one key.
+//! The decision is a pure function of the key's versions at the source and its local versions. In this module, "here"
+//! refers to Meridian.
 //!
 //! Invariants (import-yields): no step changes a version that a client wrote here. Once all steps are performed,
 //! another call returns no steps (checked by a property test). Imported versions have the same order as in the source's
@@ -43,7 +44,7 @@ pub struct HereVersion {
 }
 
 impl HereVersion {
-    /// The rank of this version among the versions with the same modification time.
+    /// The position of this version among the versions with the same modification time. The oldest has rank 1.
     fn rank(&self) -> u16 {
         let VersionId::Stamp(place) = self.version else { return 0 };
         let first = imported_place(self.modified_ms, 0).timestamp.raw();
@@ -63,10 +64,10 @@ pub enum Step {
     Remove {
         version: VersionId,
     },
-    /// Writes the current object to the source. `is_newer` is true if the local object has a later modification time
-    /// than the source's object. Otherwise the local object is written only if the source's object came from an earlier
-    /// write-back of this import. Such an object can look newer than it is, because its modification time is the time
-    /// of that write-back.
+    /// Writes the current local object to the source (a write-back). `is_newer` is true if the local object has a later
+    /// modification time than the source's object. If `is_newer` is false, the local object is written only if the
+    /// source's object came from an earlier write-back of this import. Such an object can look newer than it is,
+    /// because its modification time is the time of that write-back.
     WriteBack {
         size: u64,
         is_newer: bool,
@@ -132,8 +133,8 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
             Some(there) => {
                 let is_unchanged = there.modified_ms == version.modified_ms && is_same_content(version, there);
                 let is_here = !there.is_imported || kept_id.is_some() || is_unchanged;
-                // If the null version has changed at the source, the import overwrites the local null version. No
-                // `Remove` step may be added for that version.
+                // If the null version has changed at the source, the import overwrites the local null version. So that
+                // version is added to `known`, which prevents a `Remove` step for it.
                 known.extend((is_here || id == VersionId::Null).then_some(id));
                 is_here
             }

@@ -1,5 +1,8 @@
 //! The status of imports for operators, and the changes that operators can request.
 //!
+//! An import copies buckets from another S3 store, the *source*. A *pass* is one scan of all object versions at the
+//! source. After the *cut-over*, clients no longer use the source.
+//!
 //! Invariants: field names are part of the interface; a report never contains a secret key.
 
 use std::collections::BTreeMap;
@@ -67,12 +70,12 @@ pub struct BucketReport {
     pub state: ImportState,
     /// Complete passes over the source.
     pub passes: u64,
-    /// The pass that `verify` waits for.
+    /// The number of the pass that `meridian import verify` waits for.
     pub pass_wanted: u64,
     /// The number of changes that the last complete pass made; 0 if the bucket and its source were equal.
     pub last_changes: u64,
     pub last_errors: u64,
-    /// The numbers of versions that were imported, removed and written back.
+    /// The numbers of versions that were imported, removed, and written back to the source.
     pub imported: u64,
     pub removed: u64,
     pub written_back: u64,
@@ -100,7 +103,7 @@ pub struct StartRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartBucket {
     pub name: String,
-    /// The totals of a listing of the source.
+    /// The number of versions and bytes that a listing of the bucket at the source has found.
     #[serde(default)]
     pub expected: Amount,
 }
@@ -121,8 +124,8 @@ pub struct ChangeRequest {
     pub without_source: bool,
 }
 
-/// How long `start` waits for every gateway to learn of the import. A timeout is harmless: the import worker also waits
-/// for the gateways before it copies anything, and that wait has no time limit.
+/// How long `start` waits for the S3 gateway of every node to learn of the import. A timeout is harmless: the import
+/// worker also waits for the gateways before it copies anything, and that wait has no time limit.
 const KNOWN_WAIT: Duration = Duration::from_secs(5);
 const KNOWN_PAUSE: Duration = Duration::from_millis(100);
 
@@ -188,7 +191,8 @@ impl Imports {
             if !reached {
                 return Err(invalid(format!("{} has no bucket {name}", request.endpoint)));
             }
-            // Remove the progress document of an earlier import. That document would make the new import look finished.
+            // An import stores its progress as a document in the bucket's settings. Remove the document of an earlier
+            // import, because it would make the new import look finished.
             self.objects.change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None)).await?;
             let row = self.objects.set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
             // Create a progress document now. An operator may end the import before the worker has stored any progress,

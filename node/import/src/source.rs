@@ -149,7 +149,7 @@ pub struct Source {
     bucket: String,
     credentials: Credentials,
     scope: Scope,
-    /// The cached traits, with the time when they were requested.
+    /// The cached `Traits` of the bucket, with the time when they were requested.
     traits: Mutex<Option<(Traits, Instant)>>,
     bandwidth: Bandwidth,
 }

@@ -1,5 +1,5 @@
-//! Runs the imports of a datacenter. The worker runs on the node that leads the catalog, and performs the effects that
-//! the state machine `Job` returns.
+//! Runs the imports of a datacenter. The worker runs on the node that leads the catalog (the raft group that stores
+//! buckets and users), and performs the effects that the state machine `Job` returns.
 //!
 //! Invariants: at most `STEPS_IN_FLIGHT_MAX` keys of a bucket are copied at a time; a node that no longer leads the
 //! catalog stops within a second, and the next leader continues from the saved progress. It is harmless if two nodes
@@ -32,7 +32,7 @@ const STEPS_IN_FLIGHT_MAX: usize = 32;
 const ONLY_HERE_MAX: usize = 10_000;
 /// How long the nodes of a datacenter may take to apply a change of the catalog. An import waits this long when it
 /// starts, so that every node has begun to record deletes with delete markers. The import waits again when it ends, so
-/// that every node has stopped doing so.
+/// that every node has stopped writing these markers.
 pub(crate) const NODES_LAG_MAX: Duration = Duration::from_secs(2);
 /// The pause before a retry, if the catalog did not accept a change.
 const RETRY: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ impl Drop for Running {
 }
 
 impl Imports {
-    /// Runs the imports of this datacenter until `stop`, while this node leads its catalog.
+    /// Runs the imports of this datacenter whenever this node leads the catalog. Returns when `stop` completes.
     pub async fn run(self: Arc<Self>, stop: impl Future<Output = ()>) {
         let mut running: HashMap<BucketName, Running> = HashMap::new();
         tokio::pin!(stop);
@@ -87,8 +87,8 @@ impl Imports {
         let buckets = self.objects.list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
             Ok(Some(linked)) => linked.link.datacenter == self.objects.datacenter(),
-            // The bucket has no link to a source. An ending import removes the link first, and cleans up afterwards.
-            // The saved progress shows whether the cleanup has finished.
+            // The bucket has no link (`ImportLink`), the setting that names its source. When an import ends, it removes
+            // the link first, and cleans up afterwards. The saved progress shows whether the cleanup has finished.
             Ok(None) => progress_of(bucket)
                 .is_some_and(|progress| !progress.finished && progress.datacenter == Some(self.objects.datacenter())),
             Err(error) => {
@@ -152,8 +152,8 @@ impl Imports {
     }
 
     /// Waits until the gateways of all datacenters know that the import has begun or ended. During an import, a gateway
-    /// writes a delete marker whenever a client deletes an object. Nothing may be copied before all gateways do so, or
-    /// the import could restore a deleted object (import-yields).
+    /// writes a delete marker whenever a client deletes an object. Nothing may be copied before all gateways write
+    /// these markers; otherwise the import could restore a deleted object (import-yields).
     async fn wait_until_known(&self, bucket: &BucketRow, progress: &ImportProgress) -> Result<(), ObjectError> {
         let mut waited = Duration::ZERO;
         while !self.objects.knows_import_everywhere(bucket).await? {
@@ -254,7 +254,8 @@ impl Imports {
         Ok(effects)
     }
 
-    /// Waits until the link of the import has been removed. The caller then cancels its running step.
+    /// Waits until the import has been removed, which means that the bucket no longer has a link to a source. The
+    /// caller then cancels its running step.
     async fn removed(&self, name: &BucketName) {
         loop {
             tokio::time::sleep(LOOK).await;
@@ -291,8 +292,8 @@ impl Imports {
         }
     }
 
-    /// Ends the import for all gateways. If the bucket is unversioned, this then removes its delete markers, because
-    /// only the import needed them.
+    /// Ends the import for all gateways. If the bucket is unversioned, the function then removes the bucket's delete
+    /// markers, because only the import needed them.
     async fn clean(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
         let mut row = self.objects.head_bucket(name).await?;
         if row.settings.document(DocumentKind::Import).is_some() {

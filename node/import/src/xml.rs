@@ -1,7 +1,7 @@
 //! Reads the XML of S3 responses: elements and text, without attributes, comments and namespaces.
 //!
-//! The source of an import is not trusted, just as clients are not. A response is at most `RESPONSE_SIZE_MAX` long, and
-//! is refused if it is nested deeper than `DEPTH_MAX`.
+//! Like a client, the S3 store from which buckets are imported is not trusted. A response is at most
+//! `RESPONSE_SIZE_MAX` long, and is refused if it is nested deeper than `DEPTH_MAX`.
 
 /// S3's documents have at most six levels.
 const DEPTH_MAX: usize = 16;

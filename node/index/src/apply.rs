@@ -2,7 +2,8 @@
 //! of command has its own file in this module.
 //!
 //! Invariants: all changes go into one write set, which belongs to `view`; the state row is written last and only when
-//! it changed; a log entry gets the cursors and the log position that the partition has when the command is applied.
+//! it changed; a new log entry records the partition's log position and cursors at the time when the command is
+//! applied. A cursor shows how far the partition has applied the log of another datacenter.
 
 mod adopt;
 mod catalog;
@@ -56,7 +57,8 @@ pub(crate) fn apply<P: Plant>(
     let response = match command {
         Command::Local(proposals) => Response::Local(apply.local(proposals)?),
         Command::Remote(batch) => Response::Remote(apply.remote(&batch)?),
-        // A datacenter that has lost its log does not advance its closed timestamp until the log is restored.
+        // The closed timestamp is a promise that all later writes get greater timestamps. A datacenter that has lost
+        // its log does not advance this timestamp until the log is restored.
         Command::Close(_) if apply.state.is_incomplete => Response::Closed(apply.state.closed),
         Command::Close(at) => Response::Closed(apply.close(at)),
         Command::WriteFreeze { bucket, attempt, raised } => {
@@ -125,8 +127,8 @@ struct Apply<'v, 'b, P: Plant> {
     view: &'v mut Overlay<'b>,
     state: PartitionState,
     usage: UsageChanges,
-    /// A local proposal must not create a reference to a needle that is stamped at or below this timestamp
-    /// (horizon-before-sweep). The field is zero for all commands except `Command::Local`.
+    /// A local proposal must not create a reference to a needle (a stored blob) that is stamped at or below this
+    /// timestamp (horizon-before-sweep). The field is zero for all commands except `Command::Local`.
     horizon: Timestamp,
     /// The trace context of the proposal that is being applied.
     trace: Option<TraceContext>,
@@ -137,16 +139,17 @@ impl<P: Plant> Apply<'_, '_, P> {
         self.machine.datacenter
     }
 
-    /// Ensures that no later mutation of this datacenter is stamped at or below `at` (stamps-only-rise). The closed
-    /// timestamp is committed through raft like any other change.
+    /// Ensures that no later mutation of this datacenter is stamped at or below `at` (stamps-only-rise). This bound is
+    /// the closed timestamp, and is committed through raft like any other change.
     fn close(&mut self, at: Timestamp) -> Timestamp {
         self.state.closed = self.state.closed.max(at);
         self.state.greatest = self.state.greatest.max(at);
         self.state.closed
     }
 
-    /// Raises the incarnation of the local log after a rollback (rollback-detected). The sequence numbers and the hash
-    /// chain continue.
+    /// Raises the incarnation of the local log after the datacenter's disks were lost or restored from an older copy
+    /// (rollback-detected). The sequence numbers and the hash chain continue from the current end of the log, so a new
+    /// entry may get the sequence number of a lost entry. The incarnation distinguishes the two.
     fn raise_incarnation(&mut self, to: Incarnation) {
         self.state.incarnation = self.state.incarnation.max(to);
     }

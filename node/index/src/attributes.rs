@@ -2,9 +2,10 @@
 //! write. Tags, locks and access control can be changed individually later.
 //!
 //! [`Attributes`] holds the values that are set with the write, and never changes. [`Annotations`] holds the values
-//! that are changed later, each with the stamp of its change. An annotation does not change the stamp of the write, and
-//! only the stamps of the writes decide which version is current. So a change of tags in one datacenter can't undo a
-//! new write of the same key in another datacenter. Within one version, the latest change of each annotation wins.
+//! that are changed later, each with the timestamp (stamp) of its change. An annotation does not change the stamp of
+//! the write, and only the stamps of the writes decide which version is current. So a change of tags in one datacenter
+//! can't undo a new write of the same key in another datacenter. Within one version, the latest change of each
+//! annotation wins.
 //!
 //! Invariants: `Annotations::join` is commutative, associative and idempotent (property test in `merge`); a merge never
 //! shortens a retention date that was set in COMPLIANCE mode.
@@ -30,7 +31,7 @@ pub struct Attributes {
     pub storage_class: Option<String>,
     /// The account that wrote the object, if that is not the bucket's owner.
     pub owner: Option<String>,
-    /// The ACL in the gateway's format; `None` is private.
+    /// The ACL, in the text format of the S3 gateway. `None` means the ACL `private`.
     pub acl: Option<String>,
     pub retention: Option<Retention>,
     /// `None`: never set.
@@ -71,7 +72,7 @@ pub struct Annotations {
     pub retention: Option<Stamped<Option<Retention>>>,
     pub legal_hold: Option<Stamped<bool>>,
     pub acl: Option<Stamped<Option<String>>>,
-    /// The latest retention date that was ever set in COMPLIANCE mode. It applies regardless of `retention`.
+    /// The furthest retention date that was ever set in COMPLIANCE mode. It applies regardless of `retention`.
     pub compliance_until_unix_ms: u64,
     /// Changed user metadata. `stored_annotations` serializes it separately, because rows of older releases do not have
     /// this field.
@@ -86,7 +87,8 @@ pub enum Change {
     Retention(Option<Retention>),
     LegalHold(bool),
     Acl(Option<String>),
-    /// Replaces the user metadata. Requires feature level 2 or higher.
+    /// Replaces the user metadata. Requires feature level 2 or higher, because older releases do not understand this
+    /// change.
     Metadata(Vec<(String, String)>),
 }
 

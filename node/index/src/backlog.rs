@@ -2,7 +2,7 @@
 //!
 //! The destination reports the time up to which it has every write (status-from-destination). This module lists the
 //! writes in the log after that time. Invariant: the writes are listed in log order, which is also the order of their
-//! stamps.
+//! timestamps (stamps).
 
 use meridian_types::{BucketId, DatacenterId, Stamp, Timestamp};
 
@@ -17,13 +17,13 @@ use crate::rows::VersionKind;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unarrived {
     pub stamp: Stamp,
-    /// `None` if the write changed the catalog.
+    /// `None` if the write changed the catalog, the partition that holds buckets, users, groups and datacenters.
     pub bucket: Option<BucketId>,
     /// The key of the object. For a write to the catalog, this is the name of the bucket, user, group or datacenter.
     pub key: String,
     /// Whether the write is a delete or a delete marker.
     pub is_delete: bool,
-    /// The size of the object in bytes; 0 for deletes and for changes of annotations.
+    /// The size of the object in bytes; 0 for deletes and for changes of annotations (attributes such as tags).
     pub bytes: u64,
 }
 

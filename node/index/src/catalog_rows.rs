@@ -1,9 +1,10 @@
-//! The bucket rows of the catalog. The catalog is a partition like any other, but it has its own kinds of rows. The
-//! rows of users and groups are in `user_rows`.
+//! The bucket rows of the catalog. The catalog is the partition that stores buckets and users. It works like any other
+//! partition, but has its own kinds of rows. The rows of users and groups are in `user_rows`.
 //!
 //! Invariants: a bucket's id is derived from its name and from the number of completed deletions of that name
-//! (bucket-id-from-name). A row with any other id is refused. Each setting that was ever set carries the stamp and the
-//! log position of its last change, so changes from two datacenters are merged setting by setting.
+//! (bucket-id-from-name). A row with any other id is refused. Each setting that was ever set carries the stamp
+//! (timestamp and datacenter) and the log position of its last change, so changes from two datacenters are merged
+//! setting by setting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,8 +25,8 @@ pub enum Versioning {
     Suspended,
 }
 
-/// A part of a bucket's configuration that is stored as text in the gateway's format. Discriminants are on disk: never
-/// reuse one, add new ones at the end.
+/// A part of a bucket's configuration that is stored as text, in a format that the S3 gateway defines. Discriminants
+/// are on disk: never reuse one, add new ones at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum DocumentKind {
     Policy,
@@ -106,8 +107,8 @@ pub enum SettingChange {
     Code(Option<ReplicaCode>),
     /// `None` removes the document.
     Document(DocumentKind, Option<String>),
-    /// The home changes only while the bucket is frozen in all member datacenters (home-takes-all-writes). A frozen
-    /// bucket refuses writes. With `None`, the bucket has no home, and every datacenter accepts writes.
+    /// The home changes only while the bucket is frozen (refuses writes) in all datacenters (home-takes-all-writes).
+    /// With `None`, the bucket has no home, and every datacenter accepts writes.
     Home(Option<DatacenterId>),
     ObjectLock(ObjectLock),
     /// Like `Document`, but conditional: sets the document to `text` only if the stored document still equals `read`.
@@ -167,11 +168,12 @@ impl BucketSettings {
     /// How a write to this bucket determines its version.
     pub fn version_mode(&self) -> VersionMode {
         match self.versioning {
-            // Object lock overrides a suspension of versioning, because no locked version may be overwritten. A bucket
-            // can have both object lock and suspended versioning if the two settings were changed concurrently, here or
-            // in another datacenter.
+            // A bucket can have both object lock and suspended versioning if the two settings were changed
+            // concurrently, here or in another datacenter. No locked version may be overwritten, so object lock
+            // overrides the suspension.
             _ if self.object_lock.is_some() => VersionMode::Versioned,
-            // A delete leaves a marker, so that the import does not restore the object (import-yields).
+            // During an import, a delete must leave a delete marker, so that the import does not restore the object
+            // (import-yields).
             Versioning::Off if self.document(DocumentKind::Import).is_some() => VersionMode::Suspended,
             Versioning::Off => VersionMode::Null,
             Versioning::Enabled => VersionMode::Versioned,

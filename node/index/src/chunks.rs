@@ -1,16 +1,17 @@
-//! The location of an object's bytes: references to single chunks and to runs of chunks. Each chunk is stored as one
-//! needle in a volume.
+//! References to the locations of an object's bytes. An object is divided into chunks, and each chunk is stored as one
+//! record (a needle) in a volume. A needle is identified by its volume, its needle key and a random number called the
+//! cookie.
 //!
 //! An object of 5 TiB has 1.3 million chunks, far more than a row can name individually. So chunks are grouped into
 //! runs. The chunks of a run are in the same volume, and have consecutive needle keys and the same cookie. One
 //! reference names the whole run, and is no larger than the reference to a single chunk.
 //!
 //! Invariants:
-//! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` plain bytes).
+//! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` bytes before encryption).
 //! - A run never crosses a horizon. A horizon is a point in time: a needle that is older than the horizon may be
 //!   deleted if no row refers to the needle (horizon-before-sweep). Horizons lie at multiples of `HORIZON_STEP`, so the
 //!   stamps of all needles of a run lie between two consecutive horizons.
-//! - The stored form of a reference to one chunk is the same as before runs existed.
+//! - A reference to a single chunk has the same stored form as it had before runs were introduced.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
-//! Commands and responses: the entries of a raft group's log, and the results of `apply`.
+//! Commands and responses: the entries of a raft group's log, and the results of `apply`. docs/glossary.md defines the
+//! terms of this file, such as stamp, cursor, incarnation, needle, chunk and feature level. A *member* is a datacenter
+//! of the cluster.
 //!
 //! An encoded command is the payload of a raft entry, so it is stored on disk. Commands and responses are both encoded
 //! as records with a format version. A change to the object index is a [`Mutation`], which the replication log carries
@@ -41,26 +43,29 @@ pub enum Command {
     /// Promises that no later local entry is stamped at or below this timestamp (stamps-only-rise). The response is
     /// `Response::Closed`.
     Close(Timestamp),
-    /// Sets or lifts a write freeze of a bucket (freeze-bucket-everywhere). The freeze belongs to one attempt to delete
-    /// the bucket or to move its home. The response is `Response::Done`, or `TooManyWriteFreezes`.
+    /// Sets or lifts a write freeze, which makes the partition refuse all mutations of a bucket
+    /// (freeze-bucket-everywhere). The freeze belongs to one attempt to delete the bucket or to move its home. The
+    /// response is `Response::Done`, or `TooManyWriteFreezes`.
     WriteFreeze { bucket: BucketId, attempt: WriteFreezeAttempt, raised: bool },
     /// Starts a new incarnation of this datacenter's log (rollback-detected). Changes nothing unless `to` is greater
     /// than the current incarnation. The response is `Response::Done`.
     RaiseIncarnation { to: Incarnation },
-    /// Reports that every member has everything stamped at or below these times. Up to these times, the command deletes
-    /// tombstones (reclaim-after-all-members). It also deletes the cursors that are stored in rows to detect concurrent
-    /// writes (concurrency-without-clocks). Times that are lower than the stored times change nothing. The response is
-    /// `Response::Stable`.
+    /// Reports that every member has everything stamped at or below these times. The command deletes the tombstones up
+    /// to these times (reclaim-after-all-members). Rows store cursors so that concurrent writes can be detected
+    /// (concurrency-without-clocks); the command also deletes these cursors up to the same times. Times that are lower
+    /// than the stored times change nothing. The response is `Response::Stable`.
     Stable(StableTimes),
-    /// Adopts a bucket's home from the catalog and lifts one attempt's write freeze, atomically
-    /// (freeze-bucket-everywhere, home-takes-all-writes). The response is `Response::Done`.
+    /// Stores the home that the catalog has recorded for a bucket, and lifts the write freeze of one attempt, in one
+    /// atomic step (freeze-bucket-everywhere, home-takes-all-writes). The response is `Response::Done`.
     Settle { bucket: BucketId, attempt: WriteFreezeAttempt, home: BucketHome },
     /// Records that these buckets are deleted. Their write freezes become permanent, and the search for abandoned
     /// freezes skips them (freeze-bucket-everywhere). The response is `Response::Done`.
     Deleted { buckets: Vec<BucketId> },
-    /// Drops these rows of the reclaim queue. Before that, this datacenter must have deleted the rows' needles in the
-    /// volumes that it owns. A row stays if it was superseded after the stable-data time, or if its chunks are lent to
-    /// another key (reclaim-after-all-members). From feature level 2 on. The response is `Response::Done`.
+    /// Drops these rows of the reclaim queue, which holds overwritten and deleted versions. Before that, this
+    /// datacenter must have deleted the rows' needles in the volumes that it owns. A row stays if it was superseded
+    /// after the stable-data time, up to which all writes are replicated with their bytes. It also stays if a rename is
+    /// moving its chunks to another key (reclaim-after-all-members). From feature level 2 on. The response is
+    /// `Response::Done`.
     Reclaimed { rows: Vec<ReclaimName> },
     /// Removes entries of a log up to this position, but only entries that every member has applied
     /// (trim-the-released). The newest entry of the log always stays. From feature level 2 on. The response is
@@ -72,8 +77,9 @@ pub enum Command {
     /// Continues the initial count of the buckets' usage with up to `rows_max` rows. Once a row is counted, every
     /// change of it updates the usage. From feature level 2 on. The response is `Response::Stable`.
     CountUsage { rows_max: u32 },
-    /// From now on new objects and parts may not refer to needles stamped at or below `to` (horizon-before-sweep). A
-    /// lower horizon changes nothing. From feature level 2 on. The response is `Response::Done`.
+    /// Raises the partition's horizon to `to`. New objects and parts may not refer to needles that are stamped at or
+    /// below the horizon (horizon-before-sweep). Changes nothing if the horizon is already higher. From feature level 2
+    /// on. The response is `Response::Done`.
     RaiseHorizon { to: Timestamp },
     /// Begins to copy the partition from another datacenter. A copy that is in progress for the same reason continues,
     /// unless `again` is set. From feature level 2 on. The response is `Response::Copy`, as for the next two commands.
@@ -86,9 +92,8 @@ pub enum Command {
     /// shows the next phase. From feature level 2 on.
     EndCopyPhase { began: Timestamp, phase: CopyPhase },
     /// Removes entries of a log up to this position even if some members have not applied them. The newest entry of the
-    /// log always stays. Members that need the removed entries must copy the partition. Tombstones are kept until those
-    /// members have received the tombstones (trim-the-released). From feature level 2 on. The response is
-    /// `Response::Stable`.
+    /// log always stays. Members that need the removed entries must copy the partition. Each tombstone is kept until
+    /// those members have received it (trim-the-released). From feature level 2 on. The response is `Response::Stable`.
     CutLog { origin: DatacenterId, through: OriginCursor },
     /// Replaces rows that a comparison with another datacenter has found wrong. From feature level 2 on. The response
     /// is `Response::Done`.
@@ -96,8 +101,9 @@ pub enum Command {
     /// Records up to which position each webhook has received the events of this partition (events-wait-for-accept).
     /// From feature level 2 on. The response is `Response::Done`.
     MoveEvents { moves: Vec<EventMove> },
-    /// Drops the `RenameRow`s with these stamps. Before that, every member must have removed the old names in these
-    /// rows (see the module `old_names`). From feature level 2 on. The response is `Response::Done`.
+    /// Drops the `RenameRow`s with these stamps. Such a row lists the old names of a renamed object, and may be dropped
+    /// only after every member has removed these names (see the module `old_names`). From feature level 2 on. The
+    /// response is `Response::Done`.
     ForgetRenames { stamps: Vec<Stamp> },
 }
 
@@ -105,9 +111,9 @@ pub enum Command {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Correction {
     pub row: ComparedRow,
-    /// This datacenter's settled time when the row was compared. Tombstones up to the settled time may be removed. If
-    /// the settled time has advanced since the comparison, a missing row is not restored. The row may have been
-    /// deleted, and its tombstone may already have been removed.
+    /// This datacenter's settled time (the time up to which tombstones may be removed) when the row was compared. If
+    /// the settled time has advanced since the comparison, the row may have been deleted and its tombstone removed in
+    /// the meantime. So a missing row is not restored in that case.
     pub settled: Timestamp,
 }
 
@@ -133,9 +139,9 @@ pub enum Operation {
         body: ObjectBody,
         condition: Condition,
     },
-    /// Writes a tombstone in the mode `Null`, and a delete marker in the other modes. It does so even if there is no
-    /// object, because another datacenter's write with a lower stamp may not have arrived yet. A conditional delete
-    /// does nothing if there is no object.
+    /// Writes a tombstone if `mode` is `Null` (a bucket without versioning), and a delete marker otherwise. It does so
+    /// even if there is no object, because another datacenter's write with a lower stamp may not have arrived yet. A
+    /// conditional delete does nothing if there is no object.
     Delete {
         bucket: BucketId,
         key: ObjectKey,
@@ -205,7 +211,8 @@ pub enum Operation {
         condition: Condition,
         bypass_governance: bool,
     },
-    /// Changes the annotations of a version, but not its bytes. If `version` is `None`, it changes the current version.
+    /// Changes the annotations of a version, such as its tags or locks, but not its bytes. If `version` is `None`, it
+    /// changes the current version.
     Annotate {
         bucket: BucketId,
         key: ObjectKey,
@@ -258,8 +265,8 @@ pub enum Operation {
         lost: Stamp,
         to: Option<Box<ReclaimName>>,
     },
-    /// An operation of a sampled request: its log entry carries the trace context to the other datacenters. From
-    /// feature level 2 on.
+    /// An operation of a request that was sampled for tracing: its log entry carries the trace context to the other
+    /// datacenters. From feature level 2 on.
     Traced {
         trace: TraceContext,
         operation: Box<Operation>,
@@ -273,8 +280,8 @@ pub enum Operation {
         condition: Condition,
         bypass_governance: bool,
     },
-    /// Lends the chunks of the current version of a key to another key of the bucket (`moves`). From feature level 2
-    /// on, like the next three operations.
+    /// The first step of a rename: offers (lends) the chunks of the key's current version to the new key `to`. The loan
+    /// lasts until `EndLoan` (see the module `moves`). From feature level 2 on, like the next three operations.
     LendChunks {
         bucket: BucketId,
         key: ObjectKey,
@@ -412,7 +419,7 @@ pub enum Response {
     Stable {
         more: bool,
     },
-    /// The write freeze was not raised, because too many attempts already hold a freeze of this bucket.
+    /// The write freeze was not set, because too many attempts already hold a freeze of this bucket.
     TooManyWriteFreezes,
     /// The current state of the partition's copy, and the reason why a part was refused.
     Copy {
@@ -456,8 +463,8 @@ pub enum Outcome {
     BucketDeleted,
     BucketUpdated,
     UserStored,
-    /// The proposal's stamp is not above the greatest applied stamp. Propose it again with a timestamp greater than
-    /// `above` (stamps-only-rise). This outcome is not stored under the request id, so a retry is evaluated again.
+    /// The proposal's stamp is not above the greatest applied stamp. Submit the proposal again with a timestamp greater
+    /// than `above` (stamps-only-rise). This outcome is not stored under the request id, so a retry is evaluated again.
     Restamp {
         above: Timestamp,
     },
@@ -586,7 +593,7 @@ const MUTATION_VERSION: u8 = 1;
 /// Initial capacity, enough for most mutations, so that encoding them needs no reallocation.
 const USUAL_LENGTH: usize = 256;
 
-/// The start of an encoded mutation, up to the kind of row that it writes.
+/// The first fields of an encoded mutation, up to and including `kind`.
 #[derive(Deserialize)]
 enum Front<'m> {
     Object { _bucket: BucketId, _key: &'m str, _mode: VersionMode, kind: KindName },
@@ -620,7 +627,7 @@ impl Mutation {
         Bytes::from(postcard::to_extend(self, bytes).expect("our types serialise into memory"))
     }
 
-    /// Whether it belongs to the catalog's log rather than to a partition's.
+    /// Whether the mutation belongs to the catalog's log rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
         matches!(self, Self::Bucket(_) | Self::User(_) | Self::Group(_) | Self::Datacenter(_))
     }

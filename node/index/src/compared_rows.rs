@@ -1,13 +1,14 @@
 //! The rows that replication keeps equal in all datacenters, and the parts of them that are compared.
 //!
 //! Versions of objects, tombstones, buckets, users, groups and datacenters are compared. Uploads, conflicts, usage, the
-//! reclaim queue, logs and cursors are local to each datacenter and are not compared. Within a row, only the fields
-//! that replication keeps equal are compared. The comparison ignores the cursors that are stored in a row, because a
-//! datacenter may already have removed these cursors. It ignores the position of the row's log entry. It also ignores
-//! under which key a tombstone is stored.
+//! reclaim queue (old versions that wait for deletion), logs and cursors (positions in the logs) are local to each
+//! datacenter and are not compared. Within a row, only the fields that replication keeps equal are compared. The
+//! comparison ignores the cursors that are stored in a row, because a datacenter may already have removed these
+//! cursors. It ignores the position of the row's log entry. A tombstone can be stored under the key of the object's row
+//! or under a separate key, and the comparison ignores this difference too.
 //!
-//! Invariants: datacenters that have applied the same entries have equal contents, in whatever order the entries
-//! arrived; `judge` does not report a difference if a log entry that is still in transit will resolve it.
+//! Invariants: datacenters that have applied the same entries agree in all compared fields, in whatever order the
+//! entries arrived; `judge` does not report a difference if a log entry that is still in transit will resolve it.
 
 use bytes::Bytes;
 use meridian_replicator::{ComparisonPoint, ReplicaPosition};
@@ -106,7 +107,7 @@ impl ComparedRow {
         encoded.expect("our types serialise into memory")
     }
 
-    /// The stamps of all writes that the row contains.
+    /// The stamps (timestamp and datacenter) of all writes that the row contains.
     fn stamps(&self) -> Vec<Stamp> {
         fn of<T>(registers: &Registers<T>) -> impl Iterator<Item = Stamp> + '_ {
             registers.values().map(|register| register.changed)
@@ -132,7 +133,7 @@ impl ComparedRow {
         }
     }
 
-    /// The stamp of a tombstone.
+    /// The stamp of the row if it is a tombstone, otherwise `None`.
     pub(crate) fn tombstone(&self) -> Option<Stamp> {
         match self {
             Self::Version { version, .. } if version.kind == VersionKind::Tombstone => Some(version.stamp),
@@ -140,9 +141,9 @@ impl ComparedRow {
         }
     }
 
-    /// The row as it was at a comparison point. If the row has changed since, `superseded` is the version that was the
-    /// newest at that point. Returns `None` if the row did not exist then, or if it is a tombstone that may already
-    /// have been removed in either datacenter.
+    /// The row as it was at `point`, which covers the writes that both datacenters have applied. If the row has changed
+    /// since, `superseded` is the version that was the newest at that point. Returns `None` if the row did not exist
+    /// then, or if it is a tombstone that may already have been removed in either datacenter.
     pub(crate) fn at(self, point: &ComparisonPoint, superseded: Option<&ObjectVersion>) -> Option<Self> {
         let Self::Version { bucket, key, version } = self else { return Some(self) };
         let version = match point.includes(version.stamp) {
@@ -199,8 +200,8 @@ pub(crate) fn judge(
     (one, one_at): (Stored, &ReplicaPosition),
     (other, other_at): (Stored, &ReplicaPosition),
 ) -> Verdict {
-    // A tombstone is settled if it is stamped at or below the `settled` time of either datacenter. It may then already
-    // have been removed, so it counts as equal to a missing row.
+    // A datacenter may remove the tombstones that are stamped at or below its `settled` time. So a tombstone at or
+    // below the `settled` time of either datacenter counts as equal to a missing row.
     let is_settled = |row: &ComparedRow| {
         row.tombstone().is_some_and(|stamp| stamp.timestamp <= one_at.settled.max(other_at.settled))
     };

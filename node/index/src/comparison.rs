@@ -1,11 +1,11 @@
 //! Compares a partition between two datacenters, row by row, while both datacenters accept writes.
 //!
-//! One datacenter runs the comparison. It reads its own rows in ranges, and requests fingerprints of the same ranges
-//! from the other datacenter. Each datacenter computes its fingerprints as of the comparison point, which means that
-//! the fingerprints cover only the writes that both datacenters have applied. If the fingerprints of a range differ,
-//! the range is divided repeatedly, until it is small enough to request the rows themselves. The rows then show whether
-//! a change is still in transit and, if not, which row is correct (`compared_rows`). If the rows are not sufficient,
-//! the retained replication logs are consulted (`logged`).
+//! One datacenter runs the comparison. It reads its own rows in ranges, and requests fingerprints (hashes) of the same
+//! ranges from the other datacenter. The fingerprints cover only the writes that both datacenters have applied. The
+//! state after exactly these writes is called the comparison point. If the fingerprints of a range differ, the range is
+//! divided repeatedly, until it is small enough to request the rows themselves. The rows then show whether a change is
+//! still in transit and, if not, which row is correct (`compared_rows`). If the rows are not sufficient, the retained
+//! replication logs are consulted (`logged`).
 //!
 //! [`Comparison`] makes the requests, and [`respond`] computes the replies. Neither uses the network: the callers
 //! transport [`ComparisonRequest`] and [`ComparisonReply`] between them.
@@ -44,8 +44,9 @@ const RANGES_MAX: usize = 64;
 /// it exceeds the size limit.
 const ROWS_IN_REPLY_MAX: usize = 256;
 const ROW_BYTES_IN_REPLY_MAX: usize = 2 << 20;
-/// The maximum number of superseded rows that are read to reconstruct an earlier state of a partition. Beyond this
-/// limit, equal ranges may get different fingerprints. The rows of such ranges are then requested unnecessarily.
+/// The maximum number of superseded (overwritten or deleted) rows that are read to reconstruct an earlier state of a
+/// partition. Beyond this limit, equal ranges may get different fingerprints. The rows of such ranges are then
+/// requested unnecessarily.
 const SUPERSEDED_MAX: usize = 65_536;
 /// The maximum number of keys that are remembered for `Comparison::repeat`. A key is remembered if its row was
 /// repaired, or if a change to its row was in transit.
@@ -131,8 +132,8 @@ pub struct Difference {
     /// Whether the row is wrong in this datacenter, and whether it is wrong in the other one.
     pub is_wrong_here: bool,
     pub is_wrong_there: bool,
-    /// The settled times of this datacenter and of the other datacenter, recorded when the rows were read. A datacenter
-    /// may have removed the tombstones up to its settled time.
+    /// A datacenter's settled time is the time up to which it may have removed tombstones. These are the settled times
+    /// of this datacenter and of the other one when the rows were read.
     pub settled_here: Timestamp,
     pub settled_there: Timestamp,
 }
@@ -281,8 +282,8 @@ impl<P: Plant> Comparison<P> {
     }
 
     /// Processes the reply to the last request, and returns the rows that differ. `kv` must be the snapshot that was
-    /// passed to `next`. The other datacenter may have applied more changes since that call, and with the same snapshot
-    /// these changes are recognised as in transit.
+    /// passed to `next`. The other datacenter may have applied more changes since that call. Using the same snapshot
+    /// ensures that these changes are recognised as being in transit.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row of the partition's own state is damaged.
@@ -304,7 +305,8 @@ impl<P: Plant> Comparison<P> {
                 }
                 return self.compare_rows(kv, (&position, &reply.position), &range, rows);
             }
-            // Ignore a reply that does not match the request. The next cycle compares the range again.
+            // Ignore a reply that does not match the request. The next comparison of the partition checks the range
+            // again.
             _ => {}
         }
         Ok(Vec::new())

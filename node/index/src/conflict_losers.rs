@@ -1,7 +1,7 @@
 //! Writes that lost a conflict and can still be restored (docs/adr/0224).
 //!
-//! The loser of a conflict is in the reclaim queue like every superseded version. Unlike other superseded versions, it
-//! is kept for a week before it is reclaimed.
+//! Every version that was overwritten or deleted waits in the reclaim queue until its bytes may be deleted. The version
+//! that lost a conflict (the loser) waits there too, but unlike the others, it is kept for a week.
 //!
 //! Invariants: a loser is no longer kept once its key is deleted. If several writes of one datacenter lost against the
 //! same winner, only the last of them is kept.
@@ -17,7 +17,8 @@ use crate::rows::{ConflictRow, LostWrite, ObjectVersion, ReclaimRow, VersionId};
 /// How long a loser is kept after the write that won: a week, in milliseconds.
 const LOSERS_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Returns the version with the stamp `loser`, if it lost a conflict and is still kept at `now`.
+/// Returns the version with the stamp (timestamp and datacenter) `loser`, if it lost a conflict and is still kept at
+/// `now`.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -42,7 +43,8 @@ pub fn kept_loser(
         if version.stamp == loser {
             kept = Some(version);
         } else if version.stamp.datacenter == loser.datacenter {
-            // The datacenter that wrote the loser later overwrote it, and has deleted the loser's bytes.
+            // The loser was later overwritten in the datacenter that wrote it, and that datacenter has deleted its
+            // bytes.
             kept = None;
         }
         Ok(if kept.is_some() { Step::Next } else { Step::Stop })

@@ -1,6 +1,7 @@
-//! Several datacenters write and delete objects, retry requests and advance their closed timestamps. They exchange
-//! their logs in random batches, which may be late, duplicated, relayed by a third datacenter, or separated by gaps. A
-//! model records every mutation. It defines the expected state after each step and at the end.
+//! Several datacenters write and delete objects, and retry requests. They also issue `Command::Close`, which promises
+//! that no later mutation gets a stamp at or below a given time. They exchange their logs in random batches, which may
+//! be late, duplicated, relayed by a third datacenter, or separated by gaps. A model records every mutation. The model
+//! defines the expected state after each step and at the end.
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 
@@ -102,7 +103,7 @@ impl World {
         };
         let mut proposal = self.groups[group].proposal(operation);
         let skew = self.random.below(12) as u64;
-        // Subtracting 3 makes some stamps stale, which tests `Restamp`.
+        // Subtracting 3 makes some stamps stale, which tests that such proposals are refused with `Restamp`.
         let raw = (proposal.stamp.timestamp.raw() + skew).saturating_sub(3).max(1);
         proposal.stamp = stamp(raw, Self::id(group));
         let greatest = self.groups[group].greatest();
@@ -244,8 +245,9 @@ impl World {
         }
     }
 
-    /// Checks that the reclaim queue holds every superseded row, together with the stamp of a later mutation of the
-    /// same key (reclaim-after-all-members).
+    /// Checks that every overwritten or deleted version is in the reclaim queue, where it waits until its bytes may be
+    /// deleted. Each entry of the queue must have the stamp of a later mutation of the same key
+    /// (reclaim-after-all-members).
     fn check_superseded(&self, group: &Group) {
         let queue = queries::superseded_after(&group.kv, None, Timestamp::MAX, usize::MAX).unwrap();
         let mut queued = BTreeSet::new();

@@ -3,9 +3,10 @@
 //!
 //! The copied rows are merged into the local rows (`apply::adopt`), so they do not have to come from a single view (a
 //! snapshot of the source). A copy may read several views, one after the other. Each view contains the writes of each
-//! replication log up to some position. At the end of the copy, the local cursor of each log moves to the lowest
-//! position that any view had for that log. The rows of a later view may already contain writes after that position.
-//! Those writes are applied again from the logs, which changes nothing (absence-is-merged).
+//! replication log up to some position. At the end of the copy, the local cursor of each log (the position up to which
+//! the log counts as applied) moves to the lowest position that any view had for that log. The rows of a later view may
+//! already contain writes after that position. Those writes are applied again from the logs, which changes nothing
+//! (absence-is-merged).
 //!
 //! Invariants: `CopyRow::after` only increases within a copy; every view that was read contains all writes up to the
 //! positions in `CopyRow::logs`.
@@ -50,7 +51,7 @@ impl CopyReason {
     }
 }
 
-/// The position at which the log of one origin ends in a view.
+/// The position at which the log of one datacenter (the log's origin) ends in a view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedLog {
     pub cursor: Cursor,
@@ -86,7 +87,7 @@ pub struct CopyRow {
     /// copy.
     pub began: Timestamp,
     pub phase: CopyPhase,
-    /// The last key that was merged; empty before the first part, and `COPY_END` after the last one.
+    /// The last key that was merged; empty before the first part (batch of rows), and `COPY_END` after the last one.
     pub after: Bytes,
     /// For each origin, the log position that is covered by all views that were read so far.
     pub logs: Vec<CopiedLog>,
@@ -149,9 +150,10 @@ pub struct CopiedPart {
 
 impl CopiedPart {
     /// The greatest stamp in the view's logs. No row of the view has a greater stamp, because each row was written by a
-    /// log entry. The closed timestamps of the logs are ignored, because they say nothing about rows. Moreover, closed
-    /// timestamps advance even while a datacenter is idle. If the clock of that datacenter were ahead, its closed
-    /// timestamps would move the clock of the copying datacenter forward.
+    /// log entry. Each log also has a closed timestamp: a promise that all its future entries will have greater stamps.
+    /// Closed timestamps say nothing about rows, so they are ignored here. Moreover, they advance even while a
+    /// datacenter is idle. If the clock of that datacenter were ahead, its closed timestamps would move the clock of
+    /// the copying datacenter forward.
     pub fn greatest(&self) -> Timestamp {
         self.logs.iter().map(|log| log.last).max().unwrap_or(Timestamp::ZERO)
     }

@@ -1,4 +1,5 @@
-//! The catalog rows that record which datacenters belong to the cluster.
+//! The rows that record which datacenters belong to the cluster. They are stored in the catalog, the partition that
+//! holds cluster-wide data such as buckets and users.
 //!
 //! The initial datacenters of a cluster are listed in `node.toml`. An initial datacenter that has no row is a member.
 //! Every change of membership writes a row, which reaches the other datacenters through the catalog's log.
@@ -21,7 +22,8 @@ pub const DATACENTER_NODES_MAX: usize = 128;
 /// The discriminants are stored on disk. Never reuse a discriminant, and add new variants at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum DatacenterState {
-    /// Its copy of the metadata is not complete. Its watermarks count as zero (silent-member-counts-zero).
+    /// Its copy of the metadata is not complete. It counts as having received no writes from the other datacenters
+    /// (silent-member-counts-zero).
     Joining,
     Member,
     /// Accepts no writes. It leaves when all of its data is stored elsewhere.
@@ -29,15 +31,15 @@ pub enum DatacenterState {
     /// No longer part of the cluster, for ever: its identity is not accepted again (identity-by-certificate).
     Forgotten,
     /// The datacenter will never return, and its identity is no longer accepted. It becomes `Forgotten` when the other
-    /// datacenters have agreed on how much of its data has survived. Until then it is still included in the stable
-    /// times (the times up to which every datacenter has all writes). The stable times therefore do not advance, and no
-    /// tombstones or bytes are released (`forgotten-leaves-last`).
+    /// datacenters have agreed on how much of its data has survived. Until then it is still included in the calculation
+    /// of the stable times (the times up to which every datacenter has all writes). The stable times therefore do not
+    /// advance, and no tombstones or bytes of deleted objects are removed (`forgotten-leaves-last`).
     Lost,
 }
 
 impl DatacenterState {
     /// Whether other datacenters pull the logs of a datacenter in this state, and wait for that datacenter before they
-    /// release tombstones and bytes.
+    /// remove tombstones and the bytes of deleted objects.
     pub fn takes_part(self) -> bool {
         self != Self::Forgotten
     }
@@ -83,7 +85,8 @@ pub struct DatacenterNode {
 /// Where the logs of a forgotten datacenter end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgottenAt {
-    /// The last incarnation of its logs.
+    /// The last incarnation of its logs. The incarnation increases when a datacenter starts new logs because its disks
+    /// were lost or restored from an older copy.
     pub incarnation: Incarnation,
     /// For each partition, the last entry that any remaining datacenter has. A partition that is not listed had no
     /// entries.
@@ -114,7 +117,7 @@ impl DatacenterRow {
         Self::from_record(bytes)
     }
 
-    /// Whether `apply` may store this row.
+    /// Whether the index state machine (`apply`) may store this row.
     pub fn is_valid(&self) -> bool {
         self.nodes.len() <= DATACENTER_NODES_MAX
             && (self.forgotten.is_none() || self.state == DatacenterState::Forgotten)

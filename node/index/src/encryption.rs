@@ -1,10 +1,11 @@
-//! How an object is encrypted, as recorded in its row: the method, and the object's sealed (encrypted) data key.
+//! How an object is encrypted, as recorded in its row: the method, and the object's data key. The data key encrypts the
+//! object's bytes, and is itself stored sealed (encrypted).
 //!
 //! Decrypting the data key requires a master key, which is never stored here. The crate `meridian-object` encrypts and
 //! decrypts data keys.
 //!
-//! Invariants: these fields are written with the version and never change. A customer's key (SSE-C) is never stored.
-//! The row holds only the data key, sealed with the customer's key.
+//! Invariants: these fields are written with the object version and never change. A customer's key (SSE-C) is never
+//! stored. The row holds only the data key, sealed with the customer's key.
 
 use serde::{Deserialize, Serialize};
 

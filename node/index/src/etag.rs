@@ -1,4 +1,4 @@
-//! The durable form of an ETag: a hex MD5 takes 16 bytes instead of 32, in every row and log entry.
+//! The form in which rows and log entries store an ETag. An MD5 is packed into 16 bytes instead of 32 hex digits.
 //!
 //! ```text
 //! 0 text | 1 md5 [u8; 16] | 2 md5 [u8; 16], parts u32

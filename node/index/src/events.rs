@@ -63,7 +63,8 @@ pub struct ObjectEvent {
     pub kind: EventKind,
     pub bucket: BucketId,
     pub key: ObjectKey,
-    /// The stamp of the change: greater than the stamps of all earlier changes of the key in this datacenter.
+    /// The stamp (timestamp and datacenter id) of the change. It is greater than the stamps of all earlier changes of
+    /// the key in this datacenter.
     pub stamp: Stamp,
     pub version: VersionId,
     /// Bytes; 0 for a removal.
@@ -230,7 +231,7 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let written = event(EventKind::Written, bucket, key, VersionId::Null)?;
             Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
         }
-        // A rename is reported as a removal of the old name.
+        // For the old name of a renamed object, the event is a removal.
         Mutation::Moved { bucket, key, .. } => event(EventKind::Removed, bucket, key, VersionId::Null),
         Mutation::Annotated { bucket, key, row } => {
             let (kind, version) = (annotation_of(&row, stamp)?, row.version);

@@ -1,4 +1,6 @@
-//! The layout of keys inside a raft group: one letter, then fields of fixed length, then at most one key or name.
+//! The layout of row keys in the state of a raft group: one letter, then fields of fixed length, then at most one
+//! object key or name. The numbers in parentheses are lengths in bytes. docs/glossary.md explains terms such as stamp,
+//! cursor, horizon and write freeze.
 //!
 //! ```text
 //! o bucket(16) key 00 00                            object: the null version
@@ -281,8 +283,8 @@ pub(crate) fn reclaim_part(
     join(b'q', &[&stamp, &bucket.0, key.as_str().as_bytes(), &end, upload.as_bytes(), &number])
 }
 
-/// The key of the marker for a tombstone without a log entry. A tombstone that is due for removal is normally found
-/// through its log entry. A tombstone without a log entry is found through this marker.
+/// A tombstone that is due for removal is normally found through its log entry. A tombstone without a log entry is
+/// found through a marker row instead. Returns the key of that marker.
 pub(crate) fn due_tombstone(stamp: Stamp, object_row: &[u8]) -> Vec<u8> {
     join(b'T', &[&stamp.to_bytes(), object_row])
 }
@@ -319,12 +321,13 @@ pub(crate) fn parse_reclaim(row: &[u8]) -> Option<(Stamp, BucketId, ObjectKey)> 
     Some((Stamp::from_bytes(*stamp).ok()?, BucketId(*bucket), key))
 }
 
-/// The key of a loan, which exists while a version is being renamed (see `moves`).
+/// The key of a loan row. While a version is being renamed, this row records that the version's chunks (the pieces of
+/// its bytes) are lent to the partition of the new name (see `moves`).
 pub(crate) fn loan(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8> {
     join(b'L', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
 }
 
-/// The mark that the chunks of a version belong to another key.
+/// The key of the row that records that the chunks of a version now belong to another object key.
 pub(crate) fn moved(bucket: BucketId, key: &ObjectKey, version: Stamp) -> Vec<u8> {
     join(b'M', &[&bucket.0, key.as_str().as_bytes(), &[KEY_END], &version.to_bytes()])
 }
@@ -347,7 +350,7 @@ pub(crate) fn parse_moved_at(row: &[u8]) -> Option<(Stamp, &[u8])> {
     Some((Stamp::from_bytes(*stamp).ok()?, moved))
 }
 
-/// The start of the rows of `moved_at` above `through`.
+/// The start of the `moved_at` rows whose stamps are above `through`.
 pub(crate) fn moved_behind(through: Timestamp) -> Vec<u8> {
     join(b'N', &[&through.raw().saturating_add(1).to_be_bytes()])
 }
@@ -386,7 +389,7 @@ pub(crate) fn parse_conflict(row: &[u8]) -> Option<(BucketId, String)> {
     (*end == KEY_END).then_some((BucketId(*bucket), std::str::from_utf8(key).ok()?.to_owned()))
 }
 
-/// The start of the conflicts whose loser is stamped above `stamp`.
+/// The start of the conflict rows whose losing write has a stamp above `stamp`.
 pub(crate) fn conflicts_after(stamp: Stamp) -> Vec<u8> {
     successor(join(b'k', &[&stamp.to_bytes()]))
 }

@@ -51,7 +51,7 @@ pub trait KvRead: Send + Sync {
     fn scan_reverse(&self, start: &[u8], end: &[u8], visit: &mut Visit<'_>) -> Result<(), KvError>;
 }
 
-/// Writes by key; `None` deletes.
+/// Maps each written key to its new value. `None` deletes the key.
 pub type WriteSet = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 /// A view that adds uncommitted writes to `base`. Reads through the view see these writes. Nothing is written to
@@ -102,7 +102,7 @@ impl Direction {
 
 type OwnWrites<'w> = Peekable<Box<dyn Iterator<Item = (&'w Vec<u8>, &'w Option<Bytes>)> + 'w>>;
 
-/// The writes of `[start, end)` in scan order, starting at `target` after a seek.
+/// The writes to keys in `[start, end)`, in scan order. After a seek, `target` is the key at which they start.
 fn own_writes<'w>(
     writes: &'w WriteSet,
     direction: Direction,

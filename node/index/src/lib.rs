@@ -1,14 +1,15 @@
-//! The state machines of the catalog and of each partition of the object index. They store their rows through a small
-//! trait for an ordered key-value store.
+//! The state machines of the catalog (buckets and users) and of each partition of the object index. They store their
+//! rows through a small trait for an ordered key-value store.
 //!
 //! A raft group passes each committed command to [`IndexMachine`], which returns a response and collects its writes in
-//! an overlay. The caller commits those writes as one atomic batch. Gateways and the replication driver read through
-//! the functions of [`queries`]. The crate uses no I/O, clock or randomness, so the same code runs in a node and in
-//! simulation.
+//! an overlay (a buffer in memory). The caller commits those writes as one atomic batch. The code that serves clients
+//! and the code that replicates between datacenters both read through the functions of [`queries`]. The crate uses no
+//! I/O, clock or randomness, so the same code runs in a node and in simulation.
 //!
 //! Invariants: `apply` depends only on the stored rows and the command. One atomic write covers a change, its
-//! replication log entry, the superseded row and the replication cursor. Datacenters that applied the same entries show
-//! the same objects, even if they interleaved the entries of different logs in a different order.
+//! replication log entry, the row that it replaces, and the position up to which the log of another datacenter is
+//! applied (the cursor). Datacenters that applied the same entries show the same objects, even if they interleaved the
+//! entries of different logs in a different order.
 
 mod apply;
 mod attributes;

@@ -1,5 +1,5 @@
 //! LIST of one partition: the visible objects of a bucket, sorted bytewise by key. With a delimiter, keys are grouped
-//! into common prefixes. The gateway merges the pages of all partitions.
+//! into common prefixes. The S3 gateway merges the pages of all partitions.
 //!
 //! An item is an object entry or a common prefix. Both kinds are sorted together, and a page starts after the item
 //! `after`. If `after` is a key under a common prefix, the prefix sorts earlier than that key. The page therefore skips
@@ -50,7 +50,7 @@ pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<List
     list_planted(Sound, kv, bucket, query)
 }
 
-/// `list`, with planted bugs for a simulation to find.
+/// Like `list`, but `plant` can enable deliberate bugs, to check that a simulation finds them.
 ///
 /// # Errors
 /// As `list`.

@@ -42,8 +42,8 @@ pub struct ListedObject {
 
 impl ListedObject {
     /// Whether the object was imported; see `ObjectVersion::is_imported`. This tests whether the modification time
-    /// differs from the stamp. The result is also true for a row that replaces a lost version (see `lost_versions`),
-    /// because its modification time and stamp differ too.
+    /// differs from the stamp. These two times also differ in a row that restores an older version after the newer
+    /// version was lost with a datacenter (see `lost_versions`), so the result is true for such a row too.
     pub fn is_imported(&self) -> bool {
         self.modified_ms != self.stamp.timestamp.unix_ms()
     }

@@ -5,9 +5,9 @@
 //! every datacenter has applied are trimmed after a while. The rows that they wrote can then no longer be
 //! reconstructed.
 //!
-//! Invariants: if a row exists in only one of the two datacenters, the row is confirmed only if the retained logs of
-//! all datacenters reach back to the time when the row was written. With shorter logs, a later delete could be missed.
-//! The number of entries that are read is limited.
+//! Invariants: if a row exists in only one of the two datacenters, its correct content is determined only if the
+//! retained logs of all datacenters reach back to the time when the row was written. With shorter logs, a later delete
+//! could be missed. The number of entries that are read is limited.
 
 use std::collections::BTreeSet;
 
@@ -76,8 +76,8 @@ fn written(
         .filter(|found| (found.stamp, found.version) == (version.stamp, version.version)))
 }
 
-/// Like `newest_kept`, but returns `None` unless the retained logs of all datacenters reach back to the write of
-/// `version`.
+/// Returns the row of `version` after its newest change, as `newest_kept` finds it. Returns `None` unless the retained
+/// logs of all datacenters reach back to the write of `version`.
 fn last_change(
     kv: &dyn KvRead,
     own: DatacenterId,
@@ -164,8 +164,9 @@ pub(crate) fn log_above(
     if first.stamp.timestamp > time {
         return Ok((row_of(&first), end));
     }
-    // Advance `first` to the last incarnation that begins at or below `time`. `behind` is the first entry of the next
-    // incarnation.
+    // A log consists of one or more incarnations: a new one begins after disks were lost or restored. Advance `first`
+    // to the first entry of the last incarnation that begins at or below `time`. `behind` is the first entry of the
+    // next incarnation.
     let behind = loop {
         let next_incarnation = meridian_types::Incarnation(first.incarnation.0.saturating_add(1));
         match first_from(&keys::log(origin, next_incarnation, Sequence::ZERO))? {
@@ -193,7 +194,7 @@ pub(crate) fn log_above(
     Ok((keys::log(origin, first.incarnation, Sequence(low + 1)), end))
 }
 
-/// The sequence of the last entry in a part of a log.
+/// The sequence number of the last entry in a part of a log.
 fn origin_end(kv: &dyn KvRead, start: &[u8], end: &[u8]) -> Result<Option<Sequence>, IndexError> {
     let mut last = None;
     kv.scan_reverse(start, end, &mut |row, _| {
@@ -208,7 +209,8 @@ pub(crate) fn entry(row: &[u8], value: &[u8]) -> Result<LogEntry, IndexError> {
     LogEntry::decode(encoded).map_err(|error| IndexError::row(row, error))
 }
 
-/// The version that an entry writes, with its bucket and key. Returns `None` for an entry of the catalog.
+/// The version that an entry writes, with its bucket and key. Returns `None` for an entry of the catalog, which holds
+/// buckets and users instead of objects.
 pub(crate) fn version_in(entry: LogEntry) -> Option<(BucketId, ObjectKey, ObjectVersion)> {
     let mutation = Mutation::decode(&entry.mutation).ok()?;
     version_of(entry, mutation)

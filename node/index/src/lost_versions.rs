@@ -1,11 +1,12 @@
-//! Versions whose bytes were lost with a datacenter, and what each key falls back to.
+//! Finds the versions whose bytes were lost with a datacenter, and the older version that each key falls back to (its
+//! fall-back).
 //!
 //! A version that is overwritten or deleted (superseded) moves to the reclaim queue. The queue keeps the row and the
 //! bytes of the old version until every member datacenter has the bytes of the new version. So if the bytes of a
 //! version were lost, the queue still has the previous version, if one existed.
 //!
-//! Invariants: a key falls back to the newest version that is complete; a key never falls back to a version that was
-//! written after the lost version.
+//! Invariants: a key falls back to the newest version that is complete, meaning that none of its bytes were lost; a key
+//! never falls back to a version that was written after the lost version.
 
 use std::collections::BTreeSet;
 
@@ -21,15 +22,15 @@ use crate::queries::{collect, decode, scan};
 use crate::reclaim::{ReclaimName, Reclaimable};
 use crate::rows::{ObjectVersion, Original, ReclaimRow, VersionId, VersionKind};
 
-/// A reserved datacenter id. A row that replaces a lost version is stamped with this id and with the timestamp of the
-/// lost write. Because this id is the greatest datacenter id, the stamp sorts above the lost write and below every
-/// write with a later timestamp.
+/// A reserved datacenter id. Writes are ordered by their stamps, which consist of a timestamp and a datacenter id. A
+/// row that replaces a lost version is stamped with this id and with the timestamp of the lost write. Because this id
+/// is the greatest datacenter id, the stamp sorts above the lost write and below every write with a later timestamp.
 pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
 
 /// A search for a fall-back examines at most this many superseded versions of a key.
 const SUPERSEDED_MAX: usize = 1024;
 
-/// A version with at least one chunk that no datacenter has any more.
+/// A version with at least one chunk (a piece of its data) that no datacenter has any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LostVersion {
     pub bucket: BucketId,
@@ -93,8 +94,9 @@ fn is_without_chunks(version: &ObjectVersion) -> bool {
     version.body().is_some_and(|body| body.size > 0 && body.chunks.is_empty())
 }
 
-/// Finds the version that a key falls back to. `lost` is the stamp of the key's lost null version. The result is the
-/// newest complete version among those that the lost version has superseded, directly or indirectly.
+/// Finds the version that a key falls back to. `lost` is the stamp of the key's lost null version (the version that a
+/// write without versioning creates). The result is the newest complete version among those that the lost version has
+/// superseded, directly or indirectly.
 fn fall_back_of(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -154,9 +156,9 @@ pub(crate) fn superseded_by(
 }
 
 /// The row that replaces a null version whose bytes were lost. It has the contents of `returned`, the version that the
-/// key falls back to. If `returned` is `None`, it is a tombstone. Its stamp is directly above the stamp of the lost
-/// write. So every later write wins against the replacement without a conflict, even a write that has not arrived here
-/// yet.
+/// key falls back to. If `returned` is `None`, the replacement is a tombstone. The stamp of the replacement is directly
+/// above the stamp of the lost write. So every later write wins against the replacement without a conflict, even a
+/// write that has not arrived here yet.
 pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>) -> ObjectVersion {
     let kind = returned.map_or(VersionKind::Tombstone, |returned| returned.kind.clone());
     let original = returned.filter(|returned| returned.kind.is_visible()).map(|returned| {
@@ -229,7 +231,8 @@ mod tests {
         assert_eq!((etag(&c, "k"), etag(&c, "new")), (numbered(1), None));
         assert_eq!(b.row("k"), c.row("k"));
         assert!(b.row("k").unwrap().modified_ms() <= modified_ms, "the fall-back advanced the modification time");
-        // forgotten-leaves-last: the bytes that are in use again are not deleted.
+        // The restored version must have left the reclaim queue, so that its bytes are not deleted
+        // (forgotten-leaves-last).
         for group in [&b, &c] {
             let queued = group.rows_of(b'q');
             let is_returned = |value: &[u8]| {

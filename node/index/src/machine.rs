@@ -1,4 +1,5 @@
-//! The state machine trait of a raft group, and its implementation for the object index and the catalog.
+//! The state machine trait of a raft group, and its implementation for the object index and the catalog (the partition
+//! that stores buckets and users).
 //!
 //! The caller provides raft, the disk and the clock. Invariants: the same view and command produce the same writes and
 //! response on every node. Invalid input produces a response, not an error. An error means damage and stops the group.

@@ -1,9 +1,11 @@
-//! Decides which of two rows wins. Every datacenter compares the same stamps, and therefore gets the same rows, in
-//! whatever order the logs arrive.
+//! Decides which of two rows wins. Each row has a stamp, which consists of a timestamp and the id of the datacenter
+//! that wrote the row. Every datacenter compares the same stamps, and therefore gets the same rows, in whatever order
+//! the logs arrive.
 //!
 //! This module reads and writes nothing; `apply` stores the losing row. Invariants: `merge`, `merge_bucket` and
-//! `merge_user` are commutative, associative and idempotent (property tests). Log cursors, never stamps, determine
-//! whether two writes are concurrent (concurrency-without-clocks).
+//! `merge_user` are commutative, associative and idempotent (property tests). Whether two writes are concurrent is
+//! never decided by their stamps, but by their cursors, which record how far the writing datacenter had applied the
+//! other logs (concurrency-without-clocks).
 
 use meridian_replicator::{CursorVector, OriginCursor, Precedence, is_concurrent, precedence};
 use meridian_types::{Plant, Planted, Stamp};
@@ -33,9 +35,9 @@ pub enum Merge {
 /// wins. Rows with the same stamp come from the same write, and their annotations are joined. Two deletes never count
 /// as a conflict, because nothing was lost.
 ///
-/// A client's write or delete always wins over an imported row, regardless of stamps (import-yields), because the
-/// import can't see concurrent writes in other datacenters. Losing an imported row is never a conflict: the import's
-/// source still has that version, and two datacenters may have imported the same version.
+/// An import from another store can't see concurrent writes in other datacenters. So a client's write or delete always
+/// wins over an imported row, regardless of stamps (import-yields). If an imported row loses, this is never a conflict:
+/// the import's source still has that version, and two datacenters may have imported the same version.
 pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &ObjectVersion) -> Merge {
     let Some(existing) = existing else { return Merge::Incoming { concurrent: false } };
     let lost = |winner: &ObjectVersion, loser: &ObjectVersion| {
@@ -101,9 +103,9 @@ pub struct LostSetting {
 
 /// Merges two rows of one bucket name (bucket-id-from-name). Each row counts how often a bucket of this name has been
 /// deleted, and the row with the higher count wins. If the counts are equal, an active row wins over a deleted row. The
-/// active row's count already includes that deletion, so the active bucket was created afterwards. Buckets that were
-/// created concurrently and have equal counts become one bucket. The owner of that bucket is the first creator, and
-/// each setting has the value with the greatest stamp.
+/// reason is that the active row's count already includes the deletion that produced the deleted row, so the active
+/// bucket was created after it. Buckets that were created concurrently and have equal counts become one bucket. The
+/// owner of that bucket is the first creator, and each setting has the value with the greatest stamp.
 pub fn merge_bucket(existing: Option<&StoredBucket>, incoming: &StoredBucket) -> BucketMerge {
     let whole = |stored: &StoredBucket| BucketMerge { merged: stored.clone(), lost: None, lost_settings: Vec::new() };
     let Some(existing) = existing else { return whole(incoming) };
@@ -149,8 +151,8 @@ fn merge_settings(row: &mut BucketRow, other: &BucketRow) -> Vec<LostSetting> {
     lost
 }
 
-/// Merges two rows of one user. The profile and each access key, policy, attachment and group membership have a stamp
-/// of their own. For each of them, the value with the greater stamp wins.
+/// Merges two rows of one user. The profile and each access key, inline policy, attached policy and group membership
+/// have a stamp of their own. For each of them, the value with the greater stamp wins.
 pub fn merge_user(existing: Option<&UserRow>, incoming: &UserRow) -> UserRow {
     let mut merged = incoming.clone();
     let Some(existing) = existing else { return merged };

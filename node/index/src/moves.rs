@@ -1,9 +1,10 @@
 //! Renaming an object without moving its bytes: the references to its chunks move from one partition to another.
 //!
-//! A chunk belongs to one row, and its bytes are deleted when that row is reclaimed (reclaim-after-all-members). The
-//! old and the new key may be in different partitions, which commit separately. So the old partition lends the chunks.
-//! The new partition takes the chunks. Once that step is committed, the rename has succeeded. The old partition then
-//! ends the loan:
+//! A chunk is a piece of an object's bytes, and belongs to one row. When that row is overwritten or deleted, it enters
+//! the reclaim queue, and its chunks are later deleted ("reclaimed", see reclaim-after-all-members). The old and the
+//! new key may be in different partitions, which commit separately. So the old partition lends the chunks. The new
+//! partition takes the chunks. Once that step is committed, the rename has succeeded. The old partition then ends the
+//! loan:
 //!
 //! ```text
 //!   old partition                        new partition
@@ -21,12 +22,12 @@
 //! is refused (`one-owner-after-a-move`, docs/rules.md).
 //!
 //! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the other datacenters
-//! complete its renames. They use the old names that are recorded in the log (`old_names`).
+//! complete its renames. For this purpose, the log entry of the new name lists the old names (see `old_names`).
 //!
 //! Invariants:
 //! - No chunk is reclaimed under the old key while it is lent, or after it was taken.
-//! - At any time, each chunk is in a row of one of the partitions, so that the search for unused needles sees that the
-//!   chunk is in use.
+//! - At any time, each chunk is in a row of one of the partitions, so that the background search for unreferenced bytes
+//!   does not delete it.
 //! - `EndLoan` writes a mark (`MovedRow`). The mark stays as long as the old partition has a row of the renamed
 //!   version, or can still receive such a row from another datacenter.
 
@@ -49,7 +50,7 @@ pub struct LoanRow {
     pub lent: Stamp,
     /// The new key, in the same bucket.
     pub to: ObjectKey,
-    /// The position of the version in its log.
+    /// The position of the version in the replication log of the datacenter that wrote it.
     pub origin: OriginCursor,
     pub chunks: Vec<ChunkRef>,
 }
@@ -57,7 +58,7 @@ pub struct LoanRow {
 /// A mark that a version was renamed, so that its chunks now belong to another key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedRow {
-    /// The stamp of the entry that ended the loan.
+    /// The stamp of the log entry that ended the loan.
     pub moved: Stamp,
     pub chunks: Vec<ChunkRef>,
 }
@@ -70,9 +71,10 @@ pub struct DecisionRow {
     pub taken: Option<Stamp>,
 }
 
-/// How long a decision is kept after the horizon (see `reclaim::horizon`) has passed the stamp of its loan. The old
-/// key's partition needs the decision to end the loan. So that partition can be unavailable for up to this long, and
-/// still end the loan afterwards.
+/// How long a decision is kept. The period begins when the partition's horizon passes the stamp of the loan. The
+/// horizon is a time that keeps advancing; new rows may not refer to bytes that were written before it
+/// (`reclaim::horizon`). The old key's partition needs the decision to end the loan. That partition can therefore be
+/// unavailable for up to this period, and still end the loan afterwards.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
 row!(LoanRow, LoanRow, 1);
@@ -180,14 +182,15 @@ pub(crate) fn chunks_elsewhere(
     Ok(chunks)
 }
 
-/// The ends of the key ranges in which the marks and the decisions of old moves can be removed.
+/// The marks and the decisions of old renames can be removed. These are the ends of the key ranges that contain them.
 pub(crate) struct OldMoves {
     pub(crate) marks_end: Vec<u8>,
     pub(crate) decisions_end: Vec<u8>,
 }
 
 impl OldMoves {
-    /// `settled`: every member has applied all writes up to this time, and all writes that were concurrent with them.
+    /// `settled` is a time up to which every datacenter has applied all writes, and all writes that were concurrent
+    /// with them.
     ///
     /// # Errors
     /// `IndexError` when the store fails or a row is damaged.

@@ -1,7 +1,8 @@
-//! Finds the objects whose bytes are in given needles. This is used to report which objects are affected by a damaged
-//! needle.
+//! Finds the objects whose bytes are in given needles (records in volumes). This is used to report which objects are
+//! affected by a damaged needle.
 //!
-//! No index maps a needle to its object, so this reads every object of a partition. It is for rare reports only.
+//! No index maps a needle to its object, so the search reads the row of every object in a partition. Use it only for
+//! rare reports.
 
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@
 //! old name. Both names then refer to the same bytes, and deleting either name would delete the bytes of both.
 //!
 //! To prevent this, the log entry of the new name lists the old names, and each datacenter keeps this list in a
-//! [`RenameRow`]. The datacenter checks whether the old names have been removed, removes those that are left
+//! [`RenameRow`]. Each datacenter checks whether the old names have been removed, removes those that are left
 //! (`Operation::RemoveOldName`), and then drops the row (`Command::ForgetRenames`). An object that is renamed again
 //! inherits the list, because the log entry of the intermediate name may be lost too.
 //!
@@ -13,10 +13,11 @@
 //! the lost datacenter is forgotten (`dc forget`), each removed name is restored (`Operation::restore_old_name`),
 //! unless a `RenameRow` lists it.
 //!
-//! Invariants (`one-owner-after-a-move`, docs/rules.md): a version is renamed only by the datacenter and log
-//! incarnation that wrote it, so it is never renamed twice. A `RenameRow` is dropped only when every datacenter has
-//! removed each old name. If a datacenter has lost entries of its log, it deletes no bytes while a `RenameRow` from an
-//! earlier incarnation of that log still exists.
+//! A datacenter starts a new *incarnation* of its log after its disks were lost or were restored from an older copy.
+//! Invariants (`one-owner-after-a-move`, docs/rules.md): a version is renamed only by the datacenter that wrote it, and
+//! only in the same incarnation, so the version is never renamed twice. A `RenameRow` is dropped only when every
+//! datacenter has removed each old name. If a datacenter has lost entries of its log, it deletes no bytes while a
+//! `RenameRow` from an earlier incarnation of that log still exists.
 
 use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Sound, Stamp, Timestamp};
@@ -34,7 +35,7 @@ use crate::rows::{ObjectVersion, VersionId, row};
 /// limit, a further rename copies the object instead.
 const OLD_NAMES_MAX: usize = 16;
 
-/// A version whose chunks belong to another key of its bucket.
+/// A version that was renamed: its bytes (chunks) now belong to another key of its bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldName {
     pub key: ObjectKey,
@@ -80,7 +81,7 @@ pub fn old_names(
     old_names_planted(Sound, kv, own, key, version)
 }
 
-/// `old_names`, with planted bugs for a simulation to find.
+/// `old_names`, with the deliberate bugs that `plant` enables. A simulation must find these bugs.
 ///
 /// # Errors
 /// As `old_names`.
@@ -93,8 +94,8 @@ pub fn old_names_planted(
 ) -> Result<Option<Vec<OldName>>, IndexError> {
     let Some(body) = version.body().filter(|_| version.version == VersionId::Null) else { return Ok(None) };
     // Bytes are deleted only by the datacenter that owns their volume. So only that datacenter can ensure that the
-    // bytes belong to a single key. An earlier incarnation may have renamed the version already, and some entries of
-    // that rename may be lost.
+    // bytes belong to a single key. A version from an earlier incarnation may have been renamed already, and some log
+    // entries of that rename may be lost. So such a version is not renamed.
     let is_own = version.stamp.datacenter == own && version.origin.incarnation == state(kv)?.incarnation;
     if !is_own || body.chunks.iter().any(|chunk| chunk.fid.volume.datacenter() != own) {
         return Ok(None);

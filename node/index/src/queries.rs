@@ -1,4 +1,7 @@
-//! Reads of a partition and of the catalog. LIST is in `list`.
+//! Reads of a partition and of the catalog, which is the partition that holds buckets and users. LIST is in `list`.
+//! Each partition stores one replication log for each *origin*, the datacenter that wrote the log's entries. A *cursor*
+//! is the position up to which an origin's log has been applied here. A *stamp* is the timestamp and the datacenter id
+//! of a write.
 //!
 //! All functions take a view that must not change during the call; the caller uses raft's read index to ensure that the
 //! view is recent enough. Invariants: nothing here writes; a damaged row is an error, never treated as missing.
@@ -39,7 +42,8 @@ pub use crate::write_freeze_outcome::{is_deleted, open_write_freezes, write_free
 
 row!(Cursor, Cursor, 1);
 
-/// The length of the chained hash before a log row's entry.
+/// The length of the hash that precedes the entry in a log row. The hashes are chained: each one also covers the
+/// earlier entries.
 pub(crate) const LOG_HASH_LENGTH: usize = 16;
 
 /// Reads one row.
@@ -245,7 +249,7 @@ pub fn imported_at(
     key: &ObjectKey,
     modified_ms: u64,
 ) -> Result<Vec<ObjectVersion>, IndexError> {
-    // Versions are stored newest first, so the range starts at the greatest place.
+    // Versions are stored newest first, so the range starts at the greatest sort position (`imported_place`).
     let start = keys::object_version(bucket, key, imported_place(modified_ms, u16::MAX));
     let end = keys::object_version(bucket, key, imported_place(modified_ms, 0));
     let mut found = collect(kv, &start, &end, usize::MAX, |row, value| decode(row, value).map(Some))?;
@@ -540,9 +544,9 @@ pub fn log_head(kv: &dyn KvRead, own: DatacenterId) -> Result<LogHead, IndexErro
     Ok(LogHead { position, closed: state.closed })
 }
 
-/// The sequence of the oldest entry that is kept in an origin's log. For an empty log, returns the sequence that its
-/// next entry will have. Trimming never removes the last entry, so a log is empty only if it never had entries, or if
-/// no entry has arrived since a full copy of the partition.
+/// The sequence number of the oldest entry that is kept in an origin's log. For an empty log, returns the number that
+/// its next entry will have. Trimming never removes the last entry, so a log is empty only if it never had entries, or
+/// if no entry has arrived since a full copy, in which all rows of the partition are copied from another datacenter.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -571,9 +575,9 @@ pub(crate) fn kept_log(kv: &dyn KvRead, origin: DatacenterId) -> Result<(Vec<u8>
     Ok((kept.unwrap_or(start), end))
 }
 
-/// Returns encoded `LogEntry` records of an origin. Reading starts at sequence `from` of `incarnation`, and continues
-/// into later incarnations. The result has at most `entries_max` entries and `bytes_max` bytes, but the first entry is
-/// returned even if it is larger.
+/// Returns encoded `LogEntry` records of an origin. An origin begins a new incarnation whenever it starts a new log.
+/// Reading starts at sequence number `from` of `incarnation`, and continues into later incarnations. The result has at
+/// most `entries_max` entries and `bytes_max` bytes, but the first entry is returned even if it is larger.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -672,7 +676,8 @@ pub(crate) fn stable_row(kv: &dyn KvRead) -> Result<StableRow, IndexError> {
     Ok(read(kv, keys::STABLE)?.unwrap_or_default())
 }
 
-/// The stable times last committed in this partition.
+/// The stable times last committed in this partition. A stable time is a timestamp up to which every datacenter has all
+/// writes.
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
@@ -689,7 +694,7 @@ pub(crate) fn unreleased(row: &StableRow, origin: DatacenterId) -> (Vec<u8>, Vec
 
 /// Whether `Command::Stable(times)` would do more in this partition than store the new stable times. The caller uses
 /// this to avoid committing a command that has no work to do. The check reads the first unreleased entry of each log
-/// and the next superseded row.
+/// and the next row of the reclaim queue, which holds overwritten and deleted versions.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

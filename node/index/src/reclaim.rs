@@ -1,8 +1,10 @@
 //! Queries for the data that a partition may remove: superseded rows with their chunks, and log entries that every
-//! member has. The successor of a superseded row is the write that has replaced or deleted it.
+//! member datacenter has. A superseded row is a version or an upload part that was replaced or deleted. Its *successor*
+//! is the write that replaced or deleted it. Superseded rows wait in the reclaim queue. A chunk is a piece of an
+//! object's bytes, and is stored as one record (needle) of a volume.
 //!
 //! `reclaimable_after` returns the rows that can be reclaimed. Among the needles of these rows, each datacenter deletes
-//! those that it owns. It then drops the rows with `Command::Reclaimed`.
+//! those in the volumes that it owns. It then drops the rows with `Command::Reclaimed`.
 //!
 //! Invariants: a row is reclaimable once every member has the bytes of the row's successor (reclaim-after-all-members);
 //! a chunk is not deleted if the successor still refers to it.
@@ -63,8 +65,8 @@ impl ReclaimName {
 /// A row of the reclaim queue, with the fields of its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reclaimable {
-    /// The stamp of the row's successor. The row is kept until stable-data has passed this stamp
-    /// (reclaim-after-all-members).
+    /// The stamp of the row's successor. The row is kept until this stamp is covered by the stable-data time, the time
+    /// up to which the bytes of all writes have been replicated (reclaim-after-all-members).
     pub superseding: Stamp,
     pub bucket: BucketId,
     pub key: ObjectKey,
@@ -108,7 +110,7 @@ pub fn reclaimable(kv: &dyn KvRead, limit: usize) -> Result<Vec<Reclaimable>, In
     reclaimable_planted(Sound, kv, limit)
 }
 
-/// `reclaimable`, with planted bugs for a simulation to find.
+/// `reclaimable`, with deliberate bugs that `plant` can enable, to test that a simulation finds them.
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -244,7 +246,8 @@ fn chunks_under_key(kv: &dyn KvRead, found: &Reclaimable) -> Result<Vec<ChunkRef
     Ok(chunks)
 }
 
-/// New rows refer to no needle stamped at or below this time (horizon-before-sweep).
+/// Returns the partition's horizon. New rows may refer only to needles that are stamped after this time
+/// (horizon-before-sweep).
 ///
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
@@ -255,7 +258,8 @@ pub fn horizon(kv: &dyn KvRead) -> Result<Timestamp, IndexError> {
 }
 
 /// Visits the chunk references of all rows of a partition: objects and their versions, parts, the reclaim queue, and
-/// the loans and marks of renames. Reads most of the partition's state.
+/// the rows that record renames in progress (`LoanRow`) and completed renames (`MovedRow`). Reads most of the
+/// partition's state.
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.

@@ -1,12 +1,13 @@
-//! The rows of a partition: object versions, parts and uploads, conflicts, superseded rows, write freezes, and the
-//! state of the partition itself. The catalog's rows are in `catalog_rows`, the keys in `keys`.
+//! The rows of a partition: object versions, parts and uploads, conflicts, superseded (overwritten or deleted)
+//! versions, write freezes (which block the writes to a bucket), and the state of the partition itself. The rows of the
+//! catalog, which stores buckets and users, are in `catalog_rows`. The keys of the rows are in `keys`.
 //!
-//! These are plain values with their durable form; `merge` decides which row wins, and `apply` changes rows.
-//! docs/formats/object-rows.md describes the layouts.
+//! This module only defines the rows and their encoding on disk. `merge` decides which row wins, and `apply` changes
+//! rows. docs/formats/object-rows.md describes the layouts.
 //!
-//! Invariants: each row is one record of `meridian_types::encode_record` with its own version; a chunk is in exactly
-//! one row (reclaim-after-all-members); a one-chunk object without headers takes at most 150 bytes in addition to its
-//! key.
+//! Invariants: each row is one record of `meridian_types::encode_record` with its own version; each chunk (a piece of
+//! an object's bytes) is referenced by exactly one row (reclaim-after-all-members); a one-chunk object without headers
+//! takes at most 150 bytes in addition to its key.
 
 use std::fmt;
 use std::str::FromStr;
@@ -106,8 +107,8 @@ pub enum VersionMode {
     /// Like `Null`, but a delete replaces the null version with a delete marker. Used in buckets whose versioning is
     /// suspended.
     Suspended,
-    /// An imported version. The stamp is its place (sort position) among the versions of its key. Other versions use
-    /// their write stamp as their place.
+    /// An imported version. The stamp is its place (sort position) among the versions of its key. The place of any
+    /// other version is the stamp (the timestamp) of its write.
     At(Stamp),
 }
 
@@ -186,8 +187,8 @@ pub enum VersionKind {
     Object(ObjectBody),
     /// A delete in a versioned bucket: a version with its own id.
     DeleteMarker,
-    /// A delete of the null version, or the permanent removal of a version. The tombstone is kept until stable time has
-    /// passed its stamp.
+    /// A delete of the null version, or the permanent removal of a version. The tombstone is kept until the stable time
+    /// has passed its stamp. The stable time is the time up to which every datacenter has all writes.
     Tombstone,
 }
 
@@ -234,7 +235,8 @@ impl Original {
 pub struct ObjectVersion {
     pub stamp: Stamp,
     pub version: VersionId,
-    /// Set for an imported version, and for an object that replaces a lost version (see `lost_versions`).
+    /// Set for an imported version, and for an object that replaces a lost version. A version is lost if its bytes were
+    /// lost with a datacenter (see `lost_versions`).
     pub original: Option<Box<Original>>,
     pub kind: VersionKind,
     /// The position of this version's entry in the log of `stamp.datacenter`.
@@ -261,7 +263,7 @@ impl ObjectVersion {
     /// Whether an import wrote or removed this version, and no client has changed it since (import-yields). For a
     /// tombstone, this is true only if the import removed a version that the source no longer has. Any other tombstone
     /// is a client's delete. It is never true for a row that replaces a lost version (see `lost_versions`), because
-    /// such a row takes the place of a client's write.
+    /// such a row stands in for a client's write.
     pub fn is_imported(&self) -> bool {
         let is_fall_back = self.stamp.datacenter.get() == FALL_BACK_DATACENTER;
         let original = self.original.as_ref().filter(|_| !is_fall_back);
@@ -320,9 +322,9 @@ pub fn imported_place(modified_ms: u64, rank: u16) -> Stamp {
     Stamp::new(timestamp, DatacenterId::new(1).expect("1 is an id"))
 }
 
-/// The stored form of a row's `version` and `original`. The first two variants are those of `VersionId`, so that rows
-/// without an original have the same bytes as before originals were introduced. The other two variants are written from
-/// feature level 2 on.
+/// The stored form of a row's `version` and `original`. The first two variants are those of `VersionId`, so that a row
+/// whose `original` is `None` has the same bytes as before that field was introduced. The other two variants are
+/// written only when the whole cluster understands them (from feature level 2 on).
 #[derive(Serialize, Deserialize)]
 pub(crate) enum StoredId<O> {
     Null,
@@ -386,8 +388,9 @@ pub struct UploadChecksum {
     pub composite: bool,
 }
 
-/// A superseded row. The whole row is kept until stable-data has passed the stamp of the mutation that superseded it
-/// (reclaim-after-all-members). Stable-data is the time up to which every datacenter has all writes and their bytes.
+/// A superseded row in the reclaim queue, where it waits until its bytes may be deleted. The whole row is kept until
+/// every datacenter has all writes and their bytes up to the stamp of the mutation that superseded the row
+/// (reclaim-after-all-members).
 #[expect(clippy::large_enum_variant, reason = "most rows of the queue are versions")]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReclaimRow {
@@ -489,12 +492,14 @@ pub struct StableRow {
 /// A partition's own state: one row, rewritten by each apply that changes anything.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionState {
-    /// The greatest timestamp that this partition has applied, whether from a local mutation, a mutation of another
-    /// datacenter, or a closed timestamp. A new local mutation must be stamped above it (stamps-only-rise).
+    /// The greatest timestamp that this partition has applied, whether from a local mutation, from a mutation of
+    /// another datacenter, or from an advance of `closed`. A new local mutation must be stamped above it
+    /// (stamps-only-rise).
     pub greatest: Timestamp,
     /// The closed timestamp: this datacenter will stamp no later entry at or below this value.
     pub closed: Timestamp,
-    /// The incarnation of this datacenter's log (rollback-detected).
+    /// The incarnation of this datacenter's log: a number that increases when the datacenter begins a new log
+    /// (rollback-detected).
     pub incarnation: Incarnation,
     /// The sequence of the next local entry.
     pub next: Sequence,

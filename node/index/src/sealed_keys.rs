@@ -1,7 +1,8 @@
-//! Finds the objects whose data keys are sealed (encrypted) under a given version of the cluster key. A key version can
-//! be retired only when no object needs it.
+//! Each encrypted object has a data key of its own. This module finds the objects whose data keys are sealed
+//! (encrypted) under a given version of the cluster key. A key version can be retired only when no object needs it.
 //!
-//! No index maps a key version to its objects, so this reads every object of a partition. Retiring a key is rare.
+//! No index maps a key version to its objects, so this reads every object of a partition. That cost is acceptable,
+//! because keys are rarely retired.
 
 use meridian_types::{BucketId, ObjectKey};
 use serde::{Deserialize, Serialize};

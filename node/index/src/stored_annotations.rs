@@ -3,7 +3,7 @@
 //! Annotations are the properties that are changed after the write, such as tags. Older releases stored them as an
 //! `Option`. A row whose user metadata was never changed uses `Stored::Nothing` or `Stored::Plain`. These are encoded
 //! like `None` and `Some`, so the row has the same bytes as in older releases. `Stored::WithMetadata` adds the changed
-//! user metadata, and is written from feature level 2 on.
+//! user metadata, and is written only when all nodes support it (feature level 2 or higher).
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

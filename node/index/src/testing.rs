@@ -1,5 +1,5 @@
-//! An in-memory partition for the tests of this crate. It stamps proposals as a raft leader does, and serves log
-//! batches as a replication source does.
+//! An in-memory partition for the tests of this crate. Like a raft leader, it assigns timestamps (stamps) to proposals.
+//! Like a real partition, it serves batches of its replication log to other datacenters.
 
 use meridian_replicator::{Batch, Cursor, CursorVector, LogHead, OriginCursor};
 use meridian_types::{

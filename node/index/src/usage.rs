@@ -1,9 +1,9 @@
 //! Usage: how many objects, versions and parts each bucket stores in a partition, and their bytes.
 //!
-//! `apply` changes the counts in the same write set as the counted rows. A partition that an earlier release wrote has
-//! no counts. `Command::CountUsage` counts the rows of such a partition in steps, in key order, while clients continue
-//! to write. If a row that was already counted changes, the counts are updated. Any other row is counted when a step
-//! reaches it.
+//! The state machine (`apply`) changes the counts in the same atomic write as the counted rows. A partition that an
+//! earlier release wrote has no counts. `Command::CountUsage` counts the rows of such a partition in steps, in key
+//! order, while clients continue to write. If a row that was already counted changes, the counts are updated. Any other
+//! row is counted when a step reaches it.
 //!
 //! Invariant: the stored counts always match the rows that have been counted so far (usage-equals-rows). `miscounted`
 //! checks this.
@@ -53,8 +53,8 @@ impl std::ops::Sub for Stored {
     }
 }
 
-/// What a bucket stores. Three kinds of rows are not counted: delete markers, tombstones, and superseded versions whose
-/// space is not reclaimed yet.
+/// What a bucket stores. Three kinds of rows are not counted: delete markers, tombstones, and overwritten or deleted
+/// versions whose space is not reclaimed yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The objects that clients see without naming a version.

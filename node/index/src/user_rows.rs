@@ -1,10 +1,11 @@
-//! The catalog's rows of users and groups.
+//! The rows of users and groups in the catalog, the partition that stores buckets and users.
 //!
-//! A user is a set of registers: the profile, and each access key, policy, attachment and membership. A register is a
-//! value with the stamp of its last change. Two rows merge register by register, so access keys created concurrently in
-//! two datacenters are both kept. An account can create users, groups, roles and policies with the IAM API. These are
-//! called members of the account. Each member is stored as a `UserRow`, and `MemberKind` gives its kind. Such a row is
-//! stored under its unique id, so renaming does not move it.
+//! A *register* is a value with the timestamp (stamp) of its last change. The row of a user has one register for the
+//! profile, and one for each access key, policy, attached managed policy and group membership. Two rows merge register
+//! by register, so access keys created concurrently in two datacenters are both kept. An account can create users,
+//! groups, roles and policies with the IAM API. These are called members of the account. Each member is stored as a
+//! `UserRow`, and `MemberKind` gives its kind. The key of such a row is the member's unique id, so the key does not
+//! change when the member is renamed.
 //!
 //! Invariants: a row is never removed, because a merge could not distinguish a removed row from one that has not
 //! arrived yet; secrets are stored only after the gateway has sealed (encrypted) them, and never appear in `Debug`
@@ -22,7 +23,7 @@ use crate::rows::row;
 /// too.
 pub const REGISTERS_MAX: usize = 256;
 
-/// Sealed key material. `Debug` prints dots.
+/// An encrypted secret key. `Debug` prints dots instead of the value.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub String);
 
@@ -152,7 +153,7 @@ impl UserRow {
     }
 }
 
-/// A group of users: policies that all of its members have.
+/// A group of users. The row holds the policies that apply to all users in the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRow {
     pub name: String,

@@ -1,5 +1,6 @@
-//! Lists all versions in one partition, ordered by key bytes and then newest first. The null version is sorted among
-//! the others by `ObjectVersion::place`. Delete markers are listed; removed versions are not.
+//! Lists all versions in one partition, ordered by key bytes and then newest first. The null version (the one with the
+//! version id `null`) is sorted among the others by its sort position, `ObjectVersion::place`. Delete markers are
+//! listed; removed versions are not.
 //!
 //! Invariants: at most one version of a key is marked as the latest, and a read without a version id finds that
 //! version; a common prefix is listed if any version is under it, and the scan then skips the remaining keys with that
@@ -21,9 +22,10 @@ pub struct VersionListQuery {
     /// Keys that contain the delimiter after the prefix are rolled up into common prefixes. An empty delimiter is the
     /// same as `None`.
     pub delimiter: Option<String>,
-    /// The marker after which the page starts: a key, and optionally the sort position (`ObjectVersion::place`) of one
-    /// of its versions. The page lists the keys and common prefixes that sort after the marker's key. If a position is
-    /// given, the page begins with the versions of the marker's key that are older than that position.
+    /// The pagination marker, after which the page starts: a key, and optionally the sort position
+    /// (`ObjectVersion::place`) of one of its versions. The page lists the keys and common prefixes that sort after the
+    /// marker's key. If a position is given, the page begins with the versions of the marker's key that are older than
+    /// that position.
     pub after: Option<(String, Option<Stamp>)>,
     /// The maximum number of items in the page, counting both versions and common prefixes. Zero gives an empty page
     /// that is not truncated.

@@ -1,11 +1,12 @@
 //! The outcome of an attempt to delete a bucket or to move its home (freeze-bucket-everywhere). One datacenter
-//! coordinates the attempt, and the outcome is read from the catalog of that datacenter.
+//! coordinates the attempt, and the outcome is read from that datacenter's catalog (the partition that stores buckets
+//! and users).
 //!
-//! A write freeze blocks a bucket's mutations during such an attempt. The coordinator may have died, so a datacenter
-//! checks the outcome before it lifts an abandoned freeze. Invariants: an attempt freezes the bucket in the catalog
-//! first, and only then in the partitions. It never freezes the bucket in the catalog a second time. The attempt
-//! commits its change only while it holds the freeze in the catalog. So if a view of the catalog no longer shows the
-//! freeze, the view contains everything that the attempt will ever commit.
+//! A write freeze blocks a bucket's mutations during such an attempt. If the coordinator dies, its freezes remain. A
+//! datacenter checks the outcome of the attempt before it lifts such a freeze. Invariants: an attempt freezes the
+//! bucket in the catalog first, and only then in the other partitions. It never freezes the bucket in the catalog a
+//! second time. The attempt commits its change only while it holds the freeze in the catalog. So if a view of the
+//! catalog no longer shows the freeze, the view contains everything that the attempt will ever commit.
 
 use meridian_types::BucketId;
 

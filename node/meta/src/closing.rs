@@ -1,12 +1,13 @@
 //! Advances the closed timestamps of this node's partitions, so that idle partitions do not appear to lag. A closed
-//! timestamp is a promise that no later mutation is stamped at or below it.
+//! timestamp is a promise that every later change to the partition gets a greater timestamp. To *close* a partition is
+//! to commit such a promise.
 //!
-//! All partitions are closed in the same tick and at the same timestamp, so they share one disk sync. `Meta::close` and
-//! `Meta::close_all` close partitions on demand. Volumes and the volume registry have closed timestamps of their own,
-//! which `meridian-volume` and `meridian-control` maintain.
+//! A background task closes all partitions periodically. Each round (tick) closes them together and at the same
+//! timestamp, so they share one disk sync. `Meta::close` and `Meta::close_all` close partitions on demand. Volumes and
+//! the volume registry have closed timestamps of their own, which `meridian-volume` and `meridian-control` maintain.
 //!
-//! Invariants: ticks are at least `closed_interval_ms` apart. After activity, the next tick comes within that interval.
-//! Without activity, it comes within `closed_interval_idle_ms`.
+//! Invariants: ticks are at least `closed_interval_ms` apart. After activity, such as a write, the next tick comes
+//! within that interval. Without activity, it comes within `closed_interval_idle_ms`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,8 @@ impl Closing {
             return;
         }
         match self.clock.next_waiting().await {
-            // If closing a partition fails, the next tick tries again. Until then, its watermark does not advance.
+            // If closing a partition fails, the next tick tries again. Until then, the partition appears to lag in the
+            // other datacenters.
             Ok(at) => {
                 let closes = serving.iter().map(|slot| slot.close_here(at));
                 for error in futures::future::join_all(closes).await.into_iter().filter_map(Result::err) {

@@ -19,8 +19,9 @@ pub enum MetaError {
     Unknown { partition: PartitionId },
     #[error("partition {partition} has too many proposals waiting")]
     Busy { partition: PartitionId },
-    /// A stamp from another datacenter is more than `timing.clock_skew_ms_max` ahead of the local clock. The batch was
-    /// not proposed (stamps-only-rise, stamps-below-durable-bound).
+    /// A stamp (the timestamp of a write) from another datacenter is more than `timing.clock_skew_ms_max` ahead of the
+    /// local clock. The batch of replicated changes that contains the stamp was not proposed (stamps-only-rise,
+    /// stamps-below-durable-bound).
     #[error("a remote stamp is {ahead_ms} ms ahead of this datacenter's clock")]
     Skewed { ahead_ms: u64 },
     /// The clock did not issue a stamp before the deadline, or refuses to issue stamps (stamps-below-durable-bound).

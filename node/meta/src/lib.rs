@@ -1,8 +1,11 @@
-//! Runs the partitions of the object index, and the catalog, as raft groups on this node.
+//! Runs the partitions of the object index as raft groups on this node. It also runs the catalog, the partition that
+//! holds buckets and users.
 //!
-//! This crate stamps mutations in order, proposes them, serves reads at a raft read index, applies the batches of other
-//! datacenters, and closes timestamps. Other crates interpret the mutations (`meridian-index`), store object data
-//! (`meridian-volume`), and connect to other datacenters (`meridian-replication`).
+//! This crate gives each mutation (change) a stamp, which consists of a timestamp and the datacenter's id, and proposes
+//! the mutation to raft. It serves reads at a raft read index, and applies batches of log entries from other
+//! datacenters. It also closes timestamps: it commits the promise that every later mutation gets a greater timestamp.
+//! Other crates interpret the mutations (`meridian-index`), store object data (`meridian-volume`), and connect to other
+//! datacenters (`meridian-replication`).
 //!
 //! Invariants: each partition has a single task that stamps and proposes mutations, so the log is in stamp order.
 //! Nothing is stamped before this node serves as leader (stamps-only-rise). A proposal whose outcome is unknown is

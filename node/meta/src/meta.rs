@@ -1,12 +1,15 @@
 //! `Meta`: all partitions, as seen from this node.
 //!
-//! `Meta` starts the raft groups with their background tasks, and dispatches each call to its partition. `proposer`
-//! orders the stamps. `closing` advances the closed timestamp of each partition. No further mutation is stamped at or
-//! below that timestamp. `replicas` starts and removes replicas when the group plan changes. The group plan assigns
-//! groups to nodes.
+//! `Meta` starts the raft groups with their background tasks, and dispatches each call to its partition. The catalog,
+//! which holds buckets and users, is one more partition.
 //!
-//! Invariants: before `start` returns, the clock has observed the greatest stamp of every partition on this node. The
-//! background tasks end at `shutdown`, or when the last handle is dropped.
+//! Each mutation (change) gets a stamp: a timestamp and the datacenter's id. The module `proposer` assigns the stamps
+//! in increasing order. Each partition has a closed timestamp: no further mutation is stamped at or below it. The
+//! module `closing` advances this timestamp. The group plan assigns the raft groups to nodes. The module `replicas`
+//! starts and removes replicas when this plan changes.
+//!
+//! Invariants: before `start` returns, the hybrid clock has been advanced to the greatest stamp of every partition on
+//! this node. The background tasks end at `shutdown`, or when the last handle is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -203,9 +206,10 @@ impl Meta {
         plan.partitions.iter().map(GroupMembers::from).chain([GroupMembers::from(plan)]).collect()
     }
 
-    /// Stamps and proposes one operation, and returns its outcome. `chunk_stamp_max` is the greatest chunk stamp in the
-    /// operation (`Timestamp::ZERO` if it has no chunks). The clock observes that stamp before stamping
-    /// (closed-before-watermark). Never returns `Outcome::Restamp`.
+    /// Stamps and proposes one operation, and returns its outcome. `chunk_stamp_max` is the greatest stamp of the
+    /// chunks (pieces of object data) that the operation refers to, or `Timestamp::ZERO` if there are none. The clock
+    /// is first advanced to that stamp, so the operation gets a later one (closed-before-watermark). Never returns
+    /// `Outcome::Restamp`.
     ///
     /// # Errors
     /// See `MetaError`: after `Unknown` the caller may only repeat the proposal with the same `request`
@@ -256,12 +260,13 @@ impl Meta {
         self.slot(partition).is_ok_and(|slot| slot.group().is_ok())
     }
 
-    /// Proposes a batch of another datacenter's log. The clock first observes the greatest stamp in the batch
+    /// Proposes a batch of another datacenter's log. The clock is first advanced to the greatest stamp in the batch
     /// (stamps-only-rise).
     ///
     /// # Errors
     /// After `Skewed` the batch was not proposed. After `Unknown` the caller may repeat the same batch, because `apply`
-    /// ignores a batch that does not start at the cursor (entry-never-skipped).
+    /// ignores a batch that does not start at the partition's cursor, the position up to which that log has been
+    /// applied (entry-never-skipped).
     pub async fn apply_remote(&self, partition: PartitionId, batch: Batch) -> Result<RemoteOutcome, MetaError> {
         let slot = self.slot(partition)?;
         match slot.propose_entry(EntryCommand::Remote(batch)).await? {
@@ -288,9 +293,9 @@ impl Meta {
         futures::future::try_join_all(slots.iter().map(|slot| slot.close(at))).await.map(|_| ())
     }
 
-    /// Commits the stable times, and drops the tombstones and row cursors that are no longer needed
-    /// (reclaim-after-all-members, concurrency-without-clocks). Returns true if more remain to be dropped: repeat the
-    /// call.
+    /// Commits the stable times, up to which every datacenter has all changes. Drops the tombstones, and the cursors
+    /// stored in rows, that are then no longer needed (reclaim-after-all-members, concurrency-without-clocks). Returns
+    /// true if more remain to be dropped: repeat the call.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -302,8 +307,9 @@ impl Meta {
         }
     }
 
-    /// Starts a new incarnation of this datacenter's logs in every partition (rollback-detected). Waits at most `wait`
-    /// for leaders to be elected. A partition whose incarnation is already `to` or higher is not changed.
+    /// Starts a new incarnation of this datacenter's logs in every partition (rollback-detected). This is done after
+    /// the datacenter's disks were lost or restored from an older copy. Waits at most `wait` for leaders to be elected.
+    /// A partition whose incarnation is already `to` or higher is not changed.
     ///
     /// # Errors
     /// The error of the first partition that failed; the call is safe to retry after any error.
@@ -326,8 +332,9 @@ impl Meta {
         Ok(())
     }
 
-    /// Sets (`raised`) or lifts a write freeze of a bucket in one partition (freeze-bucket-everywhere). Each freeze
-    /// belongs to one `attempt`, which either deletes the bucket or changes the bucket's home.
+    /// Sets (`raised`) or lifts a write freeze of a bucket in one partition (freeze-bucket-everywhere). A write freeze
+    /// makes the partition refuse writes to the bucket. Each freeze belongs to one `attempt`, which either deletes the
+    /// bucket or changes the bucket's home.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -369,7 +376,8 @@ impl Meta {
         }
     }
 
-    /// Drops rows from the reclaim queue after their needles have been deleted. This node must lead the partition.
+    /// Drops rows from the reclaim queue, which holds overwritten and deleted versions. Call this method after their
+    /// needles (their records in volumes) have been deleted. This node must lead the partition.
     ///
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
@@ -471,8 +479,9 @@ impl Meta {
         Ok(())
     }
 
-    /// Requests that the closed timestamps advance soon, as they do after a mutation. This lets the data watermark
-    /// (W_data) advance. Call this method after writing bytes that no mutation refers to yet.
+    /// Requests that the closed timestamps advance soon, as they do after a mutation. Other datacenters can then
+    /// advance their data watermark (W_data), the time up to which they have all metadata and bytes of this datacenter.
+    /// Call this method after writing bytes that no mutation refers to yet.
     pub fn close_soon(&self) {
         self.inner.activity.notify_one();
     }
@@ -513,8 +522,8 @@ impl Meta {
         Some((leader?, term))
     }
 
-    /// Whether the catalog and every partition with a local replica have a known leader; a partition that this node
-    /// leads must also be serving. Partitions without a local replica are contacted when they are needed.
+    /// Whether the catalog and every partition with a local replica have a known leader; for a partition that this node
+    /// leads, `serving` must also be true. Partitions without a local replica are contacted when they are needed.
     pub fn ready(&self) -> bool {
         let node = self.inner.host.node();
         let is_led = |slot: &Arc<Slot>| {

@@ -1,4 +1,5 @@
-//! The proposer task. Each partition has one, and no other task stamps or proposes the partition's mutations.
+//! The proposer task. Each partition has one. No other task stamps the partition's mutations (gives them their
+//! timestamps) or proposes them to raft.
 //!
 //! The task stamps the waiting proposals in order and batches them into raft entries. It keeps several entries in
 //! flight, and returns each proposal's outcome to its caller. It does not retry a proposal that may have been
@@ -6,8 +7,10 @@
 //!
 //! Invariants:
 //! - Stamps are taken in the order of `Group::propose` calls, which is the order of the log.
-//! - Once the clock has observed a timestamp, it issues only greater timestamps.
-//! - Before a mutation is stamped, the clock observes the stamps of the mutation's chunks (closed-before-watermark).
+//! - A timestamp can be passed to the clock, which then *observes* it: from then on, the clock issues only greater
+//!   timestamps.
+//! - Before a mutation is stamped, the clock observes the stamps of the chunks (pieces of object data) that the
+//!   mutation refers to (closed-before-watermark).
 //! - Before a batch from another datacenter is proposed, the clock observes the stamps in that batch
 //!   (stamps-only-rise).
 //! - Nothing is stamped while `Leadership::serving` is false.
@@ -35,7 +38,7 @@ use crate::closing::stopped;
 
 /// The maximum number of proposals in one raft entry.
 pub(crate) const PROPOSALS_IN_ENTRY_MAX: usize = 256;
-/// A proposal does not join an entry that would become larger than this, in bytes.
+/// A proposal is not added to a raft entry if the entry would then exceed this many bytes.
 const ENTRY_SIZE_TARGET: usize = 1 << 20;
 /// The maximum number of entries in flight. At this limit, waiting proposals accumulate and make the next entry larger.
 const ENTRIES_IN_FLIGHT_MAX: usize = 8;
@@ -73,7 +76,7 @@ pub(crate) struct Caller {
 pub(crate) enum EntryCommand {
     Remote(Batch),
     Close(Timestamp),
-    /// A command that needs no stamp, such as one that sets a write freeze or records the stable times.
+    /// A command that needs no stamp, such as `Command::WriteFreeze` or `Command::Stable`.
     Plain(Command),
 }
 
@@ -99,14 +102,15 @@ pub(crate) struct Proposer {
     pub(crate) group: Group,
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) queue: mpsc::Receiver<Work>,
-    /// Notified after each applied mutation, so that the closed timestamps of the partitions advance soon.
+    /// Notified after each applied mutation, so that the closed timestamps of the partitions advance soon. A closed
+    /// timestamp is a promise that no later mutation of the partition is stamped at or below it.
     pub(crate) activity: Arc<Notify>,
     pub(crate) stop: watch::Receiver<bool>,
     leadership: watch::Receiver<Leadership>,
     /// Work that is processed before the queue: items that did not fit into the previous entry, and proposals that need
     /// a new stamp.
     pushed_back: VecDeque<Work>,
-    /// The term in which the clock has observed the partition's greatest stamp.
+    /// The raft term in which the clock has observed the partition's greatest stamp.
     term_observed: Option<u64>,
 }
 

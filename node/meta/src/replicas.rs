@@ -6,8 +6,9 @@
 //! in its group until the group has committed a membership change that removes this node. Then new calls go to the
 //! other nodes, the calls in progress finish, and the replica's rows are deleted.
 //!
-//! Invariants: after startup, only `Follower` starts and removes replicas. Failed steps are retried. Every partition
-//! always has a `Slot`, with or without a local replica.
+//! Invariants: after startup, only `Follower` (the task that follows the plan) starts and removes replicas. Failed
+//! steps are retried. All calls to a partition go through its `Slot`. Every partition always has a slot, with or
+//! without a local replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +33,8 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long one check waits for a new replica to catch up with its leader.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(250);
 
-/// One slot per partition, ordered by partition id, followed by the slot of the catalog.
+/// One slot per partition, ordered by partition id, followed by the slot of the catalog (the partition that stores
+/// buckets and users).
 pub(crate) struct Slots {
     slots: Vec<RwLock<Arc<Slot>>>,
 }
@@ -137,7 +139,7 @@ pub(crate) struct Follower {
     /// `None` from startup until the current plan is known.
     pub(crate) plan: watch::Receiver<Option<Arc<Plan>>>,
     pub(crate) partitions: Vec<PartitionId>,
-    /// The plan that the routes currently use.
+    /// The plan by which the slots currently route their calls.
     pub(crate) routed: Plan,
     /// The running replicas, including those that are catching up and are not in their slots yet.
     pub(crate) replicas: BTreeMap<PartitionId, Replica>,
@@ -269,7 +271,7 @@ impl Follower {
     }
 }
 
-/// Changes `advanced` whenever the group applies something.
+/// Increments `advanced` whenever the group applies log entries.
 async fn follow(mut applied: watch::Receiver<u64>, advanced: Arc<watch::Sender<u64>>, mut stop: watch::Receiver<bool>) {
     loop {
         tokio::select! {

@@ -1,9 +1,10 @@
 //! `Slot`: this node's handle for one partition. If this node is the leader, proposals go into the queue of the local
 //! proposer. Otherwise they are forwarded to the leader.
 //!
-//! Invariants: only the leader stamps and proposes, and a forwarded proposal keeps the caller's request id. The queue
-//! limits both the number of proposals and their total size. When it is full, new proposals are refused immediately. A
-//! call that times out has an unknown outcome (retry-under-request-id).
+//! Invariants: only the leader gives proposals their timestamps (stamps) and proposes them to raft, and a forwarded
+//! proposal keeps the caller's request id. The queue limits both the number of proposals and their total size. When it
+//! is full, new proposals are refused immediately. A call that times out has an unknown outcome
+//! (retry-under-request-id).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(crate) const PROPOSALS_WAITING_MAX: usize = 4096;
 /// The maximum total size in bytes of one partition's queued and in-flight proposals.
 const PROPOSALS_SIZE_MAX: usize = 32 << 20;
 
-/// A proposal must get its stamp within this fraction of the call's time limit.
+/// A proposal must get its stamp before this fraction of the call's time limit has passed.
 const STAMP_WAIT_SHARE: f32 = 0.75;
 
 /// Time limit of one request to the leader, short enough that a new leader can be tried within the call's time limit.
@@ -76,14 +77,14 @@ impl Slot {
         self.route.here().ok_or(MetaError::NotHere { partition: self.partition })
     }
 
-    /// failed-sync-is-final: fails at once instead of waiting for a disk that has failed.
+    /// Returns an error at once if the disk has failed, so that the caller does not wait for it (failed-sync-is-final).
     fn check_disk(&self) -> Result<(), MetaError> {
         let failure = self.route.here().and_then(Group::disk_failure);
         failure.map_or(Ok(()), |reason| Err(MetaError::DiskFailed { partition: self.partition, reason }))
     }
 
-    /// full-disk-keeps-metadata: a proposal is refused at once if this node, the leader, has no room for the proposal
-    /// on its disk. Another node may become the leader soon, so the caller may try again.
+    /// Refuses a proposal at once if this node, the leader, has no room for it on its disk (full-disk-keeps-metadata).
+    /// Another node may become the leader soon, so the caller may try again.
     fn check_room(&self, adds_data: bool) -> Result<(), MetaError> {
         let reason = match self.route.here().map_or(Room::Metadata, Group::room) {
             Room::Metadata => return Ok(()),
@@ -219,7 +220,8 @@ impl Slot {
         }
     }
 
-    /// Starts a new incarnation of the log, even if the leader is on another node.
+    /// Starts a new incarnation of the replication log, as is needed after disks were lost or restored. The request is
+    /// forwarded if the leader is on another node.
     pub(crate) async fn raise_incarnation(&self, to: Incarnation) -> Result<(), MetaError> {
         if self.is_led_elsewhere() {
             return match self.forward(&Request::RaiseIncarnation { to }).await? {
@@ -309,8 +311,8 @@ impl Slot {
         let unavailable = |reason: &str| MetaError::Unavailable { partition, reason: reason.to_owned() };
         // Fail at once: after a disk failure the group has stopped, and the read would wait in vain.
         self.check_disk()?;
-        // The catalog is always read locally. Every node has a replica of the catalog, and callers access that replica
-        // directly after this read.
+        // Every node has a replica of the catalog, and callers go on to read from that replica once this call returns.
+        // So the catalog is always read locally.
         let view = match partition.is_catalog() {
             true => self.route.read(self.wait).await,
             false => self.route.read_here_or_at_leader(self.wait).await,

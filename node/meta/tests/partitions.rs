@@ -49,7 +49,8 @@ async fn concurrent_proposals_are_logged_in_stamp_order() {
     stack.stop().await;
 }
 
-/// The closed timestamp of the local replication log in `partition`, as known to this node.
+/// The closed timestamp of the local replication log in `partition`, as known to this node. Every later entry of the
+/// log will have a greater timestamp.
 fn closed(meta: &Meta, partition: PartitionId) -> Timestamp {
     let view = meta.local_view(partition).unwrap();
     queries::log_head(&view, datacenter(1)).unwrap().closed
@@ -178,7 +179,7 @@ async fn idle_partitions_are_closed_soon_after_activity_elsewhere() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start_with(directory.path(), |config| {
         config.closed_interval_ms = 20;
-        config.closed_interval_idle_ms = 3_600_000; // only activity can cause a tick
+        config.closed_interval_idle_ms = 3_600_000; // only activity can advance the closed timestamp
     })
     .await;
     let stamp = stack.put_stamped("k").await;

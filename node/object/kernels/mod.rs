@@ -27,8 +27,8 @@ use meridian_volume::{NewNeedle, VolumeHeader, VolumeSet};
 const BUCKET: BucketId = BucketId([0xb7; 16]);
 /// The number of objects in the index for look-ups and listings.
 const OBJECTS: u64 = 2000;
-/// After this many objects or needles, a kernel that writes starts again with a new index or volume. This limits the
-/// memory that a long benchmark uses.
+/// A kernel that writes starts again with a new index after this many objects, or with a new volume after this many
+/// needles (blobs in a volume). This limits the memory that a long benchmark uses.
 const WRITES_MAX: u64 = 20_000;
 const PAGE_KEYS: usize = 1000;
 const OBJECT_BYTES: usize = 1024;

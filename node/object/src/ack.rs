@@ -1,10 +1,10 @@
 //! `x-meridian-ack: remote`: the response to a write waits until other datacenters have the log entry and the bytes of
 //! the write (remote-ack-needs-bytes).
 //!
-//! A request's `RequestTrace` records its writes and the location of their bytes. The gateways call `await_ack` with
-//! the trace before they respond with success. A write with bytes waits for every datacenter that mirrors a volume with
-//! some of these bytes. A mutation without bytes waits for as many other datacenters as the bucket's replica code
-//! requires, but for at least one.
+//! A request's `RequestTrace` records its writes and the location of their bytes. The S3 and REST gateways call
+//! `await_ack` with the trace before they respond with success. A write with bytes waits for every datacenter that
+//! mirrors a volume with some of these bytes. A write without bytes, such as a delete, waits for as many other
+//! datacenters as the bucket's replica code requires, but for at least one.
 //!
 //! Invariants: the write is durable here before the wait begins, and is kept even if the wait fails. A write that would
 //! have no remote copy is refused before any of its bytes are accepted. Another datacenter counts as having the write
@@ -58,9 +58,10 @@ pub(crate) struct Written {
     pub(crate) copies: u8,
     /// True if the location of the bytes is unknown. The response then waits for all datacenters.
     pub(crate) everywhere: bool,
-    /// True if the request committed a mutation whose stamp is unknown.
+    /// True if the request committed a mutation whose stamp (its timestamp in the log) is unknown.
     pub(crate) unstamped: bool,
-    /// The loss budget of the bucket that was written to.
+    /// The loss budget of the bucket that was written to: the longest time span of writes that may be lost with a
+    /// datacenter.
     pub(crate) budget: Option<BudgetOf>,
 }
 
@@ -101,7 +102,8 @@ impl Objects {
             return self.await_within_budget(through, &written, budget).await;
         }
         if written.unstamped {
-            // Other datacenters are queried by stamp. Without the stamp, the write can't be confirmed.
+            // To confirm a write, other datacenters report whether they have everything up to its stamp. So a write
+            // with an unknown stamp can't be confirmed.
             return Err(ObjectError::NotAcknowledged {
                 region: config.region.to_string(),
                 datacenters: "any other datacenter".to_owned(),

@@ -1,8 +1,8 @@
 //! Validates the checksums and size in a CompleteMultipartUpload request, and computes the assembled object's checksum.
 //!
-//! Invariants: the object is assembled from the same parts that were checked here. A part may be replaced after this
-//! check, but the index state machine (`apply`) detects the replacement: it compares the ETags of the stored parts with
-//! the ETags in the request. This module does not report errors that the state machine detects anyway, such as a
+//! Invariants: the object is assembled from the same parts that were checked here. If a client uploads a part again
+//! after this check, the index state machine (`apply`) detects the change: it compares the ETags of the stored parts
+//! with the ETags in the request. This module does not report errors that the state machine detects anyway, such as a
 //! missing part.
 
 use std::collections::BTreeMap;

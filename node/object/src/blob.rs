@@ -1,5 +1,6 @@
-//! Blobs: byte strings that clients address by fid (volume id, needle key and cookie) instead of by name. Each blob is
-//! one needle, a record in a volume file. Blobs have no row in the object index.
+//! Blobs: byte strings that clients address by id instead of by name. Each blob is one needle, a record in a volume
+//! file. Its id is called a fid, and consists of the volume id, the needle's key and a 32-bit cookie. Blobs have no row
+//! in the object index.
 //!
 //! This module assigns fids. It also stores, reads and deletes blobs, anywhere in the cluster. URLs and forms are
 //! parsed in `node/rest`. A blob is never overwritten: a fid names the same content for ever.
@@ -7,9 +8,9 @@
 //! Invariants:
 //! - A blob is acknowledged when its needle is durable on every copy that the replica code requires in this datacenter.
 //! - Only fids that this cluster assigned can be written. The cookie of a fid is a MAC (see `capability`), so a client
-//!   can't forge a fid to replace an object's chunk.
-//! - Only needles that begin with a blob header (the "head", see `envelope`) are read or deleted here. An object's
-//!   chunk has no such head (docs/formats/blob.md).
+//!   can't forge a fid to replace a chunk (a needle that holds data of an S3 object).
+//! - Only needles that begin with a blob header (see `envelope`) are read or deleted here. An object's chunk has no
+//!   such header (docs/formats/blob.md).
 
 mod capability;
 mod delete;

@@ -1,8 +1,8 @@
 //! Buckets: lookup, create, settings, list. Deletion is in the module `bucket_delete`.
 //!
 //! Invariants: a bucket that is absent from the local view is looked up linearizably before it is reported as missing.
-//! The lookup does not protect a write against a concurrent deletion of the bucket. That protection comes from the
-//! write freeze in the object's partition (freeze-bucket-everywhere).
+//! The lookup does not protect a write against a concurrent deletion of the bucket. Instead, a deletion first blocks
+//! the bucket's writes in every partition, with a write freeze (freeze-bucket-everywhere).
 
 use std::sync::Arc;
 
@@ -142,8 +142,8 @@ impl Objects {
 }
 
 impl Inner {
-    /// The active bucket with this name. It is read from this node's applied state. The leader is asked only if the
-    /// bucket is missing from that state.
+    /// The active bucket with this name. It is read from this node's applied state. The raft leader is asked only if
+    /// the bucket is missing from that state.
     pub(crate) async fn bucket_row(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         // Read the counter `applied` before taking the view. A row is cached under this counter value, so the row must
         // be at least as recent as the value.

@@ -1,4 +1,5 @@
-//! Caches the bucket rows that requests read. The cache is valid until this node applies the next catalog entry.
+//! Caches the bucket rows that requests read. These rows are stored in a partition called the catalog. The cache is
+//! valid until this node applies the next log entry of the catalog.
 //!
 //! Without the cache, each request would take a snapshot of the store and decode the row several times. The caller
 //! decides how recent a row must be.

@@ -3,8 +3,8 @@
 //! Every datacenter freezes the bucket, which blocks writes to the bucket (`write_freezing`). Each datacenter then
 //! reports its log positions and whether it sees the bucket as empty. This datacenter waits until it has applied the
 //! logs up to those positions. If the bucket is then empty everywhere, the deletion commits in the catalog. Otherwise
-//! the write freezes are lifted. A member may still report objects because it has not yet applied their deletes. Such a
-//! member is queried again. A deletion is completed even if its client has disconnected.
+//! the write freezes are lifted. However, a datacenter that reports objects only because it has not yet applied their
+//! deletes is queried again. A deletion is completed even if its client has disconnected.
 //!
 //! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when it is certain
 //! that the deletion was not committed and never will be.
@@ -66,8 +66,8 @@ impl Deleting {
         }
     }
 
-    /// The first phase: `Ok` when the bucket is frozen and empty in every member, and the members' logs are applied
-    /// here.
+    /// Runs the first phase. Returns `Ok` when the bucket is frozen and empty in every member datacenter, and this
+    /// datacenter has applied the logs of the others.
     async fn agree(&self, name: &BucketName) -> Result<(), ObjectError> {
         self.write_freezing.hold().await?;
         let here = self.write_freezing.raise_here().await?;

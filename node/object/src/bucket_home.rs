@@ -3,9 +3,10 @@
 //!
 //! A home is set, moved or removed by a two-phase agreement of all datacenters, like a bucket deletion
 //! (freeze-bucket-everywhere). First the bucket's writes are frozen everywhere, and the new home applies all earlier
-//! writes. Then the catalog commits the change. Finally, every partition records the new home and lifts its write
-//! freeze, both in one raft entry. A partition uses only its own record of the home, so a stale catalog can't make a
-//! node accept a write. The gateways use the catalog's setting to forward writes.
+//! writes. Then the change is committed in the catalog, the partition that stores the settings of buckets. Finally,
+//! every partition records the new home and unfreezes the bucket (lifts the *write freeze*), both in one raft entry. A
+//! partition uses only its own record of the home, so a stale catalog can't make a node accept a write. The gateways
+//! use the catalog's setting to forward writes.
 //!
 //! Invariants: if a bucket has a home, at most one datacenter accepts writes to the bucket. The home can't change while
 //! a datacenter is unreachable. Creating a bucket and setting its initial home are one atomic step.
@@ -28,7 +29,7 @@ use crate::{ObjectError, Objects, WriteFreezeReport};
 /// How long to keep trying to notify the other datacenters of a committed change, and the delay between the tries.
 const LIFT_WAIT: Duration = Duration::from_secs(10);
 const LIFT_RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The argument's name in requests and settings, as the gateways use it.
+/// The name of the argument that sets a bucket's home, as it appears in errors.
 const ARGUMENT: &str = "home";
 /// The value of that argument that means "no home".
 const NONE: &str = "none";
@@ -59,9 +60,10 @@ impl Objects {
     /// The bucket's home, if that is another datacenter. Uses only this node's state, and sends no request.
     pub fn home_elsewhere(&self, bucket: &BucketName) -> Option<DatacenterId> {
         let inner = &self.inner;
-        // Read `applied` before the view, as in `bucket_row`. The cached row is then at least as recent as the
-        // `applied` value under which it is cached. This read is not added to the causal token, which records the
-        // stamps that the client has seen. The response to a forwarded request contains a token from the home instead.
+        // The cache stores each row with the catalog's applied log position (`applied`). Read that position before the
+        // row, as in `bucket_row`, so that the row is never older than the position. This read is not added to the
+        // causal token, which records the writes that the client has seen: if the request is forwarded, its response
+        // contains a token from the home.
         let applied = inner.meta.applied(PartitionId::CATALOG).ok()?;
         let row = match inner.bucket_cache.get(applied, bucket) {
             Some(row) => row,
@@ -141,7 +143,8 @@ impl Inner {
     /// Looks up the active bucket with this name, and checks that this datacenter may write to it.
     ///
     /// # Errors
-    /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's loss budget refuses the write.
+    /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's limit on data loss (its loss budget) does
+    /// not allow the write.
     pub(crate) async fn bucket_for_write(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.bucket_row(name).await?;
         match row.settings.home.filter(|home| *home != self.config.datacenter) {
@@ -191,7 +194,7 @@ impl Inner {
     }
 }
 
-/// The first phase: `Ok` when every member is frozen, and the new home has all earlier writes.
+/// The first phase: `Ok` when the bucket is frozen in every member datacenter, and the new home has all earlier writes.
 async fn agree(write_freezing: &WriteFreezeCoordinator, home: Option<DatacenterId>) -> Result<(), ObjectError> {
     write_freezing.hold().await?;
     let deadline = Instant::now() + LOGS_WAIT;

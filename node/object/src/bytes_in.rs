@@ -1,7 +1,7 @@
 //! Receives a body: splits it into chunks, appends each durably to a volume, and hashes it in parallel.
 //!
-//! This module does not handle rows. The chunks belong to no object until their row is committed. They are discarded if
-//! it is certain that the row was not committed (retry-under-request-id).
+//! This module does not write the object's metadata row. The chunks belong to no object until their row is committed.
+//! They are discarded if it is certain that the row was not committed (retry-under-request-id).
 //!
 //! Invariants: chunks are in the order of the body. At most `CHUNKS_IN_FLIGHT_MAX` chunks of one body wait for their
 //! append. Each chunk keeps its memory reservation until it is stored. A body fails if it is shorter or longer than
@@ -95,8 +95,9 @@ impl UncommittedChunks {
         Self { inner: inner.clone(), chunks: Vec::new(), appends: VecDeque::new(), whole_length }
     }
 
-    /// Passes the chunks to the caller for a proposal, so that they are no longer deleted on drop. From here on they
-    /// may be deleted only if the proposal is definitely refused (retry-under-request-id).
+    /// Passes the chunks to the caller, which proposes their row to the partition. The chunks are then no longer
+    /// deleted on drop. From here on they may be deleted only if the proposal is definitely refused
+    /// (retry-under-request-id).
     pub(crate) fn release(mut self) -> Vec<ChunkRef> {
         assert!(self.appends.is_empty(), "a body is complete before its chunks are proposed");
         std::mem::take(&mut self.chunks)
@@ -135,7 +136,7 @@ impl Drop for UncommittedChunks {
 
 /// The chunks that a proposal refers to. This value may be dropped before the outcome of the proposal is known, for
 /// example when the client disconnects. The drop does not delete the chunks. If no row references them, the background
-/// search for unused needles deletes them later.
+/// search for unused needles (the records of a volume) deletes them later.
 pub(crate) struct ProposedChunks {
     inner: Inner,
     chunks: Vec<ChunkRef>,
@@ -185,8 +186,8 @@ impl BodyCipher {
     }
 }
 
-/// The fids that are reserved for a body's next chunks. They are consecutive needle keys in one volume, so that a
-/// single `ChunkRef` can refer to all these chunks.
+/// The needle ids (fids) that are reserved for a body's next chunks. They have consecutive needle keys in one volume,
+/// so that a single `ChunkRef` can refer to all these chunks.
 #[derive(Default)]
 struct Names {
     next: Option<Fid>,
@@ -195,9 +196,10 @@ struct Names {
 }
 
 impl Names {
-    /// Returns the fid for the next chunk. At least `more` further chunks are expected after that chunk. `None` means
-    /// that the append chooses the fid itself. This happens if no fid is reserved and no further chunk is expected. It
-    /// also happens if allocating fids fails, in which case the append retries the allocation and reports any error.
+    /// Returns the fid for the next chunk. `more` is the number of further chunks that are expected after that chunk. A
+    /// result of `None` means that the append chooses the fid itself. This happens if no fid is reserved and no further
+    /// chunk is expected. It also happens if allocating fids fails, in which case the append retries the allocation and
+    /// reports any error.
     async fn take(&mut self, inner: &Inner, code: ReplicaCode, more: usize) -> Option<Fid> {
         if self.left == 0 && more == 0 {
             return None;
@@ -247,8 +249,8 @@ pub(crate) async fn store_body(
         if wanted == 0 {
             break;
         }
-        // Apply replication backpressure before reserving the chunk's memory. Reads need that memory too, and must not
-        // wait for a slow destination datacenter.
+        // Wait here if replication to another datacenter is too slow (backpressure). Reads use the same memory budget
+        // and must not be delayed by this wait, so the chunk's memory is reserved only afterwards.
         inner.remote.before_append(wanted).await;
         let Gathered { bytes: data, permit } = source.gather(inner, wanted).await?;
         size += data.len() as u64;
@@ -262,7 +264,7 @@ pub(crate) async fn store_body(
         let sealed = cipher.clone().map(|cipher| (cipher, index));
         let more = match length {
             Some(length) => (length - size).div_ceil(CHUNK_SIZE_MAX as u64) as usize,
-            // The length is unknown, so guess that about half of the chunks have been read.
+            // The length is unknown, so guess that about as many chunks will follow as have been read.
             None => index as usize,
         };
         let name = names.take(inner, code, more).await;

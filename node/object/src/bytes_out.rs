@@ -1,4 +1,5 @@
-//! Streams stored bytes to a reader piece by piece, each verified before it is sent.
+//! Streams stored bytes to a reader piece by piece. Each piece is verified before it is sent. An object is stored in
+//! chunks, and each chunk is one record (a needle) in a volume. A piece is a byte range of one chunk.
 //!
 //! The piece size depends on free memory and on the reader's speed (`Pace`). Pieces are large while memory is
 //! plentiful, or if the reader has proved to be fast. Otherwise they are small. For a fast reader, the next piece is
@@ -77,8 +78,8 @@ impl Piece {
     }
 }
 
-/// Opens `range` of an object; `lease` names the object's row. The first piece is read here, so that missing bytes fail
-/// the request before the response has begun.
+/// Opens `range` of an object. `lease` limits how long the stream may continue after the object was replaced or
+/// deleted. The first piece is read here, so that missing bytes fail the request before the response has begun.
 pub(crate) async fn open_stream(
     inner: &Inner,
     source: &Source<'_>,
@@ -105,7 +106,7 @@ struct Rest {
     pieces: Pieces,
     pace: Pace,
     ahead: Option<JoinHandle<Result<Bytes, ObjectError>>>,
-    /// `None` for a blob.
+    /// `None` for a blob of the REST interface, because a blob has no row in the index.
     lease: Option<ReadLease>,
 }
 

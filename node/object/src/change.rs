@@ -11,7 +11,8 @@ use crate::propose::{refusal, unexpected};
 use crate::version::shown_version;
 use crate::{ObjectError, Objects, VersionName};
 
-/// Every datacenter must have at least this feature level before an object's user metadata can be changed.
+/// An object's user metadata can be changed only when every datacenter has at least this feature level, that is, runs a
+/// release that understands such a change.
 const METADATA_LEVEL: FeatureLevel = FeatureLevel(2);
 
 #[derive(Debug, Clone)]
@@ -21,7 +22,7 @@ pub struct ChangeRequest {
     /// `None` selects the current version.
     pub version: Option<VersionName>,
     pub change: Change,
-    /// Allows weakening a retention under GOVERNANCE.
+    /// Allows weakening a retention whose mode is GOVERNANCE.
     pub bypass_governance: bool,
 }
 

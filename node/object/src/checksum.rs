@@ -106,7 +106,8 @@ pub fn computed_checksum(algorithm: ChecksumAlgorithm, body: ByteStream) -> (Byt
 
 /// Computes an object's checksum from the checksums and byte sizes of its parts, given in order. If `composite` is set,
 /// the result is the checksum of the concatenated part checksums. Otherwise it is the checksum of the object's bytes.
-/// This second kind can be computed from the parts only for CRCs. For other algorithms, the result is then `None`.
+/// Only a CRC of the object's bytes can be computed from the parts, so the result is `None` if `composite` is not set
+/// and the algorithm is not a CRC.
 pub(crate) fn of_parts(algorithm: ChecksumAlgorithm, composite: bool, parts: &[(Vec<u8>, u64)]) -> Option<Checksum> {
     if composite {
         let mut hasher = Hasher::new(algorithm);

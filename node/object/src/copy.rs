@@ -1,5 +1,5 @@
-//! CopyObject: reads the source and streams it into a put. The bytes are copied and not shared, because a chunk belongs
-//! to exactly one row (reclaim-after-all-members).
+//! CopyObject: reads the source and streams it into a put. Each stored piece of an object (a chunk) belongs to exactly
+//! one metadata row (reclaim-after-all-members), so the copy can't share the bytes of its source.
 //!
 //! Invariants: a copy reads exactly one version of its source; a copy of an object onto itself must change something.
 

@@ -37,7 +37,7 @@ pub struct DeleteItem {
     /// versions.
     pub version: Option<VersionName>,
     pub condition: Condition,
-    /// Allows removing an object retained under GOVERNANCE.
+    /// Allows removing an object that has a retention in GOVERNANCE mode.
     pub bypass_governance: bool,
 }
 
@@ -94,7 +94,7 @@ impl Inner {
         let (mode, bucket_id) = (bucket.settings.version_mode(), bucket.id);
         let operation = match version {
             None => Operation::Delete { bucket: bucket_id, key, mode, condition },
-            // `RemoveImported` prevents the next pass of the import from restoring the version.
+            // `RemoveImported` prevents the import from copying the version again when it next scans the source store.
             Some(version) if is_importing(bucket) && (version == VersionId::Null || version.is_imported()) => {
                 Operation::RemoveImported { bucket: bucket_id, key, version, condition, bypass_governance }
             }

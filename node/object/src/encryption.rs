@@ -7,8 +7,8 @@
 //! ```
 //!
 //! `meridian-cipher` encrypts bytes under a data key. The keys that seal data keys for SSE-S3 and SSE-KMS are not
-//! stored. Each of them is derived from the cluster key, a KMS key id and the version of that KMS key, so that every
-//! datacenter can read what another one wrote (docs/adr/0060).
+//! stored. Each of them is derived from the cluster key (a secret that all nodes share), a KMS key id and the version
+//! of that KMS key, so that every datacenter can read what another one wrote (docs/adr/0060).
 //!
 //! Invariants: a sealed data key is bound to its bucket, object key and encryption method, and can't be unsealed if any
 //! of them differs. A customer's key is neither stored nor logged. A client with a wrong customer key learns only that
@@ -255,8 +255,8 @@ pub fn key_name(id: &str) -> &str {
     resource.strip_prefix("key/").unwrap_or(resource)
 }
 
-/// The context that a sealed data key is bound to. An object key contains no NUL, so that no two objects have the same
-/// context.
+/// The context that a sealed data key is bound to. Its fields are separated by NUL, which an object key can't contain.
+/// So no two objects have the same context.
 fn sealing_context(bucket: BucketId, key: &ObjectKey, method: &EncryptionMethod) -> String {
     let (method, context) = match method {
         EncryptionMethod::Managed { .. } => ("managed", None),

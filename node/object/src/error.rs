@@ -1,7 +1,7 @@
 //! The errors of object operations, with S3's names where S3 has one.
 //!
-//! Invariants: the variant determines what the client can do next. Messages contain no needle cookie, no secret and no
-//! file path of this node.
+//! Invariants: the variant determines what the client can do next. Messages contain no needle cookie (the part of a
+//! blob's id that makes the id hard to guess), no secret and no file path of this node.
 
 use meridian_index::UserRefusal;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
@@ -52,7 +52,8 @@ pub enum ObjectError {
     )]
     HomeElsewhere { bucket: BucketName, home: String },
     /// Writes that the client has already seen in another datacenter did not arrive here within the time limit
-    /// (session-waits-for-token). The gateway responds with 503, or reads at `origin`.
+    /// (session-waits-for-token). The gateway responds with 503, or forwards the read to `origin`, the datacenter that
+    /// made these writes.
     #[error("{reason}")]
     SessionBehind { origin: Option<DatacenterId>, reason: String },
     #[error("part {0} is missing or its ETag differs")]
@@ -75,7 +76,7 @@ pub enum ObjectError {
     /// The source of a copy request is larger than 5 GiB.
     #[error("a copy source of {size} bytes exceeds the limit of {size_max} for one copy")]
     CopySourceTooLarge { size: u64, size_max: u64 },
-    /// A copy of an object onto itself that changes nothing.
+    /// A request copies an object onto itself and changes nothing.
     #[error("a copy onto itself must change metadata or tags")]
     CopyOntoItself,
     #[error("Content-MD5 does not match the body")]
@@ -116,8 +117,8 @@ pub enum ObjectError {
     /// The operation is not possible now (503 with Retry-After). A mutation may or may not have been committed.
     #[error("unavailable: {reason}")]
     Unavailable { reason: String, retry_after_s: u32 },
-    /// The write is durable in `region` and is kept, but `datacenters` did not confirm in time that they have it
-    /// (remote-ack-needs-bytes): 503.
+    /// The write is durable in the local datacenter (`region`) and is kept, but the other `datacenters` did not confirm
+    /// in time that they have it (remote-ack-needs-bytes): 503.
     #[error(
         "the write is durable in {region}, but {datacenters} did not acknowledge it in time ({reason}): it is not \
          undone; wait for the others with `meridian replication wait --until` and the x-meridian-token of this response"

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ObjectError, Objects};
 
-/// The feature level from which every node understands event rules.
+/// The lowest feature level (version of the formats that a release understands) that supports event rules.
 const LEVEL: FeatureLevel = FeatureLevel(2);
 /// The maximum number of rules of a bucket, as in S3.
 pub const EVENT_RULES_MAX: usize = 100;
@@ -31,8 +31,8 @@ pub const EVENT_RULES_MAX: usize = 100;
 const ID_LENGTH_MAX: usize = 255;
 /// Longest prefix or suffix, in bytes (S3).
 const FILTER_LENGTH_MAX: usize = 1024;
-/// A new rule also applies to changes that are stamped up to this many milliseconds before the rule was added. The
-/// clocks of two nodes differ, so a change can have such a stamp although it was made after the rule was added.
+/// A new rule also applies to changes whose timestamp is up to this many milliseconds before the rule was added. The
+/// clocks of two nodes differ, so a change can have such a timestamp although it was made after the rule was added.
 const START_MARGIN_MS: u64 = 2 * CLOCK_SKEW_MS_MAX_DEFAULT;
 const VERSION: u32 = 1;
 const ARGUMENT: &str = "event rule";
@@ -100,7 +100,7 @@ impl EventRule {
         }
     }
 
-    /// The rule gets the events of changes that are stamped above this time.
+    /// The rule gets the events of changes whose timestamp is later than this time.
     pub fn begins(&self) -> Timestamp {
         Timestamp::from_unix_ms(self.added_unix_ms.saturating_sub(START_MARGIN_MS))
     }

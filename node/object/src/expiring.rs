@@ -17,7 +17,7 @@ use crate::{ObjectError, Objects};
 const METADATA: &str = "meridian-expires-ms";
 /// The content of the document that marks a bucket.
 const MARK: &str = "true";
-/// The feature level from which every datacenter deletes expired objects.
+/// The lowest feature level (version of the formats that a release understands) at which expired objects are deleted.
 const LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// When an object with these attributes expires, in milliseconds since the Unix epoch.
@@ -38,8 +38,9 @@ impl Objects {
     /// Marks the bucket if the new object has a time to live. The object can be a file written with `ttl=`, a copy of
     /// such a file, or an object on which an S3 client has set the expiry metadata.
     ///
-    /// # Errors `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs a release
-    /// that does not delete expired objects.
+    /// # Errors
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs a release that
+    /// does not delete expired objects.
     pub(crate) async fn mark_if_expiring(
         &self,
         bucket: &BucketRow,

@@ -40,7 +40,7 @@ impl Objects {
         self.get_with_key(request, None).await
     }
 
-    /// Like `get`, with the customer key that is needed to read an SSE-C object.
+    /// Like `get`, with the client's encryption key, which is needed to read an SSE-C object.
     ///
     /// # Errors
     /// Those of `get`; `Refused` for a key that is missing, wrong or unexpected.

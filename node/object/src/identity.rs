@@ -1,11 +1,11 @@
 //! Maps access keys, canonical ids and e-mail addresses to users. Every request needs these look-ups, so they are
 //! cached.
 //!
-//! The catalog counts the changes of users and groups, whichever node made them. The cache is discarded when that count
-//! changes.
+//! The catalog (the partition that stores buckets and users) counts the changes of users and groups, whichever node
+//! made them. The cache is discarded when that count changes.
 //!
-//! Invariants: an access key that is absent from the local view is looked up linearizably before it is reported as
-//! unknown; at most `IDENTITIES_MAX` keys are cached.
+//! Invariants: an access key that is absent from this node's replica of the catalog is looked up linearizably before it
+//! is reported as unknown; at most `IDENTITIES_MAX` keys are cached.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,10 +26,11 @@ use crate::session::check_key_version;
 use crate::user::{ADMINISTRATOR, unsealed_text};
 use crate::{ObjectError, Objects};
 
-/// The maximum number of cached access keys. When it would be exceeded, all cached keys are removed.
+/// The maximum number of cached access keys. If the cache is full when a key is added, all cached keys are removed
+/// first.
 const IDENTITIES_MAX: usize = 4096;
 
-/// A user as a request sees it.
+/// The data of a user that is needed to process and authorize a request.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub name: String,
@@ -54,7 +55,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The user that the cluster was created with.
+    /// The administrator, a user that is created together with the cluster.
     pub fn administrator() -> Self {
         let name = ADMINISTRATOR.to_owned();
         Self {

@@ -25,8 +25,8 @@ use crate::{BodyFinish, ByteStream, ObjectError, Objects, RequestedEncryption, V
 /// The feature level from which all datacenters understand imports.
 const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
 
-/// The preferred position of an imported version among the rows of its key. Another version may already occupy that
-/// position.
+/// The position that an imported version should get in the version history of its key. Another version may already
+/// occupy that position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImportedSlot {
     /// The version's id at the source is `null`, or the source has no versions.
@@ -74,7 +74,7 @@ pub struct ImportedBody {
     pub finish: BodyFinish,
 }
 
-/// The properties of a version that determine its row.
+/// The properties of a version that determine in which row it is stored.
 #[derive(Debug, Clone, Copy)]
 pub struct ImportedRow<'v> {
     pub key: &'v ObjectKey,
@@ -260,13 +260,15 @@ impl Objects {
         }
     }
 
-    /// Whether this node leads the catalog in its datacenter. Only that node runs imports.
+    /// Whether this node is the raft leader of the catalog (the partition with buckets and users) in its datacenter.
+    /// Only that node runs imports.
     pub fn leads_catalog(&self) -> bool {
         self.inner.meta.serving(PartitionId::CATALOG)
     }
 
-    /// Whether every datacenter has applied the last change of a bucket's import document. Until then, a gateway may
-    /// not know of the import. If that gateway deleted an object, the import could later restore the object.
+    /// Whether every datacenter has applied the last change of a bucket's import document, the bucket setting that
+    /// describes the import. Until then, an S3 gateway in another datacenter may not know of the import. If that
+    /// gateway deleted an object, the import could later restore the object.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -281,7 +283,8 @@ impl Objects {
     }
 
     /// Sets the import document of a bucket. The argument `import` is a pair: the secret key of the source, and a text
-    /// that describes the import. `None` ends the import. The document stores the sealed secret, followed by the text.
+    /// that describes the import. `None` ends the import. The document stores the sealed (encrypted) secret, followed
+    /// by the text.
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
@@ -398,8 +401,9 @@ impl Inner {
         if bucket.settings.object_lock.is_none() {
             (attributes.retention, attributes.legal_hold) = (None, None);
         }
-        // The chunks of an encrypted object are numbered from the start of their part, but an import splits the data
-        // into chunks without regard to parts. So an encrypted object is stored as a single part.
+        // Object data is stored in pieces called chunks. In an encrypted object, the chunks are numbered from the start
+        // of their part, but an import splits the data into chunks without regard to parts. So an encrypted object is
+        // stored as a single part.
         let parts = if new.is_some() { Vec::new() } else { parts };
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
         let stored = store_body(self, self.code_of(bucket), bytes, Some(size), OBJECT_SIZE_MAX, cipher).await?;

@@ -57,12 +57,12 @@ impl Incoming {
         Self { body, rest: Bytes::new(), ended: false, md5, copies }
     }
 
-    /// Whether the whole body was consumed, as far as is known.
+    /// Whether the end of the body has been seen and all bytes before it have been read.
     pub(crate) fn is_over(&self) -> bool {
         self.ended && self.rest.is_empty()
     }
 
-    /// Hashes all bytes taken so far, which frees the hasher's buffer.
+    /// Hashes all bytes read so far, which frees the hasher's buffer.
     pub(crate) async fn settle(&mut self) -> Result<(), ObjectError> {
         match &mut self.md5 {
             Some(md5) => md5.settle().await,
@@ -70,7 +70,7 @@ impl Incoming {
         }
     }
 
-    /// The MD5 of all bytes taken.
+    /// The MD5 of all bytes that were read.
     pub(crate) async fn finish(self) -> Result<[u8; 16], ObjectError> {
         self.md5.expect("the body was hashed").finish().await
     }

@@ -1,16 +1,17 @@
 //! Lifts write freezes that were left behind (freeze-bucket-everywhere).
 //!
-//! A write freeze blocks a bucket's writes during an attempt, which is one try to delete the bucket or to move its
-//! home. The node that runs the attempt is the coordinator. A freeze is left behind when the coordinator fails, or
-//! can't reach the frozen partition to lift the freeze.
+//! An *attempt* is one try to delete a bucket or to move its home. The node that runs the attempt is the *coordinator*.
+//! During the attempt, a *write freeze* in each partition blocks the bucket's writes. The attempt can commit only while
+//! it also holds a freeze in the catalog (the partition that stores buckets and users), so lifting the catalog's freeze
+//! aborts the attempt. A freeze is left behind when the coordinator fails, or can't reach the frozen partition to lift
+//! the freeze.
 //!
 //! Each node checks the freezes periodically. A node aborts the attempts that it started but no longer runs, for
 //! example because it has restarted. The catalog's leader also aborts another node's attempt once that attempt has
-//! lasted for `ABANDONED_AFTER`. An attempt can commit only while it holds its write freeze in the catalog, so lifting
-//! that freeze aborts the attempt. The leader of a frozen partition queries the attempt's datacenter for the outcome,
-//! and lifts the freeze when the attempt is over. So a partition needs no notification from the coordinator to lift a
+//! lasted for `ABANDONED_AFTER`. The leader of a frozen partition queries the attempt's datacenter for the outcome, and
+//! lifts the freeze when the attempt is over. So a partition needs no notification from the coordinator to lift a
 //! freeze, and does not rely on clocks. The write freezes of a deleted bucket are permanent: the partition records this
-//! once, and later rounds skip them.
+//! once, and later checks skip them.
 //!
 //! Invariants: a write freeze is lifted only after the coordinating datacenter's catalog has reported the outcome.
 //! While that catalog is unreachable the freeze stays, because the change may have been committed. Each periodic check

@@ -1,6 +1,6 @@
-//! Object operations: the storage interface of the gateways, one file per operation. Bytes are streamed both ways: a
-//! body is split into chunks, and each chunk is durable in a volume before its reference is proposed to the key's
-//! partition.
+//! The operations on objects that the S3 and REST gateways call, one file per operation. Bytes are streamed both ways:
+//! a body is split into chunks, and each chunk is durable in a volume before a reference to it is proposed to the raft
+//! group of the key's partition.
 //!
 //! This crate does not parse protocols or authenticate clients. `meridian-volume` stores the bytes, `meridian-index`
 //! defines the rows, and `meridian-meta` runs the raft groups. This crate reaches other datacenters only through

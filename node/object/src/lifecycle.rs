@@ -6,9 +6,10 @@
 //! overdue by `Clock::grace_ms`. So an expiry leaves one delete marker instead of one per datacenter, and versions
 //! still expire when a datacenter is lost.
 //!
-//! Invariants: each action carries the stamp of the version that was evaluated. The action is refused if a newer
-//! version has been written since the evaluation. If a walk begins in the middle of a key's versions, it takes no
-//! action on the first version that it sees, because it does not know when that version became noncurrent.
+//! Invariants: each action carries the stamp (unique timestamp) of the version that was evaluated. The action is
+//! refused if a newer version has been written since the evaluation. If the evaluation begins in the middle of a key's
+//! versions, it does not know when the first version that it sees became noncurrent. So it takes no action on that
+//! version.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
 

@@ -1,8 +1,8 @@
 //! Enforces a bucket's loss budget (`loss-within-budget`). The budget is the time span of recent writes that may be
 //! lost if this datacenter is destroyed. A write is acknowledged at once while the replication lag is within the
-//! budget. If every other datacenter mirrors the write's bytes, the smallest lag of all other datacenters is compared
-//! with the budget. Otherwise the greatest lag is compared. If the budget is exceeded, the write waits until another
-//! datacenter has both the log entry and the bytes.
+//! budget. If every other datacenter mirrors the write's bytes, it is enough that one of them has a lag within the
+//! budget. Otherwise all of them must have a lag within the budget. If the budget is exceeded, the write waits until
+//! another datacenter has both the log entry and the bytes.
 //!
 //! `meridian_replicator::LossBudget` is consulted twice. The first check runs when a write arrives, so that the write
 //! can be refused before its bytes are transferred. The second check runs when the write is durable here.
@@ -35,8 +35,8 @@ pub enum BudgetEvent {
     Waited,
     /// The write was refused, or its response was an error.
     Refused,
-    /// The budget was used up, and no other datacenter had the write. The write was still acknowledged, because the
-    /// budget's `when_unreachable` is `Accept`.
+    /// The lag exceeded the budget, and no other datacenter had the write. The write was still acknowledged, because
+    /// the budget's `when_unreachable` is `Accept`.
     Uncovered,
 }
 
@@ -137,8 +137,8 @@ impl Inner {
         fewest.map_or(written.copies, |fewest| fewest.min(written.copies))
     }
 
-    /// The first check, when a write arrives. Records the bucket's budget in the request's trace for the second check.
-    /// Refuses the write at once if the budget already rules out an acknowledgement.
+    /// The first check, when a write arrives. Stores the bucket's budget in the request's `RequestTrace`, where the
+    /// second check reads it. Refuses the write at once if the budget already rules out an acknowledgement.
     ///
     /// # Errors
     /// `Unavailable`, with advice for the operator.

@@ -1,5 +1,5 @@
-//! AWS managed policies. Every account can use them, and they have the same names and ARNs as in AWS. Their documents
-//! contain only the services that this store has: S3, IAM and STS.
+//! AWS managed policies. Every account can use them, and they have the same names and ARNs as in AWS. Their policy
+//! documents are reduced to the services that Meridian provides: S3, IAM and STS.
 //!
 //! Source: <https://docs.aws.amazon.com/aws-managed-policy/latest/reference/policy-list.html>
 

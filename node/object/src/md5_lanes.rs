@@ -1,11 +1,11 @@
-//! Computes the MD5 of several bodies at once. Each body uses one lane of the processor's vector registers.
+//! Computes the MD5 of several request bodies at once. Each body uses one lane of the processor's vector registers.
 //!
 //! S3 requires an MD5 for every object. Hashing a single body is sequential, and limited to about 0.6 GB per second.
 //! Hashing eight bodies in parallel takes only slightly longer than hashing one body. So a single thread hashes all
 //! large bodies while they arrive. Each body is passed to the thread in pieces. To fill the lanes, the thread waits for
-//! pieces of several bodies. It expects as many bodies as it recently hashed together, but at most eight. The thread
-//! stops waiting if a body can't continue until its piece is hashed. The thread hashes in steps of `STEP_SIZE`, and
-//! adds newly arrived pieces between two steps.
+//! pieces of several bodies. It waits for as many bodies as it has recently hashed together, but for at most eight. The
+//! thread stops waiting if a body can't continue until its piece is hashed. The thread hashes in steps of `STEP_SIZE`,
+//! and adds newly arrived pieces between two steps.
 //!
 //! Invariants: a body is hashed in order, because the thread has only one piece of each body at a time. The digests
 //! equal those of `Md5` (tested against that implementation). At most `QUEUE_MAX` pieces wait for the thread, and at
@@ -25,7 +25,7 @@ use crate::ObjectError;
 const BLOCK_SIZE: usize = 64;
 /// The maximum number of bodies that are hashed in parallel. It is the number of lanes in the widest registers.
 const LANES_MAX: usize = 16;
-/// A batch of this many lanes takes half as long as a batch of `LANES_MAX`.
+/// Hashing this many lanes in parallel takes half as long as hashing `LANES_MAX` lanes.
 const LANES_HALF: usize = 8;
 /// The number of bytes of each body that one step hashes. New pieces can join only between steps.
 const STEP_SIZE: usize = 64 << 10;
@@ -264,7 +264,7 @@ fn step(engine: Md5Many, lanes: Vec<Piece>) -> Vec<Piece> {
     running
 }
 
-/// The smallest number of lanes for `bodies` that matches a register size.
+/// Rounds the number of bodies up to a number of lanes that matches a register size.
 fn width(engine: Md5Many, bodies: usize) -> usize {
     let lanes = engine.lanes();
     if lanes == LANES_MAX && bodies <= LANES_HALF { LANES_HALF } else { bodies.next_multiple_of(lanes) }

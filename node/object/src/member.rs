@@ -1,9 +1,9 @@
 //! Members: the users, groups, roles and policies that an account creates with the IAM API. They belong to that account
 //! and own no resources themselves.
 //!
-//! The gateway checks permissions and handles IAM's formats. Invariants: a member's row is stored under its unique id,
-//! which is never reused. The member's name is unique among the account's members of the same kind, ignoring case. That
-//! uniqueness is checked only against the rows that this datacenter has.
+//! Checking permissions and handling IAM's formats is left to the S3 gateway. Invariants: a member's row is stored
+//! under its unique id, which is never reused. The member's name is unique among the account's members of the same
+//! kind, ignoring case. That uniqueness is checked only against the rows that this datacenter has.
 
 use meridian_index::{MemberKind, Profile, UserChange, UserRow, queries};
 use meridian_types::PartitionId;
@@ -54,7 +54,7 @@ impl Objects {
         Ok(rows)
     }
 
-    /// The active rows of all users, IAM groups, roles and policies, in all accounts.
+    /// The rows of all users, IAM groups, roles and policies that are not deleted, in all accounts.
     ///
     /// # Errors
     /// `Unavailable`.

@@ -1,11 +1,13 @@
 //! Limits the memory of running transfers with two budgets: one for small pieces, and one for chunks and large pieces.
 //!
-//! A piece is the part of a body that a transfer holds in one buffer. A small piece has at most `SMALL_SIZE_MAX` bytes.
-//! Every transfer may hold a small piece, however slowly its client reads or sends. Whole chunks and large pieces are
-//! for clients that transfer quickly. So a slow client never holds memory that other clients need.
+//! A chunk is the unit in which an object is stored, at most 4 MiB. A piece is the part of a body that a transfer holds
+//! in one buffer. A small piece has at most `SMALL_SIZE_MAX` bytes. Every transfer may hold a small piece, however
+//! slowly its client reads or sends. Whole chunks and large pieces are for clients that transfer quickly. So a slow
+//! client never holds memory that other clients need.
 //!
-//! Invariants: neither budget is exceeded. A wait for memory has a time limit, after which it fails with `Busy`. Reads
-//! use at most half of the large budget, because a write can't proceed without memory for a whole chunk.
+//! Invariants: neither budget is exceeded. A wait for memory has a time limit, after which it fails with `Busy`. A
+//! write can't proceed without memory for a whole chunk, so reads use at most half of the budget for chunks and large
+//! pieces (the large budget).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,8 +72,8 @@ impl TransferMemory {
         self.small.available_permits() < ALL / 8 * 7
     }
 
-    /// Whether less than half of the large budget is free. Uploads of slow clients then release the memory of their
-    /// chunks.
+    /// Whether less than half of the large budget is free. Uploads of slow clients then move their incomplete chunks to
+    /// disk, and release the memory.
     pub(crate) fn is_short(&self) -> bool {
         self.large.available_permits() < self.large_size / 2
     }
@@ -87,8 +89,8 @@ fn permits(size: usize) -> u32 {
 }
 
 async fn acquire(budget: &Arc<Semaphore>, size: usize, wait: Duration) -> Result<OwnedSemaphorePermit, ObjectError> {
-    // Usually there is enough memory, and no timer is needed. This does not overtake waiting requests, because the
-    // semaphore gives released memory to them first.
+    // Usually there is enough memory, and no timer is needed. This fast path does not overtake waiting requests,
+    // because the semaphore gives released memory to them first.
     if let Ok(permit) = Arc::clone(budget).try_acquire_many_owned(permits(size)) {
         return Ok(permit);
     }

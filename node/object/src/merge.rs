@@ -1,5 +1,5 @@
-//! Merges the sorted listings of the partitions ("lanes") into one page. The only I/O is in the fetch functions of the
-//! lanes.
+//! Merges the sorted listings of all partitions into one page. The listing of one partition is called a lane. The only
+//! I/O is in the fetch functions of the lanes.
 //!
 //! A lane first fetches slightly more than its share of the page. It fetches again only when it runs out of items. A
 //! page of a thousand keys therefore does not need a thousand rows from every partition.

@@ -29,8 +29,8 @@ use crate::{KmsKeys, ObjectError, OldStore, RemoteBuckets, RemoteBytes, RequestT
 /// How long one linearizable read waits for its partition.
 const READ_WAIT: Duration = Duration::from_secs(10);
 /// The smallest memory budget. It covers the chunk that is being written, the next chunk that is being filled, and the
-/// bytes of a body that wait to be hashed. The largest blobs need more, and are refused if the budget is too small for
-/// them.
+/// bytes of a body that wait to be hashed. The largest blobs of the REST interface need more than this minimum. A blob
+/// is refused if the budget is too small for it.
 const CHUNK_BUDGET_BYTES_MIN: usize = 2 * CHUNK_SIZE_MAX + UNHASHED_SIZE_MAX;
 
 #[derive(Debug, Clone)]

@@ -30,7 +30,8 @@ use crate::{
 };
 use crate::{Objects, VersionsPage};
 
-/// If all objects of a page were deleted here, the listing continues with pages of this size. It is S3's maximum.
+/// A page of the old store's listing may contain only objects that clients have deleted here. The listing then
+/// continues with pages of this size. This is the largest page size that S3 allows.
 const PAGE_AFTER_EMPTY: usize = 1000;
 /// To check whether folders are empty, one listing reads at most this many pages from the old store. Folders that
 /// remain unchecked are included in the listing.
@@ -359,8 +360,8 @@ impl Inner {
         bucket: &BucketRow,
         mut request: ListVersionsRequest,
     ) -> Result<VersionsPage, ObjectError> {
-        // Convert the version marker to its position among the key's versions, so that both stores continue at the same
-        // position.
+        // Convert the version marker to its position among the key's versions, so that the local listing and the old
+        // store's listing continue at the same position.
         if let (Some(key), Some(version)) = (&request.after_key, &request.after_version)
             && let Some(place) = self.place_of(bucket.id, key, version).await?
         {
@@ -501,8 +502,8 @@ fn end_here(page: &VersionsPage) -> Option<VersionAt> {
     version.max(prefix).filter(|_| page.truncated)
 }
 
-/// The end of a page of the old store. Such a page contains all versions of its last key, so it ends at the oldest
-/// possible position of that key.
+/// The end of a page of the old store. Such a page contains all versions of its last key, so the page ends at the
+/// position of the oldest version that this key could have.
 fn end_there(page: &VersionsPage) -> Option<VersionAt> {
     let oldest = imported_place(0, 0);
     Some((page.next_key.clone().filter(|_| page.truncated)?, Some(Reverse(oldest))))

@@ -2,7 +2,8 @@
 //! id (retry-under-request-id).
 //!
 //! Invariants: a proposal whose outcome is unknown is retried only with the same request id. `Proposed::certain` is set
-//! only if the result of every attempt is known, so that no attempt can have committed unnoticed or can still commit.
+//! only if the result of every attempt is known. In that case no attempt has committed unnoticed, and none can still
+//! commit.
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::objects::Inner;
 const PROPOSE_WAIT: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
-/// From this level on every datacenter understands log entries with a trace context.
+/// A feature level says which formats a release understands. At this level or higher, every datacenter understands log
+/// entries with a trace context.
 const TRACED_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The result of a proposal.
@@ -31,8 +33,8 @@ pub(crate) struct Proposed {
 }
 
 impl Inner {
-    /// Proposes `operation`. `seen` is the greatest stamp among its chunks. The mutation gets a greater stamp
-    /// (closed-before-watermark).
+    /// Proposes `operation`. `seen` is the greatest stamp among the pieces of object data (chunks) that it refers to.
+    /// The mutation gets a greater stamp (closed-before-watermark).
     pub(crate) async fn propose(&self, partition: PartitionId, operation: Operation, seen: Timestamp) -> Proposed {
         match &operation {
             Operation::Put { body, .. } => self.trace.note_chunks(&body.chunks),
@@ -83,9 +85,10 @@ impl Inner {
 }
 
 impl Inner {
-    /// Updates the client's causal token, so that the client's later requests see at least the state that this response
-    /// reflects. If the outcome has a stamp, that stamp is added to the token. Otherwise one stamp is added for each
-    /// log of the partition: the stamp of the last applied entry.
+    /// Updates the client's causal token, which records the writes that the client has seen. Later requests that carry
+    /// the token then see at least the state that this response reflects. If the outcome has a stamp, that stamp is
+    /// added to the token. Otherwise, for each datacenter's log of the partition, the stamp of the last applied entry
+    /// is added.
     async fn note_outcome(&self, partition: PartitionId, outcome: &Outcome) {
         match outcome {
             Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. } | Outcome::Completed { stamp, .. } => {
@@ -145,8 +148,8 @@ pub(crate) fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectEr
         Outcome::InvalidPart(number) => ObjectError::InvalidPart(*number),
         Outcome::InvalidPartOrder => ObjectError::InvalidPartOrder,
         Outcome::PartTooSmall(number) => ObjectError::EntityTooSmall(*number),
-        // The client should retry, because the freeze is temporary: the bucket's deletion may fail, and a move of its
-        // home usually ends within a second.
+        // The bucket's writes are blocked while the bucket is being deleted or its home moves. The client should retry:
+        // the bucket's deletion may fail, and a move of its home usually ends within a second.
         Outcome::Frozen => ObjectError::BucketFrozen(bucket.clone()),
         Outcome::BucketGone | Outcome::NoSuchBucket => ObjectError::NoSuchBucket(bucket.clone()),
         Outcome::Locked => ObjectError::Locked,

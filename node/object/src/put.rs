@@ -1,4 +1,4 @@
-//! PUT of one object. The body is stored as chunks, and then one proposal commits the object's row.
+//! PUT of one object. The body is stored as chunks, and then one raft proposal commits the object's row.
 //!
 //! Invariants: nothing is proposed before every byte is durable and every digest matches. The condition of a
 //! conditional write is evaluated in the partition's `apply`, so the check is atomic with the write.
@@ -156,7 +156,8 @@ impl Inner {
             }
             _ => return Ok(()),
         };
-        // The refusal reveals the partition's state, so the causal token must cover that state.
+        // The refusal reveals the partition's state to the client. So that state must be recorded in the client's
+        // causal token, which tracks what the client has seen.
         self.trace.note_view(partition, &view, self.config.datacenter);
         Err(refusal)
     }

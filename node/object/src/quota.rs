@@ -1,12 +1,12 @@
-//! Quotas: the most that a bucket, or all buckets of an account, may store.
+//! Quotas: the most that a bucket, or all buckets of an account, may store. An account is a user that can own buckets.
 //!
 //! A quota covers the size and the number of all object versions. The parts of unfinished uploads in this datacenter
 //! count towards the size too. The partitions count this usage (`meridian_index::Usage`). A write is checked before it
 //! is committed. If its size is known in advance, it is also checked before its body is received.
 //!
-//! Quotas are not checked when a partition applies the write (`apply`), because a partition knows only its own share of
-//! the usage. So concurrent writes can exceed a quota: writes on other nodes may go unnoticed for `USAGE_AGE_MAX`. For
-//! writes in other datacenters, the replication lag adds to this time.
+//! A partition knows only its own share of the usage, so it can't check quotas when it applies a write (`apply`).
+//! Concurrent writes therefore can exceed a quota: writes on other nodes may go unnoticed for up to `USAGE_AGE_MAX`.
+//! For writes in other datacenters, the replication lag adds to this time.
 //!
 //! Invariants: the refusal of a write is based on usage that was read after the write arrived. The exception is when a
 //! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Deletes are
@@ -36,7 +36,7 @@ use crate::read_row::index_error;
 use crate::user::ADMINISTRATOR;
 use crate::{ObjectError, Objects};
 
-/// From this feature level on, every datacenter understands the quota of a bucket.
+/// The feature level (version of the data formats) that all datacenters must support before a bucket can have a quota.
 const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A write is allowed only on the basis of a usage reading that is at most this old.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);

@@ -2,9 +2,9 @@
 //! object's row in the index, which contains the locations of the bytes.
 //!
 //! When an object is replaced or deleted, its bytes are kept until some time after every datacenter has applied that
-//! change (reclaim-after-all-members). A long download could outlast the bytes, so it reads the row again from time to
-//! time. While the row exists, the download continues without a time limit. After the row is removed, the download ends
-//! within `READ_AFTER_REPLACEMENT_MS_MAX`.
+//! change (reclaim-after-all-members). The bytes could be deleted before a long download ends, so the download reads
+//! the row again from time to time. While the row exists, the download continues without a time limit. After the row is
+//! removed, the download ends within `READ_AFTER_REPLACEMENT_MS_MAX`.
 //!
 //! Invariant: no byte is read later than `READ_AFTER_REPLACEMENT_MS_MAX` after the row was last known to exist.
 
@@ -49,7 +49,7 @@ impl ReadLease {
         let now = Instant::now();
         let mut reason = "it was replaced or deleted meanwhile".to_owned();
         if !self.is_replaced {
-            // Boxed, because few reads last this long and the future would enlarge that of every GET.
+            // Few reads last this long, so this future is boxed. Otherwise it would enlarge the future of every GET.
             match Box::pin(self.is_there(inner)).await {
                 Ok(true) => self.found_at = now,
                 Ok(false) => self.is_replaced = true,

@@ -86,14 +86,14 @@ impl Inner {
         };
         let found = found.map_err(index_error)?;
         match &found {
-            // Record which writes this read has seen, for the causal token of the response. Without versioning, a key
-            // has only one row. That row carries the stamp of the last write or delete of the key, so it is enough to
-            // record that stamp.
+            // Record which writes this read has seen. The response reports them in its causal token, so that the
+            // client's later requests see these writes too. Without versioning, a key has only one row. That row
+            // carries the stamp of the last write or delete of the key, so it is enough to record that stamp.
             Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
                 self.trace.note_row(partition, row, self.config.datacenter);
             }
-            // Another version may have been removed, and this row does not carry the stamp of that removal. So record
-            // the state of the whole partition.
+            // Otherwise the result may depend on the removal of another version, and the row that was found does not
+            // carry the stamp of that removal. So record the state of the whole partition.
             _ => self.trace.note_view(partition, &view, self.config.datacenter),
         }
         let now_unix_ms = self.now_unix_ms();

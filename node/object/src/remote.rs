@@ -17,7 +17,8 @@ use meridian_types::{
 
 use crate::BudgetEvent;
 
-/// Reads bytes of needles from a datacenter that has them.
+/// Reads the bytes of needles from a datacenter that has them. A needle is one record in a volume, identified by a
+/// `Fid`.
 #[async_trait]
 pub trait RemoteBytes: Send + Sync {
     /// `range` is relative to the needle's data. The result is exactly as long as the range.
@@ -29,7 +30,7 @@ pub trait RemoteBytes: Send + Sync {
     /// Returns up to `size_max` bytes from the start of a needle's data, and the total size of that data.
     ///
     /// # Errors
-    /// As `fetch`; `NotFound` only when all possible holders have responded.
+    /// As `fetch`; `NotFound` only when all datacenters that may have the needle have responded.
     async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
         Err(RemoteError::NotFound { reason: format!("no other datacenter has the first {size_max} bytes of {fid:?}") })
     }
@@ -50,7 +51,7 @@ pub trait RemoteBytes: Send + Sync {
     }
 
     /// Returns a reason if this datacenter accepts no writes: it is leaving the cluster, or the other datacenters have
-    /// given it up as lost.
+    /// declared it lost (`meridian dc forget`).
     fn write_refusal(&self) -> Option<String> {
         None
     }
@@ -59,13 +60,13 @@ pub trait RemoteBytes: Send + Sync {
     /// in replication (`replication_backpressure`). The delay is limited.
     async fn before_append(&self, _size: usize) {}
 
-    /// A causal token contains, for each datacenter, the greatest stamp that a client has seen. Waits until this
-    /// datacenter has received the other datacenters' writes up to these stamps (session-waits-for-token). The wait has
-    /// a time limit.
+    /// A causal token contains, for each datacenter, the timestamp of the newest write that a client has seen. Waits
+    /// until this datacenter has received the other datacenters' writes up to these timestamps
+    /// (session-waits-for-token). The wait has a time limit.
     ///
     /// # Errors
-    /// `RemoteError`: one of the datacenters is not a member (`NotFound`), or a datacenter's writes did not arrive in
-    /// time.
+    /// `RemoteError`: the token names a datacenter that is not a member of the cluster (`NotFound`), or a datacenter's
+    /// writes did not arrive in time.
     async fn await_seen(&self, _wanted: &CausalToken) -> Result<(), RemoteError> {
         Ok(())
     }
@@ -105,7 +106,8 @@ pub trait RemoteBytes: Send + Sync {
         Ok(())
     }
 
-    /// Counts the effect of a loss budget on a write, for the replication status.
+    /// Records, for the replication status, how a write was affected by its bucket's loss budget. The loss budget
+    /// limits the writes that may be lost with a datacenter.
     fn count_budget(&self, _bucket: BucketId, _event: BudgetEvent) {}
 }
 
@@ -126,8 +128,8 @@ pub trait RemoteBuckets: Send + Sync {
         step: WriteFreezeStep,
     ) -> Result<Vec<WriteFreezeReport>, RemoteError>;
 
-    /// Returns the outcome of an attempt that was led by another datacenter. The outcome is read from that datacenter's
-    /// catalog.
+    /// Returns the outcome of an attempt that another datacenter coordinated. The outcome is read from that
+    /// datacenter's catalog, the partition that holds buckets and users.
     ///
     /// # Errors
     /// `RemoteError::Unreachable`. The outcome is then unknown, so the attempt's write freezes must stay.
@@ -137,7 +139,7 @@ pub trait RemoteBuckets: Send + Sync {
         attempt: WriteFreezeAttempt,
     ) -> Result<WriteFreezeOutcome, RemoteError>;
 
-    /// The highest feature level that all datacenters support.
+    /// The highest feature level (version of the data formats) that all datacenters support.
     fn feature_level(&self) -> FeatureLevel;
 
     /// The other members.

@@ -2,8 +2,8 @@
 //!
 //! The bytes can stay in place only in buckets without versioning, and only for objects that were written in this
 //! datacenter (ADR 0226). All other objects are copied and deleted. A rename in place has three steps: the partition of
-//! the old key lends the object's chunks, the partition of the new key takes them, and the loan ends. The node that
-//! runs these steps is the coordinator.
+//! the old key lends the object's chunks (the stored pieces of its bytes), the partition of the new key takes them, and
+//! the loan ends. The node that runs these steps is the coordinator.
 //!
 //! Invariants: at any time, the complete object exists under at least one of its names. The partition of the new key
 //! decides whether the rename succeeded. If the coordinator fails, another node ends the rename according to that
@@ -30,7 +30,7 @@ use crate::{
     Preconditions, RequestedEncryption,
 };
 
-/// From this level on every datacenter understands renames.
+/// The lowest feature level (version of the data formats) at which every datacenter understands renames.
 const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
 /// The maximum number of attempts. A rename is retried if another request has replaced the object or is renaming it.
 const ATTEMPTS_MAX: u32 = 8;
@@ -81,7 +81,8 @@ impl Objects {
             GetRequest { bucket: bucket.clone(), key, version: None, range: None, part_number: None, preconditions };
         let ObjectInfo { mut attributes, etag, last_modified_unix_ms, .. } = self.head(read).await?.info;
         source.check_source(&etag, last_modified_unix_ms)?;
-        // If the source is replaced meanwhile, the new content must not get this version's ACL and encryption.
+        // If the object under the old key is replaced meanwhile, the new content must not get this version's ACL and
+        // encryption.
         let preconditions = Preconditions { if_match: Some(EtagMatch::OneOf(vec![etag])), ..Preconditions::default() };
         let encryption = match attributes.encryption.take().map(|encryption| encryption.method) {
             Some(EncryptionMethod::Managed { .. }) => RequestedEncryption::Managed,
@@ -107,7 +108,8 @@ impl Objects {
                 ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => ObjectError::Busy(REPLACED),
                 error => error,
             })?;
-        // Match by ETag, not by stamp: an object that is being imported gets another stamp when it arrives.
+        // Match by ETag, not by stamp (timestamp): an object that is being imported gets another stamp when it is
+        // stored here.
         let condition = Condition::Matches(Wanted { etag: Some(copied.etag), ..Wanted::default() });
         let old = DeleteItem { key: from, version: None, condition, bypass_governance: false };
         let is_written = match self.delete(&bucket, old).await {
@@ -139,8 +141,8 @@ impl Objects {
             source.check_source(&body.etag, version.modified_ms())?;
             let attributes = body.attributes_now();
             let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= inner.now_unix_ms());
-            // Check this before lending the chunks. An SSE-C object's data key can't be resealed for the new name
-            // without the customer's key.
+            // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new
+            // name without the customer's key.
             if is_expired || inner.sealed_for(&bucket, (&from, &to), &attributes)?.is_none() {
                 return Ok(None);
             }
@@ -201,8 +203,8 @@ impl Loan {
 }
 
 impl Inner {
-    /// Returns the object under `key`, and the list of old names that the object would have after a rename. The list is
-    /// `None` if the object can't be renamed in place.
+    /// Returns the object under `key`, and the list of old names that the object would have after a rename. Other
+    /// datacenters use this list to remove the old names. The list is `None` if the object can't be renamed in place.
     async fn stored_version(
         &self,
         bucket: &BucketRow,
@@ -266,7 +268,8 @@ impl Inner {
         let attributes = self.sealed_for(bucket, (&loan.key, &to), &body.attributes_now())?;
         let attributes = attributes.ok_or(ObjectError::Busy("the object was changed while it was renamed"))?;
         let body = Box::new(ObjectBody { attributes, annotations: None, ..body });
-        // This step must get a greater stamp than the loan, because the search for unused needles relies on that order.
+        // This step must get a greater stamp than the loan, because the background search for unreferenced chunks
+        // relies on that order.
         let seen = greatest_stamp(&body.chunks).max(loan.lent.timestamp);
         let (bucket_id, name) = (bucket.id, loan.name());
         let operation = Operation::TakeChunks { bucket: bucket_id, key: to, body, condition, name, old_names };
@@ -339,8 +342,8 @@ impl Inner {
         }
     }
 
-    /// The object's attributes under the new key. The data key is bound to the object's name, so it is sealed again.
-    /// Returns `None` for SSE-C, where only the customer has the sealing key.
+    /// The object's attributes under the new key. The data key is bound to the object's name, so it is sealed
+    /// (encrypted) again. Returns `None` for SSE-C, where only the customer has the key that seals the data key.
     fn sealed_for(
         &self,
         bucket: &BucketRow,

@@ -1,13 +1,13 @@
 //! Builds the causal token of a response. The token identifies the writes that the response reveals to the client: for
-//! each datacenter, it contains the greatest stamp of these writes. If a request carries a token, this module delays
-//! the request until this datacenter has the writes that the token identifies (session-waits-for-token).
+//! each datacenter, it contains the greatest stamp (timestamp) of these writes. If a request carries a token, this
+//! module delays the request until this datacenter has the writes that the token identifies (session-waits-for-token).
 //!
 //! A gateway creates a `RequestTrace` for each request and carries out its operations with `Objects::traced`. When a
 //! read or a raft proposal encounters a stamp, it records the stamp in the trace. A listing also reveals which keys do
 //! not exist, so it records everything that the listed partitions have applied.
 //!
-//! Invariants: the token covers everything that a response reveals, including tombstones and catalog rows. Recording a
-//! stamp never fails a request.
+//! Invariants: the token covers everything that a response reveals, including tombstones and the rows of buckets and
+//! users. Recording a stamp never fails a request.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl RequestTrace {
         Self::below(ack, Parent::default())
     }
 
-    /// Like `new`, for a sampled request, whose spans are children of `parent`.
+    /// Like `new`, for a request that was sampled for distributed tracing. Its spans are children of `parent`.
     pub fn below(ack: Ack, parent: Parent) -> Self {
         Self(Some(Arc::new(Trace { ack, parent, record: Mutex::default() })))
     }
@@ -103,8 +103,8 @@ impl RequestTrace {
         }
     }
 
-    /// Adds the stamp of a log entry to the token. If the stamp belongs to datacenter `own`, the entry is also added to
-    /// `places`.
+    /// Adds the stamp of a log entry to the token. If the stamp belongs to datacenter `own`, the entry's partition and
+    /// timestamp are also recorded in `places`.
     pub(crate) fn note_entry(&self, partition: PartitionId, stamp: Stamp, own: DatacenterId) {
         self.record(|record| {
             record.seen.note(stamp);
@@ -119,7 +119,8 @@ impl RequestTrace {
         self.record(|record| record.written.copies = record.written.copies.max(copies));
     }
 
-    /// Notes the loss budget of the bucket that the request writes to.
+    /// Notes the loss budget of the bucket that the request writes to: the time span of writes that may be lost with a
+    /// datacenter.
     pub(crate) fn note_budget(&self, budget: BudgetOf) {
         self.record(|record| record.written.budget = Some(budget));
     }
@@ -156,9 +157,10 @@ impl RequestTrace {
     /// a key has no stamp that could be noted.
     pub(crate) fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
         self.record(|record| {
-            // Note the stamp of the last entry of each log, not the log's closed timestamp. A closed timestamp is not a
-            // write, so the client can't have seen it. Also, a closed timestamp may have reached only this datacenter.
-            // If its origin datacenter then went down, requests with this token would block in all other datacenters.
+            // Note the stamp of the last entry of each log, not the log's closed timestamp (the time up to which the
+            // log is known to be complete). A closed timestamp is not a write, so the client can't have seen it. Also,
+            // a closed timestamp may have reached only this datacenter. If its origin datacenter then went down,
+            // requests with this token would block in all other datacenters.
             let Ok(state) = queries::state(view) else { return };
             let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
             for (origin, last) in state.cursors.iter().chain([(own, head)]) {

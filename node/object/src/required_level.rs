@@ -1,5 +1,5 @@
 //! Some requests need a feature that older releases do not have. This module checks that every datacenter supports that
-//! feature.
+//! feature. Each release has a feature level, a number that says which features it supports.
 
 use std::time::Duration;
 

@@ -11,8 +11,8 @@ use crate::read_row::{index_error, read_row};
 use crate::{ObjectError, Objects, PutOutcome, PutRequest, RequestedEncryption};
 
 impl Objects {
-    /// Restores the write that has the stamp `loser`. The content and the attributes of that write are stored again as
-    /// the current object of `key`.
+    /// Restores the write that `loser` identifies by its timestamp and datacenter. The content and the attributes of
+    /// that write are stored again as the current object of `key`.
     ///
     /// # Errors
     /// `InvalidArgument` if that write is no longer stored; `Refused` if it is encrypted with a customer's key (SSE-C);

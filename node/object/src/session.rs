@@ -34,9 +34,9 @@ const VERSION: u8 = 1;
 /// The prefix of the access keys of sessions. Callers can't create a long-lived access key in this format.
 const ACCESS_KEY_PREFIX: &str = "ASIA";
 const ACCESS_KEY_LENGTH: usize = 20;
-/// The number of hex digits for the version of the cluster key. If that version is above 0, these digits end the access
-/// key of a session. The version is needed to derive the secret key, and the secret key is derived before the token is
-/// read.
+/// The access key of a session ends with the version of the cluster key, in this many hex digits. Version 0 is omitted.
+/// The version must be in the access key because it is needed to derive the secret key, which happens before the token
+/// is read.
 const KEY_VERSION_DIGITS: usize = 8;
 /// The longest duration of a session. When this time has passed since the cluster key was replaced, all tokens under
 /// the old key have expired.
@@ -127,8 +127,8 @@ pub(crate) fn is_session_key(access_key: &str) -> bool {
     key_version(access_key).is_some()
 }
 
-/// A session's access key names a version of the cluster key. This function checks that this node knows that version.
-/// Otherwise the node would refuse a valid access key as invalid.
+/// Checks that this node knows the version of the cluster key that a session's access key names. Without this check, a
+/// node that does not know the version yet would refuse a valid access key as invalid.
 ///
 /// # Errors
 /// `Unavailable`: the version is not known yet. This node gets it within seconds.

@@ -1,5 +1,6 @@
-//! Stores the bytes of slow uploads on disk until a whole chunk has arrived. So an incomplete chunk occupies no memory,
-//! and the objects of a slow client are stored like all other objects.
+//! Stores the bytes of slow uploads on disk until a whole chunk has arrived. A chunk is the unit in which objects are
+//! stored, at most 4 MiB. With the spool, an incomplete chunk occupies no memory, and the objects of a slow client are
+//! stored like all other objects.
 //!
 //! Each chunk has its own file, which is unlinked once it is open, so a crash leaves nothing behind. The file is
 //! encrypted under keys that exist only in memory. So the plaintext of an encrypted object never reaches the disk, and
@@ -24,7 +25,7 @@ use crate::ObjectError;
 /// The maximum number of chunks on disk at the same time. It equals the maximum number of connections to one port.
 const SPOOLED_CHUNKS_MAX: usize = 4096;
 /// The spool accepts no more bytes when the disk has less free space than this. Appends to volumes have a lower
-/// threshold, so the disk still accepts needles after the spool has stopped.
+/// threshold, so volumes still accept appends after the spool has stopped.
 const FREE_BYTES_MIN: u64 = PLACEMENT_FREE_BYTES_MIN;
 
 /// The directory in which chunks of slow uploads are gathered.

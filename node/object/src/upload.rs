@@ -30,7 +30,7 @@ use crate::{
 };
 use meridian_meta::ReadView;
 
-/// The number of bytes in an upload's id that contain its start time, in ms since 1970.
+/// An upload's id contains the upload's start time, in ms since 1970. This is the length of that field in bytes.
 const UPLOAD_TIME_LENGTH: usize = 6;
 
 #[derive(Debug, Clone)]
@@ -183,8 +183,8 @@ impl Objects {
         self.store_part(request, customer, true).await
     }
 
-    /// `is_sent` is true if the client sends the bytes, and false for a copy. A client has to send the checksum that
-    /// the upload requires.
+    /// `is_sent` is true if the client sends the bytes, and false for a copy. If the upload requires a composite
+    /// checksum, a client that sends the bytes must also send their checksum.
     async fn store_part(
         &self,
         request: PutPartRequest,
@@ -219,7 +219,8 @@ impl Objects {
         let claimed = finish.map_or(Ok(Vec::new()), |finish| finish())?;
         check_algorithm(row.checksum, &claimed)?;
         let mut checksums = computed.map_or(Ok(Vec::new()), |computed| computed())?;
-        // Do not return the default checksum to the client. It is kept only to compute the whole object's checksum.
+        // If the upload requires no checksum, the one computed with `ALGORITHM_DEFAULT` is not returned to the client.
+        // It is kept only to compute the whole object's checksum.
         let returned = if row.checksum.is_none() || checksums.is_empty() { claimed.clone() } else { checksums.clone() };
         checksums.extend(claimed);
         checksums.dedup();
@@ -296,8 +297,9 @@ impl Objects {
             condition: condition.clone(),
             checksums,
         };
-        // No chunk stamp is passed, because this partition observed those stamps when the parts were stored
-        // (closed-before-watermark).
+        // A mutation must get a later timestamp than the chunks of data that it refers to (closed-before-watermark).
+        // This partition's clock already advanced past those chunks when the parts were stored, so `Timestamp::ZERO` is
+        // enough as the lower bound.
         match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Completed { stamp, etag, size, version, checksums } => {
                 let version = shown_version(&bucket, version);
@@ -447,7 +449,8 @@ impl Inner {
         let row = queries::upload(&view, bucket.id, &request.key, request.upload).map_err(index_error)?;
         let Some(row) = row else {
             // This may be a repeated Complete. The first Complete has removed the rows of the parts, so it is unknown
-            // which volumes hold the object's bytes. A remote acknowledgement must then wait for all datacenters.
+            // which volumes hold the object's bytes. A request with `x-meridian-ack: remote` must then wait for all
+            // datacenters.
             self.trace.note_bytes_anywhere();
             return Ok((Vec::new(), None));
         };

@@ -50,8 +50,8 @@ pub struct ListUploadsRequest {
     pub bucket: BucketName,
     pub prefix: String,
     pub delimiter: Option<String>,
-    /// The listing begins after this key or common prefix. If `after_upload` is given, it also includes the uploads of
-    /// this key that follow `after_upload`.
+    /// The listing begins after this key or common prefix. If `after_upload` is given, the listing also includes the
+    /// uploads of this key that follow `after_upload`.
     pub after_key: Option<String>,
     pub after_upload: Option<UploadId>,
     pub limit: usize,

@@ -4,7 +4,7 @@
 //! A secret key is returned in plain text only once, to the caller that creates it. The module `identity` looks up
 //! access keys for requests.
 //!
-//! Invariants: no secret key reaches the catalog unsealed.
+//! Invariants: a secret key is always sealed before it is written to the catalog, the partition that stores users.
 
 use std::fmt;
 

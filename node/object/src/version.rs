@@ -45,7 +45,7 @@ pub struct VersionInfo {
     pub version: VersionId,
     /// The position among the versions of its key. The newest version has the greatest position.
     pub place: Stamp,
-    /// The version came from another store, and no client has written or deleted it here.
+    /// The version was imported from another S3 store, and no client has written or deleted it here.
     pub is_imported: bool,
     /// The id that clients see.
     pub shown_version: VersionName,

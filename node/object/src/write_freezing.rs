@@ -1,13 +1,14 @@
-//! Freezes a bucket in all member datacenters, which blocks its writes (freeze-bucket-everywhere). Deleting a bucket
-//! and moving its home (home-takes-all-writes) both build on this.
+//! Freezes a bucket in all datacenters of the cluster (the members). A write freeze blocks all writes to the bucket
+//! (freeze-bucket-everywhere). Deleting a bucket and moving its home (home-takes-all-writes) both build on this.
 //!
 //! Every datacenter commits a write freeze in each of its partitions. The datacenter then reports three things: whether
 //! the bucket is empty there, the positions of its own logs, and how far it has applied the logs of the other
-//! datacenters. The catalog of the coordinating datacenter is frozen first, and decides the outcome. Each run of this
-//! protocol is an attempt, and each freeze belongs to one attempt. The agreed change (the deletion or the move) commits
-//! only while the catalog is still frozen by the same attempt. The log entry that commits the change also lifts that
-//! freeze. If the coordinator fails or does not reach all members, each partition that is still frozen queries the
-//! coordinator's catalog for the outcome, and lifts its freeze itself (`left_write_freezes`).
+//! datacenters. One datacenter coordinates the protocol. Its catalog (the partition that stores buckets and users) is
+//! frozen first, and decides the outcome. Each run of this protocol is an attempt, and each freeze belongs to one
+//! attempt. The agreed change (the deletion or the move) commits only while the catalog is still frozen by the same
+//! attempt. The log entry that commits the change also lifts that freeze. If the coordinator fails or does not reach
+//! all members, each partition that is still frozen queries the coordinator's catalog for the outcome, and lifts its
+//! freeze itself (`left_write_freezes`).
 //!
 //! Invariants: an attempt raises (sets) the catalog's freeze only once. The catalog's freeze is raised before the
 //! freezes of the partitions, and is also lifted before them. A freeze is lifted only when its attempt can no longer
@@ -221,7 +222,8 @@ impl WriteFreezeCoordinator {
         inner.meta.write_freeze(PartitionId::CATALOG, *bucket, *attempt, false).await.map_err(meta_error)?;
         let catalog = inner.read(PartitionId::CATALOG).await?;
         let outcome = queries::write_freeze_outcome(&catalog, *bucket, *attempt).map_err(index_error)?;
-        // The outcome may reveal a commit whose response was lost, so add the catalog's state to the causal token.
+        // The outcome may reveal a commit whose response was lost, so add the catalog's state to the causal token,
+        // which records what the client has seen.
         inner.trace.note_view(PartitionId::CATALOG, &catalog, inner.config.datacenter);
         drop(catalog);
         if let WriteFreezeOutcome::Over { home } = outcome {

@@ -1,10 +1,11 @@
-//! The partitions that a forwarded request has written or read in this datacenter, each with the stamp of a log entry.
-//! The datacenter that forwarded the request applies these entries before it responds, so that the client reads its own
-//! writes there (read-your-write-anywhere).
+//! Lists the log entries that a forwarded request has written or read in this datacenter. Each entry is identified by
+//! its partition and its stamp (timestamp). The datacenter that forwarded the request applies these entries before it
+//! responds to the client, so that the client can read its own writes in that datacenter (read-your-write-anywhere).
 //!
-//! A causal token (session-waits-for-token) is too coarse for this, because it names one stamp for the whole
-//! datacenter. The forwarding datacenter would have to wait until the closed timestamp of every partition has reached
-//! that stamp, which can take seconds. Waiting for one entry of one partition takes only a round trip.
+//! A causal token, which lets a client wait for its earlier writes (session-waits-for-token), is too coarse for this.
+//! It names one stamp for the whole datacenter. The forwarding datacenter would have to wait until every partition has
+//! confirmed that it will write no more entries up to that stamp, which can take seconds. Waiting for one entry of one
+//! partition takes only a round trip.
 //!
 //! Invariants: each stamp belongs to an entry of this datacenter's own log in that partition. The text form has at most
 //! `TEXT_LENGTH_MAX` bytes, because a list of more than `PLACES_MAX` partitions is replaced by the word `many`.
@@ -26,7 +27,7 @@ const TEXT_LENGTH_MAX: usize = PLACES_MAX * (5 + 16 + 2);
 /// The text that replaces the list if there are more than `PLACES_MAX` partitions.
 const MANY: &str = "many";
 
-/// Entries of one datacenter's logs.
+/// The partitions and stamps that identify entries in one datacenter's logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WrittenPlaces {
     /// The greatest stamp in each partition.

@@ -219,7 +219,7 @@ impl Acl {
         })
     }
 
-    /// Whether it grants anything to everyone, or to everyone with an account.
+    /// Whether the ACL grants anything to everyone, or to everyone with an account.
     pub fn is_public(&self) -> bool {
         self.grants.iter().any(|grant| grant.grantee.is_public())
     }

@@ -3,12 +3,12 @@
 //! - A caller in the account of the bucket's owner needs one allow. It can come from the caller's own policies, or from
 //!   a bucket policy that names the caller itself. If the bucket policy names only the caller's account and not the
 //!   caller, the caller's own policies decide. A caller that is the account itself (its root user) needs no policy.
-//! - A session is also limited by its session policy, unless the bucket policy grants the action to the session itself
-//!   and not only to its role.
+//! - An STS session is also limited by its session policy, unless the bucket policy grants the action to the session
+//!   itself. A grant to the session's role does not lift this limit.
 //! - A caller of another account, or an anonymous one, needs an allow from the bucket: its policy, or an ACL.
-//! - ACLs apply only to the permissions that they can grant: reading and writing. Everything else is reserved for the
-//!   bucket's owner. An ACL can grant rights to others. The owner of a bucket or object keeps its rights, even if the
-//!   ACL does not list the owner.
+//! - An ACL can grant other callers only the rights to read and write. Any other action is reserved for the bucket's
+//!   owner, unless a policy allows that action. The owner of a bucket or object keeps its rights, even if the ACL does
+//!   not list the owner.
 
 use crate::access_block::{Ownership, PublicAccessBlock};
 use crate::acl::{Acl, Permission};
@@ -108,8 +108,8 @@ pub fn decide_assume(caller: &UserCaller, role: &str, account: &str, trust: &Pol
     is_allowed("sts:AssumeRole") && (!has_tags || is_allowed("sts:TagSession"))
 }
 
-/// Whether a caller may use a named encryption (KMS) key for objects of a bucket. Keys have no policies of their own,
-/// so the caller's policies decide. `is_managed` is true for the key that Meridian manages. As in AWS, every caller may
+/// Whether a caller may use a named KMS encryption key for objects of a bucket. Keys have no policies of their own, so
+/// the caller's policies decide. `is_managed` is true for the key that Meridian manages. As in AWS, every caller may
 /// use the managed key unless the caller's policies deny the action.
 ///
 /// Source: <https://docs.aws.amazon.com/kms/latest/developerguide/key-policy-default.html>

@@ -119,8 +119,8 @@ impl Policy {
     }
 
     /// The document's effect on a request: `Deny` if any statement denies it, otherwise `Allow` if any statement allows
-    /// it. `visitor` is `None` for the caller's identity policies and session policy, because these policies name no
-    /// principals.
+    /// it. `visitor` is the caller that is compared with the principals of each statement. It is `None` if the document
+    /// is an identity policy or a session policy, because these policies name no principals.
     pub(crate) fn effect(
         &self,
         visitor: Option<Visitor<'_>>,

@@ -1,13 +1,14 @@
 //! Matches patterns that contain `*`, `?` and policy variables such as `${aws:username}`.
 //!
-//! The pattern's parts before the first `*` and after the last `*` are compared character by character. The rest uses
-//! the shift-and algorithm of Baeza-Yates and Gonnet. Each position in the pattern has one bit. The bit is set if the
-//! text read so far matches the pattern up to that position. Each character of the text advances all bits at once. The
-//! bit at a `*` also stays set, because `*` matches any number of characters. There is no backtracking.
+//! The pattern's parts before the first `*` and after the last `*` are compared character by character. The part
+//! between them is matched with the shift-and algorithm of Baeza-Yates and Gonnet. Each position in the pattern has one
+//! bit. The bit is set if the text read so far matches the pattern up to that position. Each character of the text
+//! advances all bits at once. The bit at a `*` also stays set, because `*` matches any number of characters. There is
+//! no backtracking.
 //!
 //! Invariants: a match reads the text once, and each character costs one step per 64 characters of the pattern. A
-//! pattern that contains a variable without a value matches nothing. A variable's value is taken literally, so that no
-//! caller can inject a wildcard.
+//! pattern that contains a variable without a value matches nothing. A variable's value is taken literally, so that a
+//! client can't inject a wildcard.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -94,9 +94,9 @@ impl Principals {
         }
     }
 
-    /// Whether a `Deny` statement with `NotPrincipal` exempts this caller. Naming an account does not exempt the users
-    /// of that account. The reason is that, to exempt one user, an IAM policy names both the user and the account. The
-    /// other users of the account must still be denied.
+    /// Whether a `Deny` statement with `NotPrincipal` exempts this caller. To exempt one user, an IAM policy names both
+    /// the user and the user's account, and the other users of that account must still be denied. Therefore, naming an
+    /// account does not exempt the users of that account.
     pub fn spare(&self, visitor: Visitor<'_>) -> bool {
         match visitor.caller {
             Caller::User(user) if !user.is_account() => {
@@ -164,8 +164,8 @@ fn of_account(user: &UserCaller) -> Closeness {
     if user.is_account() { Closeness::Session } else { Closeness::Account }
 }
 
-/// Whether a text identifies the account of a user. The account's canonical id always does. If the user is the account
-/// itself, the account's name and tenant do too.
+/// Whether a text identifies the account of a user. The account's canonical id always matches. If the user is the
+/// account itself, the account's name and its `tenant` label match too.
 fn is_account(text: &str, user: &UserCaller) -> bool {
     text == user.account || (user.is_account() && (text == user.name || user.tenant.as_deref() == Some(text)))
 }
@@ -191,7 +191,8 @@ impl KnownPrincipal {
 /// Replaces the names in a document by ids, for storage. `owner` is the account that the document belongs to.
 ///
 /// # Errors
-/// Returns the first principal that is not in `known`. Principals of accounts at AWS are accepted unchanged.
+/// Returns the first principal that is not in `known`. Principals that belong to real AWS accounts are not an error,
+/// and are stored unchanged.
 pub fn with_ids(document: &str, known: &[KnownPrincipal], owner: &str) -> Result<String, String> {
     rewritten(document, |kind, principal| {
         let forms = match kind {
@@ -241,7 +242,8 @@ fn stored_forms(principal: &str, known: &[KnownPrincipal], owner: &str) -> Vec<S
     known.iter().filter(is_named).map(KnownPrincipal::stored).collect()
 }
 
-/// Whether a principal belongs to an account at AWS. Policy templates often name the service accounts of AWS.
+/// Whether a principal belongs to a real AWS account, outside this cluster. Policy templates often name the service
+/// accounts of AWS.
 fn is_elsewhere(principal: &str, known: &[KnownPrincipal]) -> bool {
     let rest = principal.strip_prefix(IAM_ARN).or_else(|| principal.strip_prefix(STS_ARN)).unwrap_or(principal);
     let account = rest.split(':').next().unwrap_or_default();

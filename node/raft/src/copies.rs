@@ -6,9 +6,9 @@
 //! Entries after the checkpoint stay in the log until the receiver has them. The leader also asks the other voters to
 //! keep these entries, because any voter may become the next leader.
 //!
-//! Invariants: a group sends one checkpoint and receives one copy at a time. A copy that is idle for `IDLE_MAX` is
-//! dropped, because overwritten rows of all groups stay on disk as long as a checkpoint exists. A part's rows are used
-//! only after its checksum is verified.
+//! Invariants: a group sends one checkpoint and receives one copy at a time. As long as a checkpoint exists,
+//! overwritten rows of all groups stay on disk, so a copy that is idle for `IDLE_MAX` is dropped. A part's rows are
+//! used only after its checksum is verified.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ use crate::types::SnapshotMeta;
 
 /// How long a copy may make no progress before both sides drop it.
 const IDLE_MAX: Duration = Duration::from_secs(600);
-/// How long a voter keeps its log after the leader's last request.
+/// How long a voter retains its log entries after the leader last asked it to keep them.
 const HOLD_MAX: Duration = Duration::from_secs(60);
 
 /// A group's state at one point in time, with a unique id.
@@ -117,8 +117,8 @@ impl Copies {
             return Err(SnapshotError::Checksum);
         }
         let mut incoming = self.incoming.lock();
-        // If the rows received so far belong to another checkpoint, drop them first. A group can have only one
-        // installation at a time.
+        // The store can install only one snapshot of a group at a time. So if the rows received so far belong to
+        // another checkpoint, drop them first.
         let known = incoming.take().filter(|known| known.checkpoint == part.checkpoint);
         let mut copy = match known {
             Some(known) => known,

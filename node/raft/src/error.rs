@@ -4,7 +4,7 @@ use meridian_store::{GroupId, StoreError};
 use meridian_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Why a host or a group does not start.
+/// Why a raft group, or the host that runs this node's groups, does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftError {
     #[error("this node ({node}) is not a member of group {group}")]
@@ -30,7 +30,8 @@ pub enum ProposeError {
     /// The command was not proposed, because the group's queue of proposals is full.
     #[error("too many proposals are waiting")]
     Busy,
-    /// The entry may be in the log and may still commit: retry only under its request id (retry-under-request-id).
+    /// The command may be in the log and may still commit. Retry it only with the same request id
+    /// (retry-under-request-id).
     #[error("outcome of the proposal is unknown")]
     Unknown,
     /// The command was not proposed, because the group has stopped on this node.

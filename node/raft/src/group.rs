@@ -26,8 +26,8 @@ use crate::member_changes::{self, MemberChange, MemberPlan};
 use crate::members::GroupMembers;
 use crate::types::{Command, Raft, Reply, TypeConfig};
 
-/// One raft group on this node. Cheap to clone. A `Group` keeps the store open, so drop the `Group` when the host shuts
-/// down.
+/// One raft group on this node. Cheap to clone. A `Group` keeps the store open, so drop the `Group` when the host,
+/// which runs all groups of this node, shuts down.
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,

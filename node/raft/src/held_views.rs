@@ -1,5 +1,5 @@
-//! Snapshots ("views") of a raft group's state. This node pins them for readers on other nodes that have no replica of
-//! the group.
+//! Snapshots ("views") of a raft group's state. This node pins them for readers on nodes without a replica of the
+//! group.
 //!
 //! Invariants: at most `VIEWS_HELD_MAX` views are pinned. Whenever a new view is pinned, all views that have been idle
 //! for `VIEW_AGE_MAX` are released. If there is still no room, the least recently used view is released too. So a

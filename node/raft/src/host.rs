@@ -2,7 +2,7 @@
 //!
 //! Invariants: a group runs at most once on a node. A group with a log or a vote is never bootstrapped again. A
 //! replica's rows are deleted only after the group has committed a membership without this node. After `shutdown`, no
-//! task of a group holds the store.
+//! task of a group holds a reference to the store (the node's RocksDB database).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -100,7 +100,8 @@ impl HostConfig {
             heartbeat_interval: self.heartbeat_ms,
             election_timeout_min: self.election_ms_min,
             election_timeout_max: self.election_ms_max,
-            // `trim` takes snapshots and purges the log, and keeps the entries that a member needs.
+            // Automatic snapshots are disabled, because the module `trim` takes the snapshots and purges the log. It
+            // keeps the entries that a member still needs.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: ENTRIES_IN_MESSAGE_MAX,
@@ -129,8 +130,8 @@ pub struct RaftHost {
     /// hold groups of this host.
     handlers: Mutex<BTreeMap<GroupId, Weak<dyn ForwardHandler>>>,
     pub(crate) views: HeldViews,
-    /// Set while this node can't assign timestamps (stamps) to writes. The node then declines when another voter offers
-    /// to transfer the leadership to it.
+    /// Set while this node can't assign timestamps (stamps) to writes. The node then declines leadership transfers from
+    /// other voters.
     declines_leads: AtomicBool,
     /// Set when the node learns that the groups of its datacenter have already been bootstrapped. The node learns this
     /// before it starts any group.
@@ -169,7 +170,7 @@ impl Running {
     }
 }
 
-/// Whether this node founds a group or joins an existing one.
+/// Whether this node founds (bootstraps) a group or joins an existing one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
     /// This node is one of the group's first members.
@@ -177,8 +178,8 @@ enum Origin {
     Joined,
 }
 
-/// A group's entry in the map while the group is being started or deleted. Dropping the reservation removes the entry,
-/// unless the group is running by then.
+/// A group's entry in `Groups::running` while the group is being started or deleted. Dropping the reservation removes
+/// the entry, unless the group is running by then.
 struct Reservation<'h> {
     host: &'h RaftHost,
     group: GroupId,
@@ -225,7 +226,7 @@ impl RaftHost {
         self.is_founded.store(true, Ordering::Relaxed);
     }
 
-    /// Returns a route to the group from this node. `here` is the replica of this node, if it has one.
+    /// Returns a route to the group from this node. `here` is this node's replica of the group, if there is one.
     pub fn route(&self, group: GroupId, members: GroupMembers, here: Option<Group>) -> Route {
         Route::new(self.config.local, group, members, self.channels.clone(), here)
     }
@@ -491,8 +492,9 @@ async fn bootstrap(raft: &Raft, members: &BTreeSet<NodeId>) -> Result<(), String
     }
 }
 
-/// The first of the voters bootstraps at once and is elected at once. The other voters bootstrap only if the first one
-/// stays silent, so that the first election has one candidate.
+/// Bootstraps the group after `wait`. The first of the voters does not call this function: it bootstraps and is elected
+/// at once. The other voters wait so that the first election has only one candidate. Their bootstrap takes effect only
+/// if the first voter has not contacted them by then.
 async fn bootstrap_late(group: GroupId, raft: Raft, members: BTreeSet<NodeId>, wait: Duration) {
     tokio::time::sleep(wait).await;
     if let Err(reason) = bootstrap(&raft, &members).await {

@@ -1,11 +1,12 @@
 //! Runs many raft groups on one store. The crate uses openraft, and implements the log, the state machine and the
 //! network layer that openraft needs.
 //!
-//! A node runs one [`RaftHost`]. Each of its groups (control, the catalog, the partitions) is a [`Group`] that accepts
-//! opaque commands and applies them through a `Machine`. A [`Route`] reaches a group from any node of the datacenter,
-//! whether that node is the leader, another replica, or has no replica. openraft stays inside this crate: none of its
-//! types is public, so that upgrading or replacing openraft changes only this crate. Timestamping, batching and
-//! retrying proposals is left to the callers. The on-disk format is in docs/formats/raft-log.md.
+//! A node runs one [`RaftHost`]. Its groups are the control group (which manages the datacenter), the catalog (buckets
+//! and users), and the partitions. Each is a [`Group`] that accepts opaque commands and applies them through a
+//! `Machine`. A [`Route`] reaches a group from any node of the datacenter, whether that node is the leader, another
+//! replica, or has no replica. openraft stays inside this crate: none of its types is public, so that upgrading or
+//! replacing openraft changes only this crate. Timestamping, batching and retrying proposals is left to the callers.
+//! The on-disk format is in docs/formats/raft-log.md.
 //!
 //! Invariants: a proposal gets a reply only after its entry is durable on a quorum and applied on this node. If a
 //! group's store or state machine fails, the group stops on this node and acknowledges nothing more. openraft's

@@ -40,7 +40,7 @@ const SINGLE_DELETES_MAX: u64 = 8192;
 /// message has at least one entry. The limit is small, because on a slow link heartbeats queue behind the entries.
 const REPLICATION_BYTES_MAX: usize = 512 << 10;
 
-/// The log of one group. Cheap to clone: readers are clones.
+/// The log of one group. Cheap to clone. Each reader of the log is a clone of this value.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     store: Store,

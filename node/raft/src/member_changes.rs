@@ -1,10 +1,11 @@
-//! Changes the members of a group while it runs.
+//! Changes the members of a raft group while the group runs.
 //!
-//! Each replica knows the target members, and the leader changes the group to match. The leader adds new nodes as
-//! learners, and waits until the future voters among them have caught up. It then changes the voters by joint
-//! consensus. If the leader itself is no longer a voter, it transfers leadership. Finally, the leader removes the nodes
-//! that are not target members. Each step is derived from the group's current members, so the next leader can continue
-//! after a crash, even during a joint change. Proposals continue meanwhile.
+//! Each replica knows the target members, which are the members that the group should have. The leader changes the
+//! group to match them. The leader adds new nodes as learners, and waits until the future voters among them have caught
+//! up. It then changes the voters by joint consensus. If the leader itself is no longer a voter, it transfers
+//! leadership. Finally, the leader removes the nodes that are not target members. Each step is derived from the group's
+//! current members, so the next leader can continue after a crash, even during a joint change. Proposals continue
+//! meanwhile.
 //!
 //! Invariants: a node becomes a voter only when it has all but the last few entries. After a restart, a replica's
 //! initial list of target members may be outdated. The replica therefore begins no change until it is given the target
@@ -51,7 +52,7 @@ pub struct JoiningReplica {
     pub entries_behind: Option<u64>,
 }
 
-/// The target members of a group. The plan is shared between the replica's background tasks and the code that uses the
+/// The target members of a group. They are shared between the replica's background tasks and the code that uses the
 /// replica.
 pub(crate) struct MemberPlan {
     wanted: watch::Sender<Wanted>,
@@ -78,7 +79,7 @@ impl MemberPlan {
         self.wanted.send_if_modified(|known| std::mem::replace(known, wanted.clone()) != wanted);
     }
 
-    /// Marks the members that the replica was started with as current.
+    /// Marks the target members that the replica was started with as up to date.
     pub(crate) fn confirm(&self) {
         self.wanted.send_modify(|known| known.is_current = true);
     }
@@ -97,7 +98,7 @@ impl MemberPlan {
     }
 }
 
-/// The members that a group has.
+/// The members that a group has now, as opposed to its target members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
     /// One set of voters, or two sets during a joint change.
@@ -137,7 +138,7 @@ enum Step {
     /// Ends a joint change that an earlier leader began.
     EndJointChange,
     AddLearners(BTreeSet<u64>),
-    /// First waits until the new voters have caught up.
+    /// Replaces the voters. Before this step, the leader waits until the new voters have caught up.
     ChangeVoters(BTreeSet<u64>),
     GiveLeadAway,
     Remove(BTreeSet<u64>),

@@ -61,7 +61,8 @@ impl From<&Group> for GroupMembers {
 }
 
 impl From<&GroupPlan> for GroupMembers {
-    /// The members of the control group and of the catalog.
+    /// The members of two raft groups: the control group, which stores the datacenter's topology, and the catalog,
+    /// which stores buckets and users.
     fn from(plan: &GroupPlan) -> Self {
         let first = *plan.control.first().expect("the control group has a voter");
         Self::new(plan.control.iter().copied().collect(), first).with_learners(plan.learners.iter().copied())

@@ -1,7 +1,7 @@
-//! Sends raft messages to the other members, over the wire crate's `Raft` service.
+//! Sends raft messages to the other members of a group, over the `Raft` service of `meridian_wire`.
 //!
 //! A message is a version byte followed by openraft's own type, encoded with postcard. Messages are never stored. All
-//! members of a group run the same protocol version, which the wire crate checks first.
+//! members of a group run the same protocol version, which `meridian_wire` checks first.
 //!
 //! Invariants: every call has a deadline. A failed call is reported as an error, never as a granted vote or an
 //! acknowledgement.
@@ -43,9 +43,9 @@ const BODY_VERSION: u8 = 1;
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 /// The slowest link over which a message with entries still arrives in time: 50 KB/s.
 const LINK_BYTES_PER_MS_MIN: u64 = 50;
-/// The target size of the first part of a snapshot transfer, in bytes. The row that crosses the limit is sent whole.
-/// If a part is sent in less than `PART_TIME_MIN`, the next part is larger. If it takes more than `PART_TIME_MAX`, the
-/// next part is smaller, because large parts delay heartbeats on a slow link.
+/// A snapshot is transferred in parts that consist of whole rows, so a part can exceed its target size. This is the
+/// target size of the first part, in bytes. If a part is sent in less than `PART_TIME_MIN`, the next part is larger. If
+/// it takes more than `PART_TIME_MAX`, the next part is smaller, because large parts delay heartbeats on a slow link.
 const PART_SIZE_FIRST: usize = 256 << 10;
 const PART_SIZES: RangeInclusive<usize> = 64 << 10..=4 << 20;
 const PART_TIME_MIN: Duration = Duration::from_millis(200);
@@ -95,8 +95,9 @@ impl Network {
         self.to(node).takes_lead(deadline).await
     }
 
-    /// Requests that `node` keep the log entries after `index`. A lagging member still needs these entries. If `node`
-    /// becomes the next leader, it must be able to send them. A failure is only logged; the caller repeats the request.
+    /// Asks `node` to keep the log entries after `index`, which a lagging member still needs. If `node` becomes the
+    /// next leader, it must be able to send them to that member. A failure is only logged; the caller repeats the
+    /// request.
     pub async fn hold_log(&self, node: NodeId, index: u64, deadline: Duration) {
         let sent = self.to(node).exchange::<u64, ()>(MessageKind::HoldLog, &index, deadline).await;
         if sent.is_err() {
@@ -187,7 +188,7 @@ impl Connection {
         }
     }
 
-    /// Sends a checkpoint in parts. Resumes where an earlier attempt ended.
+    /// Sends a snapshot in parts. Resumes where an earlier attempt ended.
     async fn send_snapshot(
         &self,
         vote: &Vote,
@@ -229,7 +230,7 @@ impl Connection {
             after = reply.after;
             let (view, behind) = (checkpoint.view.clone(), after.clone());
             let read = tokio::task::spawn_blocking(move || read_rows(&view, &behind, size_target)).await;
-            // A view that can't be read indicates corruption on this node.
+            // A snapshot that can't be read indicates corruption on this node.
             rows = read.map_err(|error| read_error(io_error(error)))?.map_err(|error| read_error(io_error(error)))?;
         }
     }

@@ -1,7 +1,7 @@
-//! Chooses the leader of a group. The first voter of the group, called `home` here, is the preferred leader. Leadership
-//! returns to the home, so that leaders are spread over the nodes again after a restart. When the current leader stops
-//! or is no longer a voter, it transfers leadership to another voter, so that writes need not wait for an election
-//! timeout.
+//! Chooses the leader of a group. The first voter of the group is the preferred leader. The code calls it `home`; this
+//! is unrelated to the home of a bucket. Leadership returns to the preferred leader, so that leaders are spread over
+//! the nodes again after a restart. When the current leader stops or is no longer a voter, it transfers leadership to
+//! another voter, so that writes need not wait for an election timeout.
 //!
 //! openraft performs the transfer: the leader stops accepting proposals and informs the voters, and the chosen voter
 //! starts an election at once. If that voter fails during the transfer, an ordinary election follows. Membership
@@ -27,7 +27,7 @@ use crate::types::{Raft, TypeConfig};
 /// The preferred leader must keep up for this many consecutive checks, one per heartbeat, before it gets the
 /// leadership. The delay is needed because a node that has just restarted is still busy.
 const LOOKS: u32 = 20;
-/// The maximum number of checks before a transfer. A transfer fails if the home does not become the leader, or soon
+/// The maximum number of checks before a transfer. A transfer fails if the preferred leader does not take over, or soon
 /// loses leadership again. Each failure costs the group an election. So after a failure, the number of checks doubles,
 /// up to this limit. The number is reset to `LOOKS` once `LOOKS_MAX` heartbeats have passed since the last attempt.
 const LOOKS_MAX: u32 = 1000;
@@ -184,8 +184,9 @@ impl Heirs {
         heirs
     }
 
-    /// Chooses the home if it is ready, because leadership would return to the home later anyway. Otherwise chooses the
-    /// voter with the longest log, and the smaller id on a tie. Nodes that were tried already are skipped.
+    /// Chooses the preferred leader `home` if it is in `ready`, because leadership would return to it later anyway.
+    /// Otherwise chooses the voter with the longest log, and the smaller id on a tie. Nodes that were tried already are
+    /// skipped.
     fn choose(&self, home: NodeId, requested: &[NodeId]) -> Option<NodeId> {
         let left = self.ready.iter().filter(|(_, node)| !requested.contains(node));
         left.max_by_key(|(index, node)| (*node == home, *index, std::cmp::Reverse(*node))).map(|(_, node)| *node)

@@ -1,7 +1,7 @@
 //! Caches the last entries of a group's log, so that newly appended entries are applied without reading them from the
 //! store.
 //!
-//! It does not cache the whole log: a replica that is far behind is served from the store.
+//! It does not cache the whole log: the entries for a replica that is far behind are read from the store.
 //!
 //! Invariants: the cache holds the end of the log without a hole, and each entry equals the one in the store. It holds
 //! at most `ENTRIES_MAX` entries and `BYTES_MAX` bytes of commands. An entry that is larger than `BYTES_MAX` is cached

@@ -1,7 +1,7 @@
-//! The rows that raft keeps in the log column, and their codec: docs/formats/raft-log.md.
+//! Encodes and decodes the rows that raft keeps in the store's log column. See docs/formats/raft-log.md.
 //!
 //! ```text
-//! a                 applied: last log id and membership, written with the machine's rows
+//! a                 applied: last log id and membership, written with the state machine's rows
 //! c                 committed: how far the log was known to be committed
 //! e index u64 BE    a log entry
 //! l                 left: the group's commit index when this node left the group

@@ -1,4 +1,4 @@
-//! A linearizable view of a group's state. The view reads the local replica. If this node has no replica, the view
+//! A linearizable view of a raft group's state. The view reads the local replica. If this node has no replica, the view
 //! reads a snapshot that is pinned at the leader.
 //!
 //! Reads are synchronous, because the queries that use a view are synchronous. A remote read blocks the calling thread
@@ -81,7 +81,7 @@ impl RemoteView {
                     .as_ref()
                     .is_some_and(|target| if reverse { row.key[..] > target[..] } else { row.key[..] < target[..] });
                 if ahead {
-                    // The visitor has requested a seek beyond this row.
+                    // The callback `visit` has requested a seek beyond this row.
                     continue;
                 }
                 target = None;

@@ -1,4 +1,5 @@
-//! Access to a group from any node of its datacenter: the leader, another replica, or a node without a replica.
+//! Access to a raft group from any node of its datacenter. That node may be the leader, another replica, or a node
+//! without a replica.
 //!
 //! This module finds the leader, forwards requests to it, and provides linearizable reads: a read sees everything that
 //! was acknowledged before the read began. The module does not retry a request whose outcome is unknown. The caller
@@ -55,8 +56,8 @@ struct Inner {
     here: Option<Group>,
     /// Used to find the leader when this node has no replica, or its replica can't serve a read.
     search: Mutex<Search>,
-    /// The number of reads that have arrived. Each read takes the next number, and `confirmed` records the highest
-    /// number that has a read index.
+    /// The number of reads that have arrived. Each read takes the next number. `confirmed` records up to which number
+    /// the reads have obtained a read index.
     arrived: AtomicU64,
     confirmed: tokio::sync::Mutex<Confirmed>,
 }

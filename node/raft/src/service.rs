@@ -1,9 +1,9 @@
 //! Receives raft messages from the other members.
 //!
-//! Invariants: A message for another cluster, datacenter or node id is refused before it is decoded. This matters
-//! because a wiped node comes back under a new id. A message for a group that does not run here gets the reply
-//! NOT_FOUND, so that the sender backs off before it retries. Only the leader executes reads and proposals from other
-//! nodes; a follower refuses them and names the leader.
+//! Invariants: A message for another cluster, datacenter or node id is refused before it is decoded. So a node whose
+//! disk was wiped, and which comes back under a new id, does not accept messages for its old id. A message for a group
+//! that does not run here gets the reply NOT_FOUND, so that the sender backs off before it retries. Only the leader
+//! executes reads and proposals from other nodes; a follower refuses them and names the leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Sends a group's state to a member that lags too far behind the log.
+//! Sends a raft group's state to a member that is too far behind to catch up from the log.
 //!
 //! The sender reads from a point-in-time view of the store, so the group keeps running. The state is sent in parts of
 //! up to 4 MiB, each with its own deadline and checksum; each part begins after the last key that the member has
@@ -84,7 +84,7 @@ pub(crate) struct Rows {
 }
 
 /// Reads the rows of a view that follow the key `after`. Stops when their encoded size reaches `size_target` bytes.
-/// Blocks.
+/// Blocks on disk I/O.
 ///
 /// # Errors
 /// When the view can't be read.

@@ -1,12 +1,13 @@
 //! A group's state machine for openraft: applies commands through the `Machine` and makes snapshots.
 //!
 //! Invariants:
-//! - One batch holds the machine's writes and the applied position. The batch is not synced. The log is synced, and
-//!   changes that were lost in a crash are applied again from the log.
+//! - The machine's writes and the applied position are written to the store in the same batch. The batch is not synced.
+//!   The log is synced, and changes that were lost in a crash are applied again from the log.
 //! - A reply is sent after its batch is visible.
 //! - If the machine returns an error, the group stops, and nothing of the current batch is written.
 //! - A snapshot is a view of the store at the time when the snapshot is requested. It is kept only while it is being
-//!   sent to a member (`copies`), because overwritten rows of all groups stay on disk as long as a view is open.
+//!   sent to a member (see the module `copies`), because overwritten rows of all groups stay on disk as long as a view
+//!   is open.
 
 use std::convert::Infallible;
 use std::io;

@@ -5,9 +5,10 @@
 //! entries alone would let the log grow to gigabytes. openraft trims only what a snapshot covers. So each trim first
 //! takes a snapshot, which is cheap because it is only a view of the store.
 //!
-//! Invariants: if a member responds or is being sent a snapshot, the entries that this member needs are kept (held), up
-//! to a total size of `HELD_BYTES_MAX`. The leader requests that the other voters keep these entries too, because any
-//! voter may become the next leader. The trim task does not wake while the group is idle.
+//! Invariants: if a member of the group is responding to heartbeats or is being sent a snapshot, the entries that this
+//! member needs are kept (held), up to a total size of `HELD_BYTES_MAX`. The leader requests that the other voters keep
+//! these entries too, because any voter may become the next leader. The trim task does not wake while the group is
+//! idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -92,6 +92,6 @@ impl<T> Reply<T> {
 
 impl<T: Send + 'static> Responder<TypeConfig, T> for Reply<T> {
     fn on_complete(self, result: T) {
-        let _ = self.0.send(result); // the proposer may have given up
+        let _ = self.0.send(result); // the caller may have stopped waiting
     }
 }

@@ -1,11 +1,13 @@
 //! Delays the response to a write until other datacenters have confirmed the write (remote-ack-needs-bytes).
 //!
-//! Another datacenter can confirm a write only after this datacenter has advanced its closed timestamp to the write's
-//! stamp. The closed timestamp is a promise that no later mutation gets a stamp at or below it.
+//! Every write has a stamp (a timestamp). A datacenter's closed timestamp is its promise that no later write gets a
+//! stamp at or below that time. Another datacenter can confirm a write only after this datacenter has advanced its
+//! closed timestamp to the write's stamp.
 //!
-//! Invariants: A datacenter confirms a write only by reporting its own watermarks. Writes may arrive while the closed
-//! timestamp is being advanced. A single further advance then covers all of these writes. No write waits longer than
-//! `remote_ack_wait`, plus a grace period (`RESPONSE_GRACE`) for the last response of another datacenter.
+//! Invariants: A datacenter confirms a write only by reporting its own watermarks, the times up to which it has
+//! received all writes. If several writes arrive while the closed timestamp is being advanced, a single further advance
+//! covers all of them. No write waits longer than `remote_ack_wait`, plus a grace period (`RESPONSE_GRACE`) for the
+//! last response of another datacenter.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +46,7 @@ impl Replication {
         let until = Instant::now() + wait;
         let own = (inner.own(), inner.config.datacenter_name.as_str());
         // Advance the closed timestamp now. Otherwise the watermarks of the other datacenters could not pass the write
-        // until the next periodic closing.
+        // until the next periodic advance.
         let closing = async {
             let _ = tokio::time::timeout_at(until, close_through(inner, through)).await;
         };
@@ -93,7 +95,7 @@ async fn close_through(inner: &Inner, through: Timestamp) {
     }
     match inner.close_now().await {
         Ok(now) => *closed = now,
-        // This is not fatal: the periodic closing will advance the timestamp, and the caller has a deadline.
+        // This is not fatal: the timestamp is also advanced periodically, and the caller has a deadline.
         Err(error) => tracing::debug!(%error, "can't advance the closed timestamp for a remote acknowledgement"),
     }
 }

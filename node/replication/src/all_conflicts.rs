@@ -1,12 +1,14 @@
 //! Lists the writes that lost against a concurrent write. The records of all datacenters are merged, so every
 //! datacenter returns the same list.
 //!
-//! The write that lost is called the loser, and the other write is the winner. A datacenter records a loser only when
-//! it compares the two writes. It records nothing if it receives both writes in one batch, or if it receives only the
-//! winner. So every datacenter is queried, and the result names the datacenters that were unreachable.
+//! The write that lost is called the loser, and the other write is the winner. A datacenter records a loser only if it
+//! already has one of the two writes when it applies the other. It records nothing if it receives both writes in one
+//! batch, or if it receives only the winner. So every datacenter is queried, and the result names the datacenters that
+//! were unreachable.
 //!
-//! Invariants: The list is ordered by the loser's stamp, oldest first. If a loser has several records, the record with
-//! the newest winner is shown. The result therefore does not depend on which datacenter the client asks.
+//! Invariants: The list is ordered by the loser's stamp (its timestamp and datacenter), oldest first. If a loser has
+//! several records, the record with the newest winner is shown. The result therefore does not depend on which
+//! datacenter the client asks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +49,8 @@ impl Merged {
             match self.found.get(&place) {
                 Some((known, _)) if *known >= winner => {}
                 known => {
-                    // Only local records have a restore id, so keep the id when a remote record replaces a local
-                    // record.
+                    // The restore id is the argument of `meridian replication restore`. Only local records have one, so
+                    // keep the id when a remote record replaces a local record.
                     let restore_id = conflict.restore_id.clone().or_else(|| known?.1.restore_id.clone());
                     self.found.insert(place, (winner, Conflict { restore_id, ..conflict }));
                 }
@@ -58,7 +60,7 @@ impl Merged {
 
     /// Removes the restore id from losers that can't be restored. `recorded` is the list of losers that `datacenter`
     /// has recorded. If `datacenter` wrote a loser that is missing from this list, it overwrote the loser before it
-    /// knew of the conflict. The datacenter treats that as a normal overwrite, and will delete the loser's bytes.
+    /// knew of the conflict. `datacenter` treats that as a normal overwrite, and will delete the loser's bytes.
     fn check_restore_ids(&mut self, datacenter: DatacenterId, recorded: &[Stamped]) {
         let recorded: BTreeSet<Stamp> = recorded.iter().map(|(loser, ..)| *loser).collect();
         for ((loser, ..), (_, conflict)) in &mut self.found {

@@ -1,6 +1,6 @@
-//! Trace spans for sampled writes that arrive from other datacenters. Each write has two spans. The first lasts until
-//! the log entry is applied. The second lasts until the bytes have arrived too. The log entry carries the trace context
-//! of the original write.
+//! Trace spans for sampled writes that arrive from other datacenters. Each write has two spans. The first, "entry
+//! arrives", lasts until the write's log entry is applied. The second, "bytes arrive", lasts until its bytes have
+//! arrived too. The log entry carries the trace context of the original write.
 //!
 //! Invariants: An entry is decoded and measured only if a tracer is set and the entry has a trace context. The number
 //! of writes that are traced at the same time is limited.

@@ -1,10 +1,11 @@
 //! Implements `replication backlog`, which lists the writes that a datacenter has not received yet, oldest first.
 //!
 //! The destination reports up to which position it has received the writes (status-from-destination). The writes after
-//! that position are read from the local logs. Every datacenter keeps the logs of all origins, so any datacenter can be
-//! queried. Each node lists the writes in the partitions that it leads.
+//! that position are read from the local logs. Every datacenter keeps copies of the logs of all datacenters, so any
+//! datacenter can be queried. Each node lists the writes in the partitions that it leads.
 //!
-//! Invariant: a page is complete up to its last write; writes with the same time are never split between pages.
+//! Invariant: a page omits no write between its first write and its last; writes with the same time are never split
+//! between pages.
 
 use futures::future::join_all;
 use meridian_index::{Unarrived, unarrived};
@@ -51,7 +52,7 @@ pub struct BacklogPage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MissingWrite {
-    /// `None` for a change of the catalog.
+    /// `None` for a change of the catalog, which stores buckets, users, groups and datacenters.
     pub bucket: Option<String>,
     /// The object's key. For a catalog change, this is the name of the bucket, user, group or datacenter.
     pub key: String,

@@ -2,8 +2,9 @@
 //! list of volumes, and starts fetching the volumes that this datacenter mirrors.
 //!
 //! W_data is the time up to which this datacenter has both the metadata and the bytes of the source's writes.
-//! `replicator::DataWatermark` computes it, and `mirror_fetch` fetches the bytes. Chunks are transferred when they are
-//! written, not when their object commits. After a restart a mirror continues at the durable length of its file.
+//! `replicator::DataWatermark` computes it, and `mirror_fetch` fetches the bytes. The bytes of an object are
+//! transferred as soon as they are written, without waiting for the object to be committed. After a restart a mirror
+//! continues at the durable length of its file.
 //!
 //! While the source does not respond, another datacenter acts as a relay: it lists the source's volumes and serves
 //! their bytes from its own mirrors (`relay`).
@@ -47,12 +48,13 @@ pub(crate) struct RemoteVolume {
     pub(crate) sealed: bool,
     mirrored_here: bool,
     primary: NodeId,
-    /// The queried node has no report from the volume's primary, so the committed length is unknown.
+    /// The queried node has no report from the volume's primary replica, so the committed length is unknown.
     unreported: bool,
-    /// The source may have committed more than it reports.
+    /// The primary has restarted and does not know the outcome of its last appends. So the source may have committed
+    /// more than it reports.
     unsettled: bool,
-    /// Another node here had the complete mirror, and this node fetches it again. W_data does not wait for that fetch
-    /// (`old-mirror-counts`).
+    /// Another node of this datacenter had the complete mirror, and this node fetches it again. W_data does not wait
+    /// for that fetch (`old-mirror-counts`).
     fetched_again: bool,
     dropped: bool,
     /// The length of the relay's mirror; `None` if the volume list came directly from the source.
@@ -87,7 +89,8 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         let is_relayed = via.id() != source.id();
         if std::mem::replace(&mut previous_via, via.id()) != via.id() {
             // A different datacenter is queried now. Discard the version number of the volume list, and the token (a
-            // hash) that identifies the sealed volumes. Both are valid only in the datacenter that sent them.
+            // hash) that identifies the set of sealed volumes, which are closed for appends. Both are valid only in the
+            // datacenter that sent them.
             (known_version, sealed) = (0, SealedVolumes::default());
             if !is_relayed {
                 source.set_mirror_relay(None);
@@ -237,19 +240,18 @@ async fn take_report(
         }
         if facts.watermark.begins_mirrors(&report) {
             // This node's W_data did not cover the new mirror, so W_data must be lowered and then advance again
-            // (closed-before-watermark). In a datacenter of several nodes, W_data restarts from zero, because the
-            // mirror may have been moved from another node. That node deletes the old mirror as soon as this node's
-            // W_data reaches the datacenter's committed watermark (`old-mirror-counts`). If W_data restarted from that
-            // watermark, the old mirror would be deleted before this node had fetched the bytes. In a datacenter of one
-            // node, W_data restarts from the committed watermark, because the single node still has all data up to the
-            // watermark.
+            // (closed-before-watermark). In a datacenter of several nodes, the mirror may have been moved from another
+            // node. That node deletes the old mirror as soon as this node's W_data reaches the datacenter's committed
+            // watermark (`old-mirror-counts`). If W_data restarted from that watermark, the old mirror would be deleted
+            // before this node had fetched the bytes. So W_data restarts from zero. In a datacenter of one node, W_data
+            // restarts from the committed watermark, because the single node still has all data up to the watermark.
             let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
         }
         if sealed_known != reply.sealed_token {
-            // Record the count of mirror moves only if the list includes the sealed volumes. A list without the sealed
-            // volumes may omit a mirror that was moved here.
+            // The tokens differ, so the list includes the sealed volumes. Record the count of mirror moves only in this
+            // case, because a list without the sealed volumes may omit a mirror that was moved here.
             facts.mirror_moves = mirror_moves;
         }
         facts.watermark.report(&report);

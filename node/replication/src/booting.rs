@@ -8,7 +8,7 @@
 //! time would wait for each other.
 //!
 //! Invariants: the wait is limited, and a datacenter serves clients even if all its peers are unreachable;
-//! `ClockGuard::check_peers` decides which clocks count, both at boot and while the node runs.
+//! `ClockGuard::check_peers` evaluates the peers' clocks, both at boot and while the node runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,13 +42,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub struct PeerReports {
     /// The number of nodes and datacenters whose clocks are known.
     pub clocks: usize,
-    /// The number of other datacenters that have responded. `remembering_datacenters` counts only those in which a
-    /// responding node has a used disk. A node with an unused (new or replaced) disk remembers nothing about this
-    /// datacenter.
+    /// The number of other datacenters that have responded. A node with an unused (new or replaced) disk remembers
+    /// nothing about this datacenter. So `remembering_datacenters` counts only the datacenters in which a responding
+    /// node has a used disk.
     pub datacenters: usize,
     pub remembering_datacenters: usize,
     /// This node's latest boot, as remembered by the peers. It includes the incarnation of this datacenter's logs at
-    /// that boot.
+    /// that boot. The incarnation is a counter that increases when the datacenter starts new logs.
     pub remembered: Option<RememberedBoot>,
     /// The latest incarnation of this datacenter's logs that any node of this datacenter has reported to a peer.
     pub incarnation: Incarnation,
@@ -56,14 +56,15 @@ pub struct PeerReports {
     pub is_remembered_here: bool,
     /// The disk state of each sibling (another node of this datacenter) that has responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
-    /// After a datacenter has lost all its disks, it is founded again, and its logs get a new incarnation. This map
-    /// holds the new incarnation for each sibling that reports such a founding. `map_versions` holds the version of the
-    /// cluster map that each sibling knows, or 0 for a sibling without a map.
+    /// After a datacenter has lost all its disks, it starts again from an empty state (a founding), and its logs get a
+    /// new incarnation. `foundings` holds the new incarnation for each sibling that reports such a founding.
+    /// `map_versions` holds the version of the cluster map that each sibling knows, or 0 for a sibling without a
+    /// cluster map. The cluster map lists the nodes of a datacenter and the members of its raft groups.
     pub foundings: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
     /// The newest cluster map of this datacenter that any responding node has.
     pub map: Option<DatacenterMap>,
-    /// The control group of this datacenter has committed a cluster map.
+    /// The control group (the raft group that stores the topology) of this datacenter has committed a cluster map.
     pub has_committed_map: bool,
     /// The number of other nodes of this datacenter that refuse this node's certificate.
     pub refusals: usize,
@@ -72,9 +73,9 @@ pub struct PeerReports {
 }
 
 impl PeerReports {
-    /// Returns the remembered boot if that boot shows that this node's disk was restored to an earlier state or
-    /// replaced (rollback-detected). The boot counter is incremented on disk before it is sent to any peer. So a peer
-    /// can remember a counter at or above `boot_counter` only if the disk has lost an increment.
+    /// Returns the boot that the peers remember, if it proves that this node's disk was replaced or was restored to an
+    /// earlier state (rollback-detected). The boot counter is incremented on disk before it is sent to any peer. So a
+    /// peer can remember a counter at or above `boot_counter` only if the disk has lost an increment.
     pub fn went_back(&self, boot_counter: u64, disk: DiskState) -> Option<RememberedBoot> {
         self.remembered.filter(|remembered| disk == DiskState::Unused || remembered.boot_counter >= boot_counter)
     }
@@ -105,7 +106,7 @@ impl PeerReports {
                 }
                 version
             }
-            Ok(_) => 0, // an older release sends its own map
+            Ok(_) => 0, // older releases send their own datacenter's map
             Err(error) => {
                 tracing::error!(%error, "a cluster map can't be read");
                 0

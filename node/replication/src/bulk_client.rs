@@ -1,5 +1,5 @@
-//! Fetches bulk bytes from one peer node over the cluster's mutual TLS. It uses HTTP/1.1 bodies with Content-Length,
-//! because such bodies cost a quarter as much as gRPC streams.
+//! Fetches object data and ranges of volumes from one peer node over the cluster's mutual TLS. It uses HTTP/1.1 bodies
+//! with Content-Length, because such bodies cost a quarter as much as gRPC streams.
 //!
 //! Invariants: at most `BULK_CONNECTIONS_MAX` connections per node; every request has a deadline; if a body is longer
 //! than requested, it is refused and is not buffered.

@@ -1,5 +1,6 @@
-//! The bulk port serves needles for proxied reads, and ranges of volumes for mirrors. Only nodes of the cluster may
-//! connect.
+//! The bulk port transfers object bytes between nodes. It serves single needles (blobs in a volume) to nodes that read
+//! an object whose bytes they do not have (proxied reads). It also serves byte ranges of volumes to mirrors. Only nodes
+//! of the cluster may connect.
 //!
 //! ```text
 //! GET /v1/needle/FID?from=N&to=N             bytes of a needle's data, verified before they are sent
@@ -74,8 +75,9 @@ pub const COMMITTED_HEADER: &str = "meridian-committed";
 /// The largest range of a volume in one response.
 pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
 
-/// Serves the bulk port until `shutdown`, to members only. A new connection uses the certificate that is current in
-/// `identity` at the time of the connection. A node's connections are closed when the node is removed from the cluster.
+/// Serves the bulk port until `shutdown` completes. Only the nodes in `members` are served. A new connection uses the
+/// certificate that is current in `identity` at the time of the connection. A node's connections are closed when the
+/// node is removed from the cluster.
 pub async fn serve_bulk(
     listener: impl Listener,
     (identity, members): (Identity, Members),
@@ -363,7 +365,8 @@ pub fn delete_path(fid: Fid) -> String {
 /// The length of the size field at the start of a response from `/v1/prefix`.
 pub const PREFIX_LENGTH_SIZE: usize = 4;
 
-/// Whether a response has the length that its size field and `size_max` imply.
+/// Whether a response from `/v1/prefix` has the right length. After the size field, it must contain the needle's whole
+/// data or `size_max` bytes, whichever is less.
 pub fn is_prefix(reply: &Bytes, size_max: u32) -> bool {
     let Some((length, data)) = reply.split_first_chunk() else { return false };
     data.len() == u32::from_le_bytes(*length).min(size_max) as usize

@@ -1,5 +1,5 @@
-//! Waits for a request's causal token. The token identifies the writes that a client session has seen in other
-//! datacenters. The request is delayed until this datacenter has those writes (session-waits-for-token).
+//! Waits for the writes in a request's causal token. The token identifies the writes that a client session has seen in
+//! other datacenters. The request is delayed until this datacenter has those writes (session-waits-for-token).
 //!
 //! Invariants: A request waits only for the datacenters that its causal token names. These waits run concurrently and
 //! have the same time limit. No peer is queried, because this datacenter knows what it has received.
@@ -17,7 +17,8 @@ use crate::service::await_watermark;
 /// `NotFound` for a datacenter that is not a member, `Unreachable` for a datacenter whose writes do not arrive in time.
 pub(crate) async fn await_seen(inner: &Inner, wanted: &CausalToken) -> Result<(), RemoteError> {
     let bound = inner.config.limits.session_wait;
-    // Skip this datacenter's own stamp, because every local read already sees all locally acknowledged writes.
+    // Skip the token's entry for this datacenter, because every local read already sees all locally acknowledged
+    // writes.
     let others = wanted.iter().filter(|(origin, _)| *origin != inner.own());
     let waits = others.map(|(origin, through)| async move {
         // Do not wait for a lost datacenter. Its writes are already here if they reached any surviving datacenter. Its

@@ -2,12 +2,13 @@
 //! will be stamped at or below T any more (closed-before-watermark).
 //!
 //! To close a volume or a partition at T means to make this promise for it. Each node closes its own volumes, the
-//! leader of the control group closes the registry of volumes, and `Meta` closes the partitions. `close_now` closes the
-//! volumes, the registry and the partitions at one timestamp, "now", which is above every write that any node has
-//! acknowledged.
+//! leader of the control group (the raft group that manages the datacenter) closes the registry of volumes, and `Meta`
+//! closes the partitions. `close_now` closes the volumes, the registry and the partitions at one timestamp, "now",
+//! which is above every write that any node has acknowledged.
 //!
 //! Invariants: "now" is above the stamp of every write that was acknowledged before the call. The volumes of an
-//! unreachable node are not closed, so that the data watermark (W_data) waits for that node.
+//! unreachable node are not closed, so the data watermark (W_data) waits for that node. W_data is the time up to which
+//! another datacenter has all writes of this one, including their bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,8 +25,8 @@ use crate::error::reason_of;
 
 impl Inner {
     /// Closes the partitions, volumes and registry of this datacenter at "now", and returns that timestamp. From then
-    /// on, every new mutation, needle or volume gets a later stamp. Everything that was acknowledged before the call is
-    /// stamped at or below the timestamp (stamps-only-rise, closed-before-watermark).
+    /// on, every new mutation, needle (blob in a volume) or volume gets a later stamp. Everything that was acknowledged
+    /// before the call is stamped at or below the timestamp (stamps-only-rise, closed-before-watermark).
     pub async fn close_now(&self) -> Result<Timestamp, ReplicationError> {
         let datacenter = self.own();
         let own = self.clock.next_waiting().await?;
@@ -88,9 +89,9 @@ pub(crate) async fn close_periodically(inner: Arc<Inner>) {
         // Also close when only other nodes have written. W_data is the minimum over all nodes, so an idle node would
         // appear as lag, and writers would be slowed.
         let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
-        // Writes are delayed while a destination datacenter lags behind. Keep closing during that time, because the
-        // delay ends only with the destination's next report. The destination reports only after it has received
-        // something new, such as a closed timestamp.
+        // Writes are delayed while a destination datacenter lags behind, and the delay ends only with the destination's
+        // next report. The destination reports only after it has received something new, such as a closed timestamp. So
+        // keep closing while writes are delayed.
         let has_moved = bytes_now != bytes || others_moved || inner.write_delay().is_some();
         if !has_moved && closed_at.elapsed() < limits.close_interval_idle {
             continue;

@@ -1,7 +1,8 @@
-//! Finds the known committed lengths of this datacenter's volumes (seal-keeps-acknowledged). A committed length is
-//! known from the last report of the volume's primary, or from the length of a mirror. A volume is sealed at the length
-//! of one of its replicas. Before the seal, the replica's length is compared with the known committed lengths, so that
-//! no committed bytes are lost.
+//! Finds the known committed lengths of this datacenter's volumes (seal-keeps-acknowledged). A volume's bytes are
+//! committed once they are durable on all of its replicas. A committed length is known from the last report of the
+//! volume's primary replica, or from the length of a mirror. A volume is sealed (closed for appends) at the length of
+//! one of its replicas. Before the seal, the replica's length is compared with the known committed lengths, so that no
+//! committed bytes are lost.
 //!
 //! Invariants: Every returned length was committed at some time, because mirrors accept only committed bytes
 //! (committed-bytes-only). If a datacenter does not respond within `RESPONSE_WAIT`, the method `mirrored` fails. The
@@ -30,7 +31,7 @@ const READ_MAX: Duration = Duration::from_secs(60);
 /// How long a datacenter may take to report the length of its mirror.
 const RESPONSE_WAIT: Duration = Duration::from_secs(1);
 
-/// A weak reference avoids a cycle: the driver owns `Control`, and `Control` owns this value.
+/// A weak reference avoids a cycle: `Inner` owns `Control`, and `Control` owns this value.
 struct Known(Weak<Inner>);
 
 impl Replication {

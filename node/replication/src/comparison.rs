@@ -1,4 +1,4 @@
-//! Lets an operator start a comparison of datacenters and list its results (`comparison_worker`).
+//! Lets an operator start a comparison of datacenters and list its results. The comparison runs in `comparison_worker`.
 //!
 //! Each node compares the partitions and mirrors on its own disks with their copies in another datacenter. So every
 //! replica is checked, and a difference is found even if only one replica in a datacenter is wrong.
@@ -67,7 +67,7 @@ impl NodeComparison {
     }
 }
 
-/// A row or a needle that differed between two datacenters.
+/// A metadata row or a needle (one blob in a volume) that differed between two datacenters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DifferenceListing {
@@ -75,11 +75,11 @@ pub struct DifferenceListing {
     pub found_ms: u64,
     /// The other datacenter.
     pub with: String,
-    /// `None` for rows of the catalog, and for needles whose object was not found.
+    /// `None` for rows of the catalog (buckets, users and groups), and for needles whose object was not found.
     pub bucket: Option<String>,
     /// The key of the object. For a row of the catalog, this is the name of the bucket, user or group.
     pub key: String,
-    /// The beginning of the needle's fid; `None` if the difference is in a row.
+    /// The id of the needle: its volume and its key, such as `769,01a3`. `None` if the difference is in a row.
     pub needle: Option<String>,
     /// The datacenters whose copy was wrong; empty if that is not known.
     pub wrong_in: Vec<String>,

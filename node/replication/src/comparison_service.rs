@@ -1,8 +1,10 @@
 //! The gRPC service `Comparison`: other datacenters call it to compare their data with the data here. Nodes of this
-//! datacenter call it to collect the comparison results or the backlog.
+//! datacenter call it to collect the comparison results, or the list of writes that another datacenter has not received
+//! yet (the backlog).
 //!
 //! Invariants: the caller is checked before anything else; reads of the store run on blocking threads, at most
-//! `READS_MAX` at once; a correction is committed by the leader of its partition, and forwarded at most once.
+//! `READS_MAX` at once; the correction of a wrong row is forwarded at most once, to the leader of the row's partition,
+//! which commits it.
 
 use async_trait::async_trait;
 use meridian_index::{

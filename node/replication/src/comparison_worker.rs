@@ -1,8 +1,8 @@
 //! Compares the partitions and mirrors on this node with other datacenters, repeatedly, and repairs what differs.
 //!
-//! The state machine `meridian_index::Comparison` decides which rows are compared. The live needles of mirrors are
-//! compared in `needle_comparison`. The bytes of volumes are not compared: each node verifies its own bytes in
-//! `verify_worker`.
+//! The state machine `meridian_index::Comparison` decides which rows are compared. For mirrors, `needle_comparison`
+//! compares the sets of needles (records in the volume) that are not deleted. The bytes of volumes are not compared:
+//! each node verifies its own bytes in `verify_worker`.
 //!
 //! Invariants: the worker sleeps for `REST_FACTOR` times as long as its own reads took, so that client requests have
 //! priority; if a datacenter does not respond, the worker compares with another datacenter instead; a row is only
@@ -44,7 +44,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(3);
 const REPEATS_MAX: usize = 3;
 /// Deadline of one request: the other datacenter may have to read many rows.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// The maximum number of failures that a requested comparison lists.
+/// The maximum number of failures that are listed for a comparison that an operator has requested.
 const FAILURES_LISTED_MAX: usize = 20;
 
 const CYCLE_VERSION: u8 = 1;
@@ -52,7 +52,7 @@ const CYCLE_VERSION: u8 = 1;
 /// Settings of the worker.
 #[derive(Debug, Clone)]
 pub struct CompareConfig {
-    /// The file that stores the worker's position.
+    /// The file that stores the worker's progress in the current cycle.
     pub file: PathBuf,
     /// Everything is compared within this time.
     pub period: Duration,
@@ -214,7 +214,7 @@ impl Worker {
         }
     }
 
-    /// Compares everything, if that was requested.
+    /// Compares all partitions and mirrors on this node now, if an operator has requested that.
     async fn run_requested(&mut self) {
         loop {
             let Some((began, with)) = ({
@@ -225,8 +225,8 @@ impl Worker {
                 return;
             };
             let (began_ms, subjects) = (self.now_ms(), self.subjects());
-            // `update` changes the listed run. It does nothing and returns false if a newer request has replaced the
-            // request that is being processed.
+            // `update` changes the progress that is shown for this request. It does nothing and returns false if a
+            // newer request has replaced this one.
             let update = |change: &mut dyn FnMut(&mut crate::comparison::ComparisonRun)| {
                 let mut shared = self.inner().comparison.shared.lock();
                 let is_current = shared.requested.is_some_and(|(at, _)| at == began);

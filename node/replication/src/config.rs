@@ -39,8 +39,8 @@ pub struct ReplicationConfig {
     /// The other nodes of this datacenter.
     pub siblings: Vec<PeerNode>,
     pub timings: LinkTimings,
-    /// Connects to the other datacenters. It is used for both lanes: the metadata lane carries the logs, and the blob
-    /// lane carries the bytes of volumes.
+    /// Connects to the other datacenters. It is used for both replication channels, called lanes: the metadata lane
+    /// carries the logs, and the blob lane carries the bytes of volumes.
     pub dialer: Dialer,
     /// Closes the links to the other datacenters for a drill.
     pub gate: LinkGate,
@@ -69,8 +69,8 @@ pub struct ReplicationLimits {
     /// The initial pause after a failed call, and the maximum to which the pause grows.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    /// The size of one fetched range of a mirror. A range has room for two full chunks with their headers, so that no
-    /// chunk is fetched twice.
+    /// The size of one fetched range of a mirror. A range has room for two full chunks (the pieces in which objects are
+    /// stored) with their headers, so that no chunk is fetched twice.
     pub mirror_range_bytes: usize,
     /// Bytes of ranges in flight on one link.
     pub link_bytes_max: usize,
@@ -98,11 +98,11 @@ pub struct ReplicationLimits {
     pub session_wait: Duration,
     /// How long a response waits for confirmation by other datacenters (remote-ack-needs-bytes).
     pub remote_ack_wait: Duration,
-    /// Watermark reports are committed at most this often.
+    /// Reports of replication progress (watermarks) are committed at most this often.
     pub report_interval: Duration,
-    /// While bytes are being written, a source advances the closed timestamps of its volumes and of its volume registry
-    /// at this interval. A closed timestamp is a promise that nothing will be stamped at or below it any more. While no
-    /// bytes are written, `close_interval_idle` applies instead.
+    /// Each volume and the volume registry have a *closed timestamp*: a promise that nothing will be stamped at or
+    /// below that time any more. While bytes are being written, a source advances these timestamps at this interval.
+    /// While no bytes are written, `close_interval_idle` applies instead.
     pub close_interval: Duration,
     pub close_interval_idle: Duration,
 }

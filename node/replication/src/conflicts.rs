@@ -2,8 +2,8 @@
 //! concurrent writes. The newer write wins, and the older one is called the loser. `all_conflicts` combines the records
 //! of all datacenters.
 //!
-//! Invariants: The conflicts of all partitions are ordered by the loser's stamp, oldest first. A page never has more
-//! conflicts than were requested.
+//! Invariants: The conflicts of all partitions are ordered by the loser's stamp (its timestamp and datacenter), oldest
+//! first. A page never has more conflicts than were requested.
 
 use meridian_index::{ConflictRow, LostWrite, queries};
 use meridian_meta::ReadView;

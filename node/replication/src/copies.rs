@@ -1,9 +1,11 @@
 //! Tracks how far the other datacenters have received this datacenter's writes. Buckets with a loss budget need this
-//! information (`loss-within-budget`).
+//! information (`loss-within-budget`). A loss budget is a time span: if a datacenter is destroyed, at most that span of
+//! its writes may be lost. Each of the other datacenters reports its data watermark (W_data), the time up to which it
+//! has all writes of this datacenter, including their bytes.
 //!
-//! Invariants: A report can be outdated but never wrong, because the data watermark (W_data) only grows. So an old
-//! report may delay writes, but never puts a write at risk. Budget events are counted for at most `BUCKETS_MAX`
-//! buckets.
+//! Invariants: A report can be outdated but never wrong, because W_data only grows. So an old
+//! report may delay writes, but never puts a write at risk. Budget events (writes that were delayed, refused, or
+//! acknowledged beyond the budget) are counted for at most `BUCKETS_MAX` buckets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +38,7 @@ struct Reported {
 }
 
 impl KnownCopies {
-    /// Records up to which time the datacenter `from` has this datacenter's writes (its W_data). A value of zero is
+    /// Records the W_data that the datacenter `from` has reported. A value of zero is
     /// ignored: it means that `from` has no value to report.
     pub fn report(&self, from: DatacenterId, durable_through: Timestamp, now: Timestamp) {
         if durable_through == Timestamp::ZERO {

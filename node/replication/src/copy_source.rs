@@ -1,14 +1,15 @@
-//! The source's side of a full copy. The source takes a view of a partition, which is a snapshot of its state. Another
-//! datacenter then reads that view in parts.
+//! The source's side of a full copy, in which another datacenter reads all rows of a partition. The source takes a
+//! view, which is a snapshot of the partition's state. The other datacenter then reads that view in parts.
 //!
 //! Invariants:
 //! - A view contains every write that was acknowledged here before the view was taken.
-//! - A new or rebuilt datacenter first sends `count_as_empty`, which makes this datacenter assume that the sender has
-//!   no data. Only then does it request a view. So the view is never older than the `count_as_empty` request
-//!   (silent-member-counts-zero).
+//! - A datacenter that is new or has lost its disks first sends `count_as_empty`, which makes this datacenter assume
+//!   that the sender has no data. Only then does it request a view. So the view is never older than the
+//!   `count_as_empty` request (silent-member-counts-zero).
 //! - A partition that is still receiving a full copy is not used as a source.
 //! - At most `VIEWS_MAX` views are kept, and a view is dropped after `VIEW_IDLE_MAX` without a read. These limits are
-//!   needed because an open view prevents the store from removing overwritten rows from disk, in all raft groups.
+//!   needed because an open view keeps the overwritten rows of all raft groups on disk, not only those of its own
+//!   partition.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! Manages the datacenters' rows in the catalog. Adds datacenters, and reports which datacenters have received the last
-//! change of a row.
+//! Manages the datacenters' rows in the catalog, the replicated partition that also stores buckets and users. This
+//! module adds datacenters, and reports which datacenters have received the last change of a row.
 //!
 //! The catalog's rows are authoritative. There are two cases in which a datacenter has no row. A datacenter that was
 //! configured when the cluster was created starts without a row, and counts as a member. A datacenter that was added
 //! later receives its own row only when it copies the catalog. Until then, it treats itself as joining.
 //!
-//! Invariant: an id is issued once (ids-issued-once). A new id is assigned in a row. `meridian dc add` does not use the
-//! id until every datacenter has the same version of that row.
+//! Invariant: an id is issued once (ids-issued-once). A new id is assigned by writing the new datacenter's row.
+//! `meridian dc add` does not use the id until every datacenter has the same version of that row.
 
 use std::time::Duration;
 
@@ -30,13 +30,14 @@ use crate::full_copy::FullCopyProgress;
 use crate::nodes::NodeEntry;
 use crate::sources::Source;
 
-/// The first feature level at which nodes understand datacenter rows.
+/// The first feature level (the version of the formats that a release supports) that includes datacenter rows.
 pub(crate) const DATACENTERS_LEVEL: FeatureLevel = FeatureLevel(2);
-/// How long a change of a datacenter's row may take, including elections, and the pause between two attempts.
+/// How long a change of a datacenter's row may take, including elections. `CHANGE_PAUSE` is the pause between two
+/// attempts.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(10);
 const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 
-/// How long to wait for the cluster maps of other datacenters.
+/// How long to wait for the cluster maps of other datacenters, which list their nodes.
 const NODES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A datacenter, its nodes and their addresses. Field names are part of the API.
@@ -74,7 +75,7 @@ pub struct DatacenterListing {
     pub changed: u64,
     /// The datacenters that have not confirmed the last change yet, each with the reason.
     pub waits_for: Vec<String>,
-    /// The progress of its full copy from the other datacenters.
+    /// The progress of its full copy, in which it copies all metadata from the other datacenters.
     pub copy: Option<FullCopyProgress>,
 }
 
@@ -106,8 +107,8 @@ impl Inner {
     }
 
     /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
-    /// have reported. Datacenters that have not reported are ignored. Otherwise, if two datacenters were lost, each
-    /// would block the change of the other's row.
+    /// have reported. Datacenters that have not reported are ignored. If they counted and two datacenters were lost,
+    /// each of the two would block the change of the other's row.
     fn understands_rows(&self, changed: DatacenterId) -> bool {
         let levels = self.feature_levels.lock();
         let mut others = levels.iter().filter(|(other, _)| **other != changed);
@@ -387,8 +388,8 @@ fn not_agreed(row: &DatacenterRow, known: &[Known]) -> Vec<String> {
     waits.collect()
 }
 
-/// Converts a node to its form in the catalog. The catalog stores the node's outside addresses, because other
-/// datacenters connect to those.
+/// Converts a node to its form in the catalog. The catalog stores the addresses at which other datacenters reach the
+/// node (`grpc_outside`, `bulk_outside`).
 fn row_node(node: &NodeEntry) -> Result<DatacenterNode, String> {
     let name = node.name.parse().map_err(|error| format!("node {:?}: {error}", node.name))?;
     if node.id == 0 {

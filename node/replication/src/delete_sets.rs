@@ -1,10 +1,11 @@
 //! Replicates the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
 //! replicas of the volume's own datacenter.
 //!
-//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node asks all nodes that hold
-//! replicas how many deletes each volume has. It then fetches the deletes that it has not applied yet. After a restart
-//! a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a copy has
-//! every delete soon after a network partition ends, however long the partition lasted.
+//! A delete marks one record (needle) of a volume as deleted. The deletes of a volume are a set that only grows
+//! (`deletes-travel-first`). Each node asks all nodes that hold replicas how many deletes each volume has. It then
+//! fetches the deletes that it has not applied yet. After a restart a node fetches all deletes again, which is
+//! harmless, because applying a delete twice changes nothing. So a copy has every delete soon after a network partition
+//! ends, however long the partition lasted.
 //!
 //! Invariants: the deletes of a volume are requested only from the datacenter that owns the volume; a failed fetch is
 //! retried; nothing is fetched while nothing has changed.
@@ -33,9 +34,9 @@ const COUNTS_SIZE_MAX: usize = 64 << 20;
 const COUNT_SIZE: usize = 16;
 const TOKEN_SIZE: usize = 8;
 
-/// Encodes the number of deletes of each volume on this node, except for mirrors. The list is preceded by a token,
-/// which is a hash of the list. `known` is the token of the list that the requesting node already has. If the two
-/// tokens are equal, the list is unchanged and only the token is encoded.
+/// Encodes a list with the number of deletes of each volume on this node, except for mirrors. The list is preceded by a
+/// token, which is a hash of the list. `known` is the token of the list that the requesting node already has. If the
+/// two tokens are equal, the list is unchanged and only the token is encoded.
 pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
     let own = || counts.iter().filter(|counted| !counted.mirror);
     let token = own().fold(1u64, |token, counted| {
@@ -91,7 +92,8 @@ pub(crate) async fn follow_siblings(inner: Arc<Inner>) {
     follow(&inner, inner.own(), links).await;
 }
 
-/// `links` returns a client for each current node.
+/// Keeps fetching deletes from the nodes of the datacenter `owner`. `links` returns a client for each of the nodes that
+/// are currently to be queried.
 async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<BulkClient>>) {
     let mut holders: Vec<Holder> = Vec::new();
     loop {

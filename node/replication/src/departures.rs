@@ -1,14 +1,15 @@
 //! Each node's view of the datacenters that are leaving the cluster or were lost.
 //!
-//! The catalog lists these datacenters. All other datacenters are called survivors. Nothing more is accepted
-//! directly from a lost datacenter, but its data is still fetched from other survivors. A lost datacenter becomes
-//! forgotten when the survivors have agreed on how much of its data they have. The survivors keep their mirrors of the
-//! forgotten datacenter's volumes, and fetch missing bytes from each other. A leaving datacenter accepts no writes. A
-//! datacenter also stops accepting writes when it learns that the others have given it up, that is, declared it lost.
+//! The catalog (the partition that stores buckets, users and datacenters) lists these datacenters. All other
+//! datacenters are called survivors. Nothing more is accepted directly from a lost datacenter, but its data is still
+//! fetched from other survivors. A lost datacenter becomes forgotten (permanently removed) when the survivors have
+//! agreed on how much of its data they have. The survivors keep their mirrors of the forgotten datacenter's volumes,
+//! and fetch missing bytes from each other. A leaving datacenter accepts no writes. A datacenter also stops accepting
+//! writes when it learns that the others have given it up, that is, declared it lost.
 //!
-//! This module does not change the state of a datacenter. `forgetting` and `leaving` do that, at an operator's request.
-//! Invariant: a datacenter counts as given up only after every batch already received from it has been applied or
-//! dropped.
+//! This module does not change the state of a datacenter. The modules `forgetting` and `leaving` do that, at an
+//! operator's request. Invariant: `is_given_up` returns true for a lost datacenter only after every batch of log
+//! entries that was received from that datacenter has been applied or dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +36,8 @@ const LATE_BATCHES_MAX: Duration = Duration::from_secs(15);
 /// A write that a node has accepted may still be committed for this long after the node starts refusing writes. This
 /// exceeds the time for which a mutation is retried.
 const LATE_WRITES_MAX: Duration = Duration::from_secs(12);
-/// How often the leader of the control group checks whether volumes need mirrors in different datacenters.
+/// How often the leader of the control group (the raft group that tracks nodes and volumes) checks whether the mirrors
+/// of volumes must be assigned to other datacenters than before.
 const MIRRORS_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the volumes of forgotten datacenters are checked. The interval is longer, because the check queries all
 /// survivors.
@@ -105,7 +107,7 @@ impl Inner {
         is_leaving.then(|| format!("datacenter {name} is leaving the cluster and takes no writes; use another one"))
     }
 
-    /// Stops accepting writes, because the other datacenters have given this one up (`forgotten-gets-notice`).
+    /// Stops accepting writes, because the other datacenters have declared this one lost (`forgotten-gets-notice`).
     pub(crate) fn refuse_as_forgotten(&self) {
         if !self.clock.is_given_up() {
             self.clock.give_up();
@@ -135,7 +137,7 @@ impl Inner {
     }
 }
 
-/// Follows the catalog until the driver stops.
+/// Watches the datacenter rows of the catalog and reacts to their changes, until replication stops.
 pub(crate) async fn follow(inner: Arc<Inner>) {
     let mut lanes = JoinSet::new();
     lanes.spawn(renew_mirrors(Arc::clone(&inner)));
@@ -176,8 +178,8 @@ fn take(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     }
 }
 
-/// Starts a blob lane for a forgotten datacenter. The lane fetches the missing bytes of the local mirrors from other
-/// survivors. The lane keeps running, because mirrors may be lost later.
+/// Starts a blob lane (a task that replicates the bytes of volumes) for a forgotten datacenter. The lane fetches the
+/// missing bytes of the local mirrors from other survivors. The lane keeps running, because mirrors may be lost later.
 fn adopt(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     if inner.departures.adopted.contains(row.id) {
         return;
@@ -203,8 +205,8 @@ fn adopt(inner: &Arc<Inner>, lanes: &mut JoinSet<()>, row: &DatacenterRow) {
     }
 }
 
-/// Checks periodically whether volumes need mirrors in different datacenters. The check covers the volumes of this
-/// datacenter and the volumes of forgotten datacenters.
+/// Checks periodically whether the mirrors of volumes must be assigned to other datacenters than before. The check
+/// covers the volumes of this datacenter and the volumes of forgotten datacenters.
 async fn renew_mirrors(inner: Arc<Inner>) {
     let mut adopted_at = Instant::now();
     loop {

@@ -1,5 +1,5 @@
-//! Support for `meridian drill`. The command closes the links of one datacenter for a while. It then lists exactly
-//! those writes of that datacenter that the other datacenters have not received.
+//! Support for `meridian drill`. The command closes the network links between one datacenter and the others for a
+//! while. It then lists exactly those writes of that datacenter that the other datacenters have not received.
 //!
 //! The links are closed under a lease: they open again unless the command renews the lease. So if the command dies, the
 //! datacenter stays cut off for at most `LINKS_CLOSED_MS_MAX`. The lease is not stored on disk. If a node restarts
@@ -74,8 +74,8 @@ pub struct DrillPosition {
     pub datacenter: String,
     /// The last applied entry of each partition, the catalog included.
     pub applied: Vec<DrillPlace>,
-    /// For each partition, the last entry whose object bytes have arrived too, according to the data watermark
-    /// (W_data). Never later than `applied`.
+    /// For each partition, the last entry whose object bytes have arrived too. It is derived from the data watermark
+    /// (W_data), the time up to which all of the origin's bytes have arrived. Never later than `applied`.
     pub whole: Vec<DrillPlace>,
     /// The length of each mirrored volume, in bytes.
     pub volumes: Vec<(u32, u64)>,
@@ -170,7 +170,7 @@ impl Replication {
     /// Closes or opens the links to all other datacenters, on every node of this datacenter.
     ///
     /// # Errors
-    /// The closed timestamp of this datacenter can't be advanced. The links are then opened again.
+    /// Fails if the timestamp for `LinksReport::through` can't be established. The links are then opened again.
     pub async fn set_links(&self, request: &LinksRequest) -> Result<LinksReport, ReplicationError> {
         let inner = &self.inner;
         let silent = self.set_all_links(request.for_ms).await;

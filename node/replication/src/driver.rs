@@ -1,11 +1,14 @@
 //! The driver runs replication on this node. A source is another datacenter from which this datacenter pulls changes.
 //! For each source, the driver starts two lanes: one pulls the logs, and the other pulls the bytes of volumes. The
-//! driver also advances the closed timestamps of this datacenter's volumes and volume registry (see `closing`), and
-//! commits watermark reports. On behalf of the gateways, the driver reports the status, waits for replication, reads
-//! bytes from other datacenters, and requests write freezes.
+//! driver commits reports of two watermarks for each source. The metadata watermark (W_meta) is the time up to which
+//! this datacenter has the source's metadata, and the data watermark (W_data) also covers the bytes. Every write has a
+//! timestamp, called its stamp. A closed timestamp is a promise that no later write gets a stamp at or below it. The
+//! driver advances the closed timestamps of this datacenter's volumes and volume registry (see `closing`). On behalf of
+//! the gateways, the driver reports the status, waits for replication, reads bytes from other datacenters, and requests
+//! write freezes, which block the writes to a bucket.
 //!
-//! Invariants: The metadata watermark (W_meta) is read from committed cursors, and the data watermark (W_data) from
-//! durable mirrors, so both survive a restart. Every wait for a peer has a time limit.
+//! Invariants: W_meta is read from committed cursors (positions in the source's logs), and W_data from durable mirrors,
+//! so both survive a restart. Every wait for a peer has a time limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -112,16 +115,16 @@ pub(crate) struct Inner {
     pub budget_counts: BudgetCounts,
     /// Until when this node's links to other datacenters are closed.
     pub links_closed: ClosedLinks,
-    /// The state of the full copies that this datacenter makes from other datacenters. For the opposite direction,
-    /// `copy_views` holds the views of local data that other datacenters are copying.
+    /// The state of the full copies, in which this datacenter copies all rows of a partition from another datacenter.
+    /// For the opposite direction, `copy_views` holds the views of local data that other datacenters are copying.
     pub copies: CopyState,
     pub reported_members: ReportedMembers,
     pub rebuilding: RebuildState,
     pub copy_views: CopyViews,
-    /// When each member last responded. Logs that grow too large are truncated even if an unreachable member still
-    /// needs them.
+    /// When each other datacenter last responded. If a datacenter does not respond, logs that grow too large are
+    /// truncated even though that datacenter still needs them.
     pub log_cuts: LogCuts,
-    /// The superseded rows that wait for reclaim.
+    /// The rows of overwritten and deleted objects whose space has not been reclaimed yet.
     pub reclaim: ReclaimState,
     /// The progress of the verification of this node's volumes.
     pub verification: VerificationState,
@@ -268,8 +271,8 @@ impl Replication {
 
     /// Waits until a peer reports a boot of this node that is later than the last boot recorded on this node's disk.
     /// Such a report means that the disk was restored from an older copy. Returns the boot that the peer remembers.
-    /// Never returns if no peer reports such a boot. After such a report no stamp is issued, and the node has to renew
-    /// its volumes and logs when it next starts (rollback-detected).
+    /// Never returns if no peer reports such a boot. After such a report no stamp is issued. When the node next starts,
+    /// it has to close its volumes for appends and begin new logs (rollback-detected).
     pub async fn disk_went_back(&self) -> RememberedBoot {
         let mut change = self.inner.went_back.subscribe();
         match change.wait_for(Option::is_some).await.map(|change| *change) {
@@ -311,7 +314,8 @@ impl Inner {
         Source::new(peer.clone(), &self.identity, dialer, &config.limits, clock, data, self.meta.partition_count())
     }
 
-    /// The incarnation in which this datacenter writes its logs (rollback-detected).
+    /// The current incarnation of this datacenter's logs. This number increases when the datacenter begins new logs,
+    /// for example after its disks were restored from an older copy (rollback-detected).
     pub fn own_incarnation(&self) -> Incarnation {
         self.meta
             .partitions()
@@ -322,7 +326,7 @@ impl Inner {
             .unwrap_or(Incarnation(0))
     }
 
-    /// The committed cursor of a partition for one origin.
+    /// The committed position up to which a partition has applied the log of the datacenter `origin`.
     pub fn cursor(&self, partition: PartitionId, origin: DatacenterId) -> Result<Cursor, ReplicationError> {
         let what = "read a cursor";
         let view = self.meta.local_view(partition).map_err(|source| ReplicationError::Meta {
@@ -391,8 +395,9 @@ impl Inner {
     }
 
     /// Returns the raw timestamp that this datacenter reports to a source. The source computes the replication lag from
-    /// this timestamp. The value is W_data, or zero if replication is blocked rather than slow, for example by a parked
-    /// range or a held stream.
+    /// this timestamp. The value is W_data, or zero if replication is blocked rather than slow. For example,
+    /// replication is blocked if bytes of a mirror could not be fetched (a parked range), or if a log entry can't be
+    /// applied (a held stream).
     pub fn own_lag(&self, source: &Source) -> u64 {
         if self.state_of(self.own()) != DatacenterState::Member {
             return 0; // a full copy of old data must not delay writers
@@ -493,7 +498,7 @@ fn start_source(
 ) -> Result<(), ReplicationError> {
     let source = inner.new_source(peer, data)?;
     if inner.state_of(peer.id) == DatacenterState::Lost {
-        source.choice.lock().origin_forgotten(); // after a restart too, nothing more is pulled from it (`one-adopter`)
+        source.choice.lock().origin_forgotten(); // never pull from a lost datacenter again (`one-adopter`)
     }
     inner.sources.add(Arc::new(source), |source| {
         vec![

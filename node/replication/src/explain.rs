@@ -82,11 +82,11 @@ pub(crate) async fn own_version(
 }
 
 impl Replication {
-    /// Queries every member for its version of a key.
+    /// Queries every datacenter for its version of a key.
     ///
     /// # Errors
-    /// `NoSuchBucket` if this datacenter does not have the bucket. An unreachable member causes no error: the result
-    /// marks it as `unreachable`.
+    /// `NoSuchBucket` if this datacenter does not have the bucket. An unreachable datacenter causes no error: the
+    /// result marks it as `unreachable`.
     pub async fn explain(&self, bucket: &BucketName, key: &ObjectKey) -> Result<Explanation, ReplicationError> {
         let inner = &self.inner;
         let what = "read the catalog";

@@ -1,11 +1,11 @@
-//! Computes what would be lost if a datacenter were destroyed. The result has two figures: the number of its
-//! acknowledged writes that no other datacenter has received completely, and the number of its bytes that are not
-//! stored elsewhere.
+//! Computes what would be lost if a datacenter were destroyed. The result has two figures: the number of the
+//! datacenter's acknowledged writes that no other datacenter has received completely, and the number of the
+//! datacenter's bytes that are not stored elsewhere.
 //!
-//! Both figures are computed from status reports alone. The datacenter's own report says what it has acknowledged, and
-//! each destination's report says what has arrived there completely (status-from-destination). This module does no I/O.
-//! Invariants: both figures are upper bounds, but cover only writes acknowledged before the datacenter made its report;
-//! a destination without a report is assumed to have nothing.
+//! Both figures are computed from status reports alone. The datacenter's own report says what it has acknowledged. The
+//! report of each destination (a datacenter that receives its writes) says what has arrived there completely
+//! (status-from-destination). This module does no I/O. Invariants: both figures are upper bounds, but cover only writes
+//! acknowledged before the datacenter made its report; a destination without a report is assumed to have nothing.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! Provides the figures of the status screen to `/metrics`. They come from this node alone, and no peer is queried. The
-//! sum over a datacenter's nodes is the datacenter's value. The module `stable` periodically builds a status report to
-//! compute the stable times. A scrape usually reuses the last of these reports.
+//! Provides the figures of `meridian replication status` to `/metrics`. They come from this node alone, and no peer is
+//! queried. The sum over a datacenter's nodes is the datacenter's value. The module `stable` periodically builds a
+//! status report to compute the times up to which every datacenter has every write. A scrape usually reuses the last of
+//! these reports.
 
 use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::replication::LinkState;
@@ -22,8 +23,8 @@ pub struct Figures {
     pub log_bytes: u64,
     /// The number of recorded conflicts: writes that lost against a concurrent write.
     pub conflicts: u64,
-    /// The number of overwritten or deleted versions and parts that wait for reclaim. `reclaim_bytes` is their total
-    /// size. `reclaimed` counts the versions and parts that were reclaimed since the node started.
+    /// The number of overwritten or deleted versions and parts whose space has not been reclaimed yet. `reclaim_bytes`
+    /// is their total size. `reclaimed` counts the versions and parts that were reclaimed since the node started.
     pub reclaim_rows: u64,
     pub reclaim_bytes: u64,
     pub reclaimed: u64,
@@ -32,8 +33,9 @@ pub struct Figures {
     /// Reads that were proxied to other nodes or datacenters since the node started.
     pub proxied_ok: u64,
     pub proxied_failed: u64,
-    /// Three counts since the node started: writes that a loss budget delayed, writes that a loss budget refused, and
-    /// writes that were acknowledged although the budget was exceeded.
+    /// A loss budget is a bucket's limit on the time span of writes that may be lost with a datacenter. These are three
+    /// counts since the node started: writes that a budget delayed, writes that a budget refused, and writes that were
+    /// acknowledged although the budget was exceeded.
     pub budget_writes: [u64; 3],
 }
 
@@ -43,7 +45,8 @@ pub struct LinkFigures {
     pub source: String,
     /// The source responds, and none of its streams has stopped at an entry that can't be applied.
     pub is_up: bool,
-    /// The last committed watermarks, W_meta and W_data. Both are zero until the first commit.
+    /// The last committed watermarks. This datacenter has the metadata of all of the source's writes up to the time
+    /// `meta`, and also their bytes up to the time `data`. Both are zero until the first commit.
     pub meta: Timestamp,
     pub data: Timestamp,
     pub pending_entries: u64,

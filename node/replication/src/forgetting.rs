@@ -4,12 +4,13 @@
 //! datacenter any more.
 //!
 //! Each step is a separate request, so that the operator's command can show progress, and can save the list of lost
-//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The catalog stores the
-//! state of the datacenter: *lost* from the first step on, and *forgotten* after the last step.
+//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The catalog (the
+//! partition for cluster-wide metadata) stores the state of the datacenter: *lost* from the first step on, and
+//! *forgotten* after the last step.
 //!
-//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`). Until every survivor has
-//! applied all fall-backs, the stable times still include the lost datacenter and therefore do not advance
-//! (`forgotten-leaves-last`).
+//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`). The stable times are the times
+//! up to which every datacenter has all changes. Until every survivor has applied all fall-backs, they still include
+//! the lost datacenter and therefore do not advance (`forgotten-leaves-last`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,13 +43,13 @@ const OTHERS_MAX: Duration = Duration::from_secs(30);
 /// the pause between two checks.
 const HEADS_MAX: Duration = Duration::from_secs(5);
 const HEADS_PAUSE: Duration = Duration::from_millis(200);
-/// The search for lost writes reads this many versions at a time. A page ends after `PAGE_TIME`, or when it has
-/// `WRITES_IN_PAGE` lost writes.
+/// The search for lost writes reads this many versions at a time. It returns its results in pages. A page ends after
+/// `PAGE_TIME`, or when it has `WRITES_IN_PAGE` lost writes.
 const ROWS_IN_STEP: usize = 10_000;
 const PAGE_TIME: Duration = Duration::from_secs(3);
 const WRITES_IN_PAGE: usize = 1000;
-/// How long a fall-back waits for a write freeze to be lifted. An unfinished deletion of a bucket, or an unfinished
-/// move of its home, can leave such a freeze.
+/// How long a fall-back waits for a write freeze (a block on a bucket's writes) to be lifted. An unfinished deletion of
+/// a bucket, or an unfinished move of its home, can leave such a freeze.
 const FROZEN_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of fall-backs that are proposed concurrently.
 const FALL_BACKS_AT_ONCE: usize = 64;
@@ -71,7 +72,7 @@ pub struct DepartureRequest {
 }
 
 impl DepartureRequest {
-    /// The request for one datacenter, from the beginning.
+    /// The request for one datacenter, starting at the first page.
     pub fn of(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
@@ -347,7 +348,7 @@ impl Replication {
     ///
     /// # Errors
     /// `BadDatacenter` if the survivors do not agree yet, or if a survivor does not respond during a dry run.
-    /// `BadToken` for an invalid token.
+    /// `BadToken` if `request.after` is not a valid page token.
     pub async fn lost_writes(&self, request: &DepartureRequest) -> Result<LostWritePage, ReplicationError> {
         let (found, next) = self.search(request).await?;
         let catalog = self.read(PartitionId::CATALOG).await?;
@@ -433,8 +434,9 @@ impl Replication {
         Ok(DepartureProgress { state: DatacenterState::Forgotten.name().to_owned(), ..progress })
     }
 
-    /// Completes the unfinished renames of a lost datacenter. This must happen before the datacenter is forgotten. Once
-    /// it is forgotten, the survivors take over the deletion of its bytes (`one-owner-after-a-move`).
+    /// Completes the unfinished renames of a lost datacenter. Once the datacenter is forgotten, the survivors take over
+    /// the deletion of its bytes. By then the bytes of a renamed object must belong to exactly one key, so the renames
+    /// are completed first (`one-owner-after-a-move`).
     async fn complete_renames_of(&self, name: &str, lost: DatacenterId) -> Result<(), ReplicationError> {
         self.inner.complete_renames_of(lost).await.map_err(|reason| ReplicationError::BadDatacenter {
             name: name.to_owned(),

@@ -1,15 +1,16 @@
-//! Forwards S3 requests that another datacenter has to serve, over the bulk port's mutual TLS. There are three cases. A
-//! multipart upload stays in the datacenter where it began (upload-has-one-datacenter). Writes go to a bucket's home
-//! (home-takes-all-writes). A read may have to see the earlier writes of a session. If those writes have not arrived
-//! here, the read goes to a datacenter that has them (session-waits-for-token).
+//! Forwards S3 requests that another datacenter has to serve. They are sent with mutual TLS to the bulk port, which
+//! nodes use to transfer object bytes. A request is forwarded in three cases. A multipart upload stays in the
+//! datacenter where it began (upload-has-one-datacenter). Writes go to a bucket's home (home-takes-all-writes). A read
+//! may have to see the earlier writes of a session. If those writes have not arrived here, the read goes to a
+//! datacenter that has them (session-waits-for-token).
 //!
 //! The request is sent unchanged, including signature and `Host`, to `/v1/s3/…`. The client's address and TLS version
 //! are in headers that only the bulk port trusts. The datacenter that serves the request makes all decisions itself,
-//! and never forwards it again.
+//! and never forwards the request again.
 //!
-//! Invariants: At most `FORWARDS_MAX` requests are in flight to one datacenter. The next node is tried only if no byte
-//! of the request has been sent. A transfer has no overall deadline, and fails only if it stalls. A response that does
-//! not come from the remote S3 gateway counts as a failure.
+//! Invariants: At most `FORWARDS_MAX` requests are in flight to one datacenter. Another node of that datacenter is
+//! tried only if no byte of the request has been sent. A transfer has no overall deadline, and fails only if it stalls.
+//! A response that does not come from the remote S3 gateway counts as a failure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -70,7 +71,7 @@ pub struct ForwardedClient {
     pub tls: Option<String>,
 }
 
-/// Slots of the requests in flight, by the datacenter that serves them.
+/// Limits the requests in flight to each datacenter. Each request holds one slot (a semaphore permit).
 #[derive(Default)]
 pub(crate) struct Forwards(Mutex<BTreeMap<DatacenterId, Arc<Semaphore>>>);
 

@@ -4,11 +4,12 @@
 //!
 //! Each partition is copied by its leader. `replicator::PartitionCopy` makes the decisions, and this module performs
 //! the I/O. The progress is committed with the rows, so that another leader or a restarted node can continue the copy.
-//! The catalog's rows are copied first, because requests need its users and buckets. But the catalog is marked complete
-//! last, so that a complete catalog means that the whole datacenter is complete.
+//! The catalog is the partition that stores users and buckets. Its rows are copied first, because requests need them.
+//! But the catalog is marked complete last, so that a complete catalog means that the whole datacenter is complete.
 //!
-//! Invariants: at most `COPIES_MAX` partitions are copied at once, and each has one part in flight; every call has a
-//! deadline; nothing here decides when a cursor moves.
+//! Invariants: at most `COPIES_MAX` partitions are copied at once, and each has one part (a batch of rows) in flight;
+//! every call has a deadline; this module does not decide when a partition's cursor (its position in the log of another
+//! datacenter) moves.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,7 +39,7 @@ use crate::error::reason_of;
 use crate::metadata_lane::open_batch;
 use crate::sources::{LaneState, Source};
 
-/// The first feature level at which nodes understand the raft commands of a full copy.
+/// The first feature level (version of the stored formats) at which nodes understand the raft commands of a full copy.
 const COPY_LEVEL: FeatureLevel = FeatureLevel(2);
 /// How often the partitions that this node leads are checked.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -117,7 +118,8 @@ fn reason_from_wire(reason: u32) -> Option<CopyReason> {
 /// The state that all partition copies on this node share. None of this state is durable.
 #[derive(Default)]
 pub(crate) struct CopyState {
-    /// The partitions that need log entries that a member has already removed. The value is that member.
+    /// The partitions that need log entries that a member (another datacenter of the cluster) has already removed. The
+    /// value is that member.
     outdated: Mutex<BTreeMap<PartitionId, DatacenterId>>,
     wake: Notify,
     /// The start time of a copy, and the members that have confirmed a `count_as_empty` call during that copy. These
@@ -125,7 +127,7 @@ pub(crate) struct CopyState {
     counted: Mutex<(Timestamp, BTreeSet<DatacenterId>)>,
     /// What the copy of a partition waits for.
     problems: Mutex<BTreeMap<PartitionId, String>>,
-    /// Rows are missing in this datacenter: it serves no reads.
+    /// Whether rows are still missing in this datacenter. While they are, the datacenter serves no reads.
     is_incomplete: AtomicBool,
 }
 
@@ -164,8 +166,8 @@ impl Inner {
     async fn start_copy(&self, reason: CopyReason) -> Result<(), ReplicationError> {
         let datacenter = self.own();
         let failed = |source| ReplicationError::Meta { what: "begin the copy of a partition", datacenter, source };
-        // Use the wall clock instead of a stamp. A datacenter must not issue stamps before it has recovered its own
-        // log.
+        // A datacenter must not issue stamps (the timestamps of writes) before it has recovered its own log, so use the
+        // wall clock.
         let began = self.clock.wall();
         // Start the copy of the catalog first, because its state shows whether the whole datacenter is complete.
         let catalog = self.meta.start_copy(PartitionId::CATALOG, reason, began, false).await.map_err(failed)?;
@@ -250,9 +252,10 @@ pub(crate) fn add_copy_status(ours: &mut Option<CopyStatus>, theirs: Option<Copy
 }
 
 impl Replication {
-    /// Begins to copy every partition, the catalog first. Returns once the decision is committed in all partitions, so
-    /// that a restart continues the copy. With `Joining` and `DisksLost` the partitions refuse requests until they are
-    /// complete, so call this function before clients are served. A copy in progress is continued.
+    /// Begins to copy every partition, the catalog first. Returns once the start of the copy is committed in all
+    /// partitions, so that a restart continues the copy. With `Joining` and `DisksLost` the partitions refuse requests
+    /// until they are complete, so call this function before clients are served. If a copy is already in progress, that
+    /// copy continues.
     ///
     /// # Errors
     /// A partition has no leader, or a node runs an older release. The call can be retried.
@@ -333,7 +336,7 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Begins the copies of partitions whose cursors are older than the start of a log.
+/// Begins to copy the partitions that need log entries that a member has already removed.
 async fn start_outdated(inner: &Inner, running: &BTreeMap<PartitionId, AbortHandle>) {
     let outdated = inner.copies.outdated.lock().clone();
     if outdated.is_empty() || inner.control.feature_level() < COPY_LEVEL {
@@ -394,8 +397,8 @@ struct Copying {
 
 async fn copy_partition(inner: Arc<Inner>, partition: PartitionId, row: CopyRow) {
     let preferred = inner.copies.outdated.lock().get(&partition).copied();
-    // Treat a new datacenter like one that has lost its disks. A datacenter that seems new may in fact have lost its
-    // disks, and only the other datacenters can detect that.
+    // A datacenter that seems new may in fact have lost its disks, and only the other datacenters can detect that. So
+    // treat a new datacenter like one that has lost its disks.
     let is_empty = !row.reason.is_served_meanwhile();
     let needs = CopyNeeds { to_be_counted: is_empty, own_log: is_empty };
     let mut copy = PartitionCopy::new(needs, inner.copy_sources(preferred));
@@ -623,8 +626,9 @@ impl Copying {
         match Refusal::try_from(batch.refusal) {
             Ok(Refusal::None) => {
                 let batch = open_batch(source.id(), &batch)?;
-                // A higher closed timestamp must be recovered too, because peers refuse new entries that are stamped
-                // below it.
+                // The closed timestamp is this datacenter's earlier promise to stamp no more entries at or below that
+                // time. Peers refuse entries that break the promise, so a higher closed timestamp must be recovered
+                // too.
                 let has_news = !batch.entries.is_empty() || batch.closed > head.closed;
                 Ok(if has_news { Kept::Entries(batch) } else { Kept::Nothing })
             }

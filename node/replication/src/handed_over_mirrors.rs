@@ -1,4 +1,4 @@
-//! Moves the mirrors of lost and forgotten datacenters between the nodes of this datacenter.
+//! Moves mirrors between the nodes of this datacenter, if the datacenter that wrote the volume is lost or forgotten.
 //!
 //! A node that takes over a mirror normally fetches it from the datacenter that wrote the volume. If that datacenter is
 //! lost, the node that held the mirror before (the former holder) may be the only one with all of the mirror's bytes.

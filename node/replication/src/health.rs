@@ -1,7 +1,9 @@
-//! Derives the health of the links from their reports, and selects the link that the status headline describes.
+//! Derives the health of the replication links from the datacenters' reports. A link leads from a source datacenter to
+//! a destination. Also selects the link that the headline of the replication status describes.
 //!
-//! This module does no I/O. Invariants: the lag is the age of the data watermark (W_data); the worst link determines
-//! the verdict, and the headline names that link's source and destination.
+//! This module does no I/O. Invariants: the lag is the age of the data watermark (W_data), the time up to which the
+//! destination has all metadata and bytes of the source. The worst link determines the overall health (the verdict),
+//! and the headline names that link's source and destination.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +56,7 @@ pub(crate) fn lag_state(
         LinkState::Held => LagState::Held,
         LinkState::ClockSkewed => LagState::Clock,
         LinkState::NeedsFullSync => LagState::FullSync,
-        // The link is late and nothing arrives through the relay. So the relay can't reach the source either.
+        // The link is lagging and nothing arrives through the relay. So the relay can't reach the source either.
         _ if is_relayed && is_late && !is_moving => LagState::Down,
         _ => match durable_ms.map(std::time::Duration::from_millis) {
             None => LagState::Unknown,

@@ -24,8 +24,9 @@ pub struct VolumeListing {
     /// `creating`, `open`, `sealing`, `sealed` or `dropped`.
     pub state: String,
     pub epoch: u32,
-    /// The length of the primary's file, and the committed length of the volume. Both are `None` until the primary has
-    /// reported its length. For a sealed volume, however, the committed length is always known.
+    /// `length` is the length of the file on the primary, the node that orders the volume's appends. It is `None` until
+    /// the primary has reported it. `committed` is the final length if the volume is sealed (closed for appends), and
+    /// otherwise equals `length`.
     pub length: Option<u64>,
     pub committed: Option<u64>,
     /// The time to live of the volume's blobs, and the time at which the last blob expires. Both are `None` if the
@@ -72,13 +73,13 @@ pub struct NodeListing {
     /// Bytes of all volumes on the node.
     #[serde(default)]
     pub bytes: u64,
-    /// The number of this datacenter's volumes that have a replica on the node. `primaries` counts the volumes of which
-    /// the node is the primary. `mirrors` counts the mirrors that the node stores for other datacenters.
+    /// `replicas` counts this datacenter's volumes that have a replica on the node. `primaries` counts the volumes of
+    /// which the node is the primary. `mirrors` counts the mirrors that the node stores for other datacenters.
     pub replicas: u64,
     pub primaries: u64,
     pub mirrors: u64,
-    /// The number of partitions that the node leads, including the catalog. The count is based on the leaders that the
-    /// queried node knows.
+    /// The number of partitions that the node leads, including the catalog (the partition of buckets and users). The
+    /// count shows the raft leaders as the queried node currently knows them.
     pub leads: u64,
 }
 
@@ -251,7 +252,7 @@ impl Inner {
         self.siblings.get(node).is_some_and(|sibling| sibling.is_known() && sibling.volume(volume).is_none())
     }
 
-    /// The replica code, generation and epoch of the volume's file on `node`, in their wire form.
+    /// The replica code, generation and epoch of the volume's file on `node`, in the types that network messages use.
     pub(crate) fn header_at(&self, node: NodeId, volume: VolumeId) -> Option<(String, u32, u32)> {
         if node == self.config.local.node {
             let header = self.volumes.state(volume)?.header;

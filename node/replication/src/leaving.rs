@@ -29,7 +29,7 @@ pub struct LeavingDatacenter {
     /// The number of writes that no other datacenter has yet. `bytes_left` counts the bytes that are not copied yet.
     pub writes_left: u64,
     pub bytes_left: u64,
-    /// Bytes that it still mirrors for others.
+    /// Bytes that the leaving datacenter still mirrors for other datacenters.
     pub mirrored_bytes: u64,
     /// What the removal waits for, as text; empty when everything is stored elsewhere.
     pub waits_for: Vec<String>,
@@ -77,8 +77,8 @@ impl Replication {
         }
         let mut leaving = Vec::new();
         if !request.dry_run && !request.cancel {
-            // Check for running writes before reading the status. The figures of the status are final only after all
-            // writes have ended.
+            // The counts in the replication status are final only after all writes have ended. So check for running
+            // writes before reading the status.
             leaving = self.inner.nodes_that_write(row.id).await;
         }
         self.leaving(name, row.id, leaving).await

@@ -6,7 +6,8 @@
 //! is applied, when to retry, and what counts as replicated. This crate performs the I/O.
 //!
 //! Invariants: every wait for a peer has a timeout; a link is no longer shown as down once its peer has recovered; all
-//! displayed figures come from committed cursors, durable mirrors and committed reports (status-from-destination).
+//! displayed figures come from the destination's committed log positions (cursors), durable mirrors and committed
+//! reports (status-from-destination).
 
 mod ack;
 mod all_conflicts;

@@ -1,9 +1,9 @@
-//! Limits the traffic on one link to another datacenter: the bytes in flight on the blob lane, the bytes per second on
-//! both lanes, and the frequency of retries.
+//! Limits the traffic on one link to another datacenter. A link has two channels, called lanes: the blob lane carries
+//! the bytes of volumes, and the metadata lane carries the logs.
 //!
-//! The blob lane carries the bytes of volumes, and the metadata lane carries the logs. Both lanes pull, so the limits
-//! apply to what this node requests. The metadata lane has a separate limit on its bytes in flight (`metadata_lane`),
-//! so that a full blob lane never delays metadata.
+//! This module limits the bytes in flight on the blob lane (the budget), the bytes per second on both lanes, and the
+//! frequency of retries. Both lanes pull, so the limits apply to what this node requests. The metadata lane has a
+//! separate limit on its bytes in flight (`metadata_lane`), so that a full blob lane never delays metadata.
 //!
 //! Invariants: a reservation larger than the whole budget is granted once the whole budget is free; nothing here blocks
 //! a thread.
@@ -16,7 +16,7 @@ use meridian_replicator::RateCap;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The bytes of mirror ranges that may be in flight on one link.
+/// Limits the bytes that are in flight on the blob lane of one link.
 pub(crate) struct LinkBudget {
     shares: Semaphore,
     bytes_max: u32,

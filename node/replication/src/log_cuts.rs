@@ -1,9 +1,9 @@
 //! Truncates ("cuts") the replication logs once they exceed `log.retain_bytes`, even though an unreachable datacenter
 //! still needs them.
 //!
-//! When that datacenter returns, it makes a full copy of the partitions (`full_copy`). Tombstones are kept until that
-//! datacenter has received them (trim-the-released). The other datacenters of the cluster are called members here. A
-//! cut never removes entries that a responding member still needs, even if that member is slow. Otherwise the member
+//! When that datacenter returns, it makes a full copy of the partitions (`full_copy`). Tombstones (the rows that record
+//! deletes) are kept until that datacenter has received them (trim-the-released). A cut never removes entries that a
+//! responding member (another datacenter of the cluster) still needs, even if that member is slow. Otherwise the member
 //! would have to make a full copy, which would leave it even further behind. Also, a member that is copying a partition
 //! needs the log entries that follow the copied rows. Without these entries, the member would have to repeat the copy
 //! again and again.
@@ -81,8 +81,9 @@ pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), Str
             let (bytes, _) = kept_log(&view, &head).map_err(in_words)?;
             let count = (head.sequence.0 + 1).saturating_sub(oldest.0);
             let Some(through) = cut_through(&head, count, bytes, share) else { continue };
-            // The entry at `through` is not found if it belongs to an earlier incarnation. In that case, use the stamp
-            // of the log's last entry. That stamp is an upper bound for the missing stamp.
+            // The entry at `through` is not found if it belongs to an earlier incarnation of the log. (A datacenter
+            // starts a new incarnation after its disks were lost or restored.) In that case, use the stamp of the log's
+            // last entry as an upper bound for the stamp of the entry at `through`.
             let stamp_at = |at| queries::entry_stamp_at(&view, head.origin, at).map_err(in_words);
             let stamp = match stamp_at(through)? {
                 None => stamp_at(OriginCursor::from(head))?,

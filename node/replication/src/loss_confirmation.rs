@@ -1,5 +1,5 @@
 //! Checks whether a datacenter may be declared lost. This is allowed only if it is unreachable from every node of the
-//! other members.
+//! other members (the other datacenters of the cluster).
 //!
 //! Declaring a datacenter lost is final, and a single member can't distinguish a broken link from a lost datacenter. So
 //! every other member must confirm the loss. A member does not have to confirm if the same request names that member as
@@ -27,7 +27,7 @@ impl Inner {
         (name, lost): (&str, DatacenterId),
         also_lost: &BTreeSet<DatacenterId>,
     ) -> Option<String> {
-        // A datacenter that has not been called yet counts as responding.
+        // A datacenter to which this node has not sent any request yet counts as responding.
         let responds = |id| self.sources.get(id).is_some_and(|source| !source.is_silent());
         if let Some(other) = also_lost.iter().find(|other| **other != lost && responds(**other)) {
             let other = self.sources.get(*other).map(|source| source.peer.name.to_string()).unwrap_or_default();

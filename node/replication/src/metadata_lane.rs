@@ -1,19 +1,21 @@
-//! The metadata lane: one task per source datacenter pulls the logs of all partitions that this node leads, and
-//! proposes the received batches to their raft groups. All idle partitions share one long poll.
+//! The metadata lane replicates the logs of other datacenters (the sources) to this one. One task per source pulls the
+//! logs of all partitions that this node leads, and proposes the received batches to their raft groups. All idle
+//! partitions share one long poll.
 //!
-//! One `replicator::Stream` per partition decides what to do and when; this module performs its effects and feeds the
-//! completions back. It stores nothing: after a restart each stream starts at its committed cursor.
+//! One state machine per partition, a `replicator::Stream`, decides what to do and when. This module performs the
+//! stream's effects and passes the results back to the stream. The module stores nothing: after a restart, each stream
+//! starts at its committed cursor, the position up to which the source's log has been applied.
 //!
 //! Pulls are pipelined: a stream requests the next entries before the received entries are committed
 //! (`replicator::Stream`).
 //!
-//! While the source does not respond, its log is pulled from another member (`relay`), and the source is probed with a
-//! `Hello` call from time to time.
+//! While the source does not respond, its log is pulled from another datacenter, called the relay (see the module
+//! `relay`). The source is probed with a `Hello` call (a hello) from time to time.
 //!
-//! Invariants: a stream is in at most one pull, and its batches are proposed in the order in which they arrived. Each
-//! call has a deadline. New calls start only while fewer than `PULLS_MAX` are in flight. Several calls may then start
-//! together, at most one for each node of the source. Nothing is pulled from a source before the source has responded
-//! to a hello (rollback-detected).
+//! Invariants: a stream takes part in at most one pull call at a time, and its batches are proposed in the order in
+//! which they arrived. Each call has a deadline. New calls start only while fewer than `PULLS_MAX` are in flight.
+//! Several calls may then start together, at most one for each node of the source. Nothing is pulled from a source
+//! before the source has responded to a hello (rollback-detected).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -216,8 +218,8 @@ impl MetadataLane {
 
     fn follow_leadership(&mut self) {
         for partition in self.inner.meta.partitions() {
-            // Do not pull the log of a partition while a full copy is filling the partition. The partition needs only
-            // the log entries that follow the copied rows.
+            // Do not pull the log of a partition while all its rows are being copied from another datacenter (a full
+            // copy). The partition needs only the log entries that follow the copied rows.
             let is_filled = self.inner.is_incomplete() && self.inner.delays_logs(partition);
             let leads = self.inner.meta.serving(partition) && !is_filled;
             let known = self.streams.get(&partition).is_some_and(|stream| *stream.state() != StreamState::Stopped);
@@ -457,7 +459,8 @@ pub(crate) fn open_batch(source: DatacenterId, batch: &PartitionBatch) -> Result
     Ok(Batch { source, after, entries, closed: Timestamp::from_raw(batch.closed) })
 }
 
-/// Sends one hello. This way, boot counters are exchanged before anything is pulled (rollback-detected).
+/// Sends one hello, so that the two nodes exchange boot counters before anything is pulled. A boot counter counts the
+/// starts of a node. If it has decreased, the node's disk was restored from an older copy (rollback-detected).
 async fn greet(inner: &Inner, source: &Source) -> Greeting {
     let link = source.link();
     let mut client = link.client();
@@ -505,8 +508,8 @@ async fn check_hello(inner: &Inner, source: &Source, reply: &HelloReply) -> Resu
     }
     if reply.went_back {
         // This node's disk was restored from an older copy. The node did not detect the restore when it started,
-        // because the source was unreachable then. From now on, stamp no log entry and no needle, until a restart has
-        // renewed the log and the volumes.
+        // because the source was unreachable then. From now on, the clock issues no timestamps, so the node writes no
+        // log entries and no blobs. Writes resume after a restart, which begins a new log and new volumes.
         inner.clock.forbid();
         let (boot_counter, incarnation) = (reply.remembered_boot_counter, reply.remembered_incarnation);
         let incarnation = meridian_types::Incarnation(incarnation);

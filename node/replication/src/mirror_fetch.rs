@@ -1,15 +1,17 @@
-//! Fetches one mirror, range by range, up to the source's committed length. A needle counts as replicated only when it
-//! is verified and durable. When the mirror has caught up, the fetch sends a request that waits at the source for the
-//! next append. New bytes then arrive after one network transit instead of a round trip.
+//! Copies a volume of another datacenter (the source) into its local mirror, range by range, up to the volume's
+//! committed length. A needle (a blob in the volume) counts as replicated only when it is verified and durable. When
+//! the mirror has caught up, the fetch sends a request that waits at the source for the next append. New bytes then
+//! arrive after one network transit instead of a round trip.
 //!
 //! `blob_lane` decides which volumes are fetched.
 //!
 //! Invariants: Each volume has at most one request in flight. The requests of a link stay within its byte budget
 //! (`LinkBudget`). At most `mirror_waits_max` requests per source wait for bytes that are not written yet. A range that
-//! repeatedly fails its checks is *parked*: it is reported and retried slowly, and the data watermark (W_data) does not
-//! advance (ask-replicas-before-parking, closed-before-watermark). After a restart, the node no longer knows which
-//! ranges were parked, but no range is skipped. A mirror is written in order, so the fetch resumes at the failing range
-//! and soon parks it again.
+//! repeatedly fails its checks is *parked*: it is reported and retried slowly (ask-replicas-before-parking). Meanwhile
+//! the data watermark (W_data), the time up to which this datacenter has all writes of the source with their bytes,
+//! does not advance (closed-before-watermark). After a restart, the node no longer knows which ranges were parked, but
+//! no range is skipped. A mirror is written in order, so the fetch resumes at the failing range and soon parks it
+//! again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ const WAIT_BYTES: usize = 256 << 10;
 /// new bytes.
 const EMPTY_RESPONSES_MAX: u32 = 3;
 
-/// The target length of each mirror of a source. A target can grow while its fetch is running.
+/// The targets of the mirrors of one source. A target is the length that a mirror must reach. A target can grow while
+/// its fetch is running.
 #[derive(Clone, Default)]
 pub(crate) struct Targets(Arc<Mutex<BTreeMap<VolumeId, Target>>>);
 
@@ -65,8 +68,8 @@ impl Targets {
         let mut targets = self.0.lock();
         let target = targets.entry(volume).or_default();
         if reached.sealed {
-            // The sealed length is final. It can be below the earlier target if the source has lost bytes
-            // (`lost-node-seals`).
+            // A sealed volume accepts no appends, so its length is final. That length can be below the earlier target
+            // if the source has lost bytes (`lost-node-seals`).
             target.committed = reached.committed;
         } else if !target.sealed {
             target.committed = target.committed.max(reached.committed);
@@ -207,7 +210,8 @@ impl MirrorFetch {
         }
     }
 
-    /// The node to fetch from next. It belongs to the source, or to the relay if there is one.
+    /// The node to fetch from next. It belongs to the source, or to the relay if there is one. A relay is a third
+    /// datacenter that serves the source's bytes from its own mirror.
     fn link(&self, failed_attempts: usize) -> Arc<Link> {
         match self.source.mirror_relay() {
             Some(relay) => relay.link(self.volume, failed_attempts),
@@ -215,7 +219,7 @@ impl MirrorFetch {
         }
     }
 
-    /// Fetches the deletes of the volume. Uses the same node that will serve the next bytes.
+    /// Fetches the list of the volume's deleted needles. Uses the same node that will serve the next bytes.
     async fn take_deletes(&self) -> Result<(), FetchFailure> {
         let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
         let link = self.link(failed_attempts);
@@ -231,9 +235,8 @@ impl MirrorFetch {
         let mut length = self.source.range_size.lock().bytes().min(self.source.rate.range_bytes_max());
         loop {
             let known = usize::try_from(target - have).unwrap_or(usize::MAX).min(length);
-            // Request more than is known to exist: bytes appended since then need no further round trip. A relay is a
-            // datacenter that serves the source's bytes from its own mirror. The relay may not have these bytes yet, so
-            // the request allows it to wait for them.
+            // Request more than is known to exist: bytes appended since then need no further round trip. A relay may
+            // not have the requested bytes yet, so the request allows a relay to wait for them.
             let wait = if self.source.mirror_relay().is_some() { WAIT } else { Duration::ZERO };
             let (received, reached) = self.take(have, known.max(WAIT_BYTES.min(length)), wait).await?;
             if reached > have {
@@ -244,8 +247,8 @@ impl MirrorFetch {
             // not corruption.
             let corrupt = received >= known;
             if received == 0 {
-                // The request went to a secondary, because the primary did not respond. The secondary does not know yet
-                // that the bytes are committed.
+                // The primary node did not respond, so the request went to a secondary replica. That replica does not
+                // know yet that the bytes are committed.
                 self.failed_attempts.fetch_add(1, Ordering::Relaxed);
             }
             if !corrupt || length >= RANGE_BYTES_MAX {

@@ -1,8 +1,9 @@
 //! Repairs the damaged ranges of a mirror: the bytes come from the volume's own datacenter, or from a mirror in another
 //! datacenter.
 //!
-//! Invariants: only verified needles (stored chunks) are written. A range that no copy can provide stays parked. A
-//! parked range is listed for the operator, and keeps the data watermark from advancing (closed-before-watermark).
+//! Invariants: only verified needles (stored chunks) are written. A range that no copy can provide stays "parked": it
+//! is listed for the operator, and it keeps the data watermark from advancing (closed-before-watermark). The data
+//! watermark is the time up to which this datacenter has all writes of another datacenter, including their bytes.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -58,8 +59,8 @@ async fn repair_part(inner: &Inner, (volume, generation): (VolumeId, FileGenerat
     false
 }
 
-/// The nodes that may have a copy of the volume. The primary comes first, then the other nodes of its datacenter, then
-/// the nodes of other datacenters.
+/// The nodes that may have a copy of the volume. The node with the volume's primary replica comes first, then the other
+/// nodes of its datacenter, then the nodes of other datacenters.
 fn holders(inner: &Inner, volume: VolumeId) -> Vec<(Arc<Source>, Arc<Link>)> {
     let mut sources = inner.sources.all();
     sources.sort_by_key(|source| source.id() != volume.datacenter());

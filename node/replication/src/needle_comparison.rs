@@ -1,4 +1,5 @@
-//! Compares the live needles of a mirror with those of its source, and repairs the mirror.
+//! Compares the live needles (the blobs that are not deleted) of a mirror with those of its source volume, and repairs
+//! the mirror.
 //!
 //! The two sides may have committed different lengths of the volume. The comparison covers only the needles that lie
 //! completely within the shorter length. Each side computes a count and a checksum of these needles. A part of the
@@ -150,7 +151,7 @@ impl Mirror<'_> {
             is_first = false;
             tokio::time::sleep(began.elapsed() * self.rest).await;
             if found.len() >= DIFFERENCES_MAX {
-                break; // the next cycle finds the others
+                break; // the next comparison finds the other parts
             }
         }
         Ok(found)

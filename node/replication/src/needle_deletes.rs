@@ -1,5 +1,5 @@
-//! Forwards a local client's request to delete a needle. The request goes to the datacenter that owns the needle's
-//! volume. The mirrors of the volume in other datacenters fetch the delete later (`delete_sets`).
+//! Forwards a local client's request to delete a needle (a blob in a volume). The request goes to the datacenter that
+//! owns the needle's volume. The mirrors of the volume in other datacenters fetch the delete later (`delete_sets`).
 //!
 //! Invariant: a delete succeeds only if every node of the owning datacenter has responded, because any of them may hold
 //! a replica.
@@ -49,7 +49,7 @@ impl Replication {
 }
 
 impl Replication {
-    /// Deletes a needle in every mirror of a volume whose datacenter was forgotten.
+    /// Deletes a needle in every mirror of a volume whose datacenter was forgotten (removed permanently).
     async fn delete_at_survivors(&self, fid: Fid) -> Result<(), RemoteError> {
         let unreachable = |datacenter, reason| RemoteError::Unreachable { datacenter, reason };
         let own = self.inner.delete_in_mirror(fid).await;

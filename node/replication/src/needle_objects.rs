@@ -1,4 +1,5 @@
-//! Finds the objects that needles belong to, so that reports can show object keys instead of offsets.
+//! Finds the objects that needles (the blobs in a volume) belong to, so that reports can show object keys instead of
+//! offsets.
 //!
 //! Invariant: only the partitions on this node are searched. The results are cached. The cache also records the needles
 //! for which no object was found, so that the search is not repeated for them.
@@ -10,7 +11,7 @@ use meridian_types::{BucketId, NeedleKey, PartitionId, VolumeId};
 
 use crate::driver::Inner;
 
-/// The maximum number of objects in one search.
+/// The maximum number of objects that a search returns from one partition.
 const OBJECTS_FOUND_MAX: usize = 1000;
 
 impl Inner {

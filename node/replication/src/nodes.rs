@@ -1,6 +1,7 @@
 //! Lets an operator add a node, remove it, or declare it lost, and reports how much data has to move as a result.
 //!
-//! The control group commits each change. The repair process then moves the data.
+//! The control group (the raft group that stores the datacenter's topology) commits each change. The repair process
+//! then moves the data.
 //!
 //! Invariants: a node leaves only if the remaining nodes can satisfy all replica codes; a running node is never
 //! declared lost.
@@ -32,7 +33,8 @@ pub struct NodeEntry {
     pub grpc: String,
     pub bulk: String,
     pub gossip: String,
-    /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port.
+    /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port (the port for volume
+    /// data).
     pub grpc_outside: String,
     pub bulk_outside: String,
 }
@@ -60,7 +62,7 @@ impl NodeEntry {
 pub struct AddedNode {
     pub id: u32,
     pub datacenter: String,
-    /// All present nodes of the datacenter, this one included.
+    /// All current nodes of the datacenter, including the added node.
     pub nodes: Vec<NodeEntry>,
 }
 
@@ -83,7 +85,7 @@ pub struct RemovedNode {
 }
 
 impl Replication {
-    /// Adds a node to the cluster map. The node may be started after that.
+    /// Adds a node to the cluster map, which lists the nodes of the datacenter. The node may be started after that.
     ///
     /// # Errors
     /// `BadNode`; `Nodes` when the name was used before or the datacenter has no map yet.

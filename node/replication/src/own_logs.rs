@@ -72,10 +72,10 @@ impl OwnLogs {
         self.datacenters.iter().map(|(id, (name, _))| (*id, name))
     }
 
-    /// Fetches from `datacenter` the log entries that follow `heads`. If there are many, only the first ones are
-    /// returned. A log is omitted from the result if the datacenter has no further entries of it. For each partition,
-    /// `heads` gives the position at which the local copy of a log ends. All these logs must have the same origin:
-    /// either the local datacenter or `datacenter`.
+    /// Fetches from `datacenter` the log entries that are missing here. For each partition, `heads` gives the position
+    /// at which the local copy of a log ends. If many entries follow that position, only the first ones are returned. A
+    /// log is omitted from the result if `datacenter` has no further entries of it. All these logs must have been
+    /// written by the same datacenter: either the local datacenter or `datacenter`.
     ///
     /// # Errors
     /// The reason for the failure, if there is a log that no node of `datacenter` served.
@@ -165,7 +165,7 @@ impl OwnLogs {
 }
 
 /// Converts the list of mirrors that `datacenter` has sent into `KeptVolume`s. Two kinds of mirrors are left out: those
-/// that were not created yet, and those whose header is unknown because their node is down.
+/// that were not created yet, and those whose volume header is unknown because their node is down.
 ///
 /// # Errors
 /// A running node of `datacenter` has not yet reported the headers of its mirrors.
@@ -204,7 +204,7 @@ fn sort_out(
         let is_trimmed = batch.refusal == Refusal::NeedsFullSync as i32;
         let opened = match Refusal::try_from(batch.refusal) {
             Ok(Refusal::None) => open_batch(datacenter, &batch),
-            Ok(Refusal::AheadOfSource) => continue, // this node has more
+            Ok(Refusal::AheadOfSource) => continue, // the local copy of the log is longer
             Ok(Refusal::NotServing) => {
                 unserved.insert(partition, *head);
                 continue;

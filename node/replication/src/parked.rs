@@ -1,7 +1,8 @@
-//! Lists *parked* mirrors, and lets an operator retry them at once. A mirror is parked when a range of it keeps failing
-//! its checks (ask-replicas-before-parking).
+//! Lists *parked* mirrors, and lets an operator retry them at once. A mirror is parked when one of its byte ranges
+//! repeatedly fails its checks (ask-replicas-before-parking).
 //!
-//! A parked range is never skipped. The data watermark (W_data) does not advance past the range until the bytes of the
+//! A parked range is never skipped. The data watermark (W_data) is the time up to which this datacenter has all writes
+//! of the source, including their bytes. It does not advance past the writes in a parked range until the bytes of the
 //! range are durable (closed-before-watermark). Invariant: a retry only ends the pause before the next fetch, and
 //! changes no other state.
 

@@ -1,5 +1,6 @@
-//! The body of a response at the bulk port: either bytes in memory, or a stream. The stream is used when this node's S3
-//! gateway responds to a forwarded request.
+//! The body of a response at the bulk port, the HTTP port on which nodes exchange object data. The body is either bytes
+//! in memory, or a stream. The stream is used when this node's S3 gateway responds to a request that another datacenter
+//! has forwarded.
 //!
 //! An enum avoids boxing each body. This matters because the responses to replica appends are on the path of every
 //! write.

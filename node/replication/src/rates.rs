@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! - Memory is bounded by `READINGS_MAX` and `SLOTS`.
-//! - A rate is never negative. A total can decrease when a replication lane restarts. A new window of readings then
-//!   begins.
+//! - A rate is never negative. A total can decrease when the replication from a datacenter restarts. A new window of
+//!   readings then begins.
 //! - Idle periods, in which nothing was pending, are excluded. They would lower the rate, and the estimated time to
 //!   catch up would be too long.
 
@@ -13,14 +13,14 @@ use std::collections::VecDeque;
 
 /// The period over which a rate is measured.
 const WINDOW_MS: u64 = 10_000;
-/// The maximum number of readings that are kept. Each report adds one reading.
+/// The maximum number of readings that are kept. Each replication status report adds one reading.
 const READINGS_MAX: usize = 64;
 /// The minimum time between two readings. A reading that comes sooner is skipped.
 const READING_INTERVAL_MS: u64 = 250;
 /// `MinuteCount` has one slot for each second of a minute.
 const SLOTS: usize = 60;
 
-/// Totals of one link at one moment.
+/// The totals of one link (the replication from one source datacenter) at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     /// The number of log entries at the source, and the number applied here, summed over all partitions.

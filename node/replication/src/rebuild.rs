@@ -29,7 +29,8 @@ use crate::human_format::{short_bytes, short_duration};
 use crate::own_logs::kept_volumes;
 use crate::sources::Source;
 
-/// How often the leader of the control group checks the rebuild.
+/// How often the rebuild is checked. The check runs on the leader of the control group, which is the raft group that
+/// stores the datacenter's nodes and volumes.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of a rebuild. Field names are part of the API.
@@ -124,7 +125,7 @@ impl Inner {
         let known = reports.remove(&peer.datacenter);
         if is_silent {
             reports.insert(peer.datacenter, lost_report());
-            self.known_copies.forget(peer.datacenter); // loss budgets must not count its lost copies
+            self.known_copies.forget(peer.datacenter); // limits on data loss must not rely on its lost copies
         }
         if known.is_some_and(|report| report.datacenter != 0) {
             tracing::error!(datacenter = %peer.datacenter, node = %peer.node, "a disk of another datacenter was lost");
@@ -154,7 +155,8 @@ impl Inner {
         })
     }
 
-    /// Whether a sealed volume is still incomplete on its primary. The rebuild registers recovered volumes as sealed.
+    /// Whether a sealed volume (one that is closed for appends) is still incomplete on its primary. The rebuild
+    /// registers recovered volumes as sealed.
     fn is_missing(&self, volume: &VolumeRecord) -> bool {
         let Some(length) = volume.sealed_length.filter(|_| volume.state == VolumeState::Sealed) else { return false };
         !self.is_whole_at(volume.primary, volume, length)

@@ -2,7 +2,7 @@
 //!
 //! The cache reads no clock; the monotonic time is passed in. Invariant: the returned value is never older than the
 //! maximum age that the reader passes. If several concurrent readers find no usable value, each reader computes the
-//! value itself. Waiting for another reader would block the thread's other tasks.
+//! value itself, because waiting for another reader would block the thread's other tasks.
 
 use std::sync::Arc;
 

@@ -1,10 +1,12 @@
 //! Reclaims the bytes of overwritten and deleted objects, and the log entries that every member has applied.
 //!
-//! Each partition queues its superseded rows. The partition's leader processes a row when it is *due*: the write that
-//! replaced the row has reached every datacenter (stable-data), and no running read can still need the row. The leader
-//! deletes the row's needles on all replicas, but only in volumes that this datacenter owns. Then it drops the
-//! processed rows in one committed command. Every datacenter does so with its own queue; a mirror gets the deletes from
-//! the datacenter that owns the volume (`delete_sets`). `meridian-volume` turns the deleted bytes into free disk space.
+//! Each partition queues its superseded rows: the versions and parts that were overwritten or deleted. The partition's
+//! leader processes a row when it is *due*: the write that replaced the row has reached every datacenter, and no
+//! running read can still need the row. The time up to which all writes and their bytes have reached every datacenter
+//! is called *stable-data*. The leader deletes the row's needles (its records in volumes) on all replicas, but only in
+//! volumes that this datacenter owns. Then it drops the processed rows in one committed command. Every datacenter does
+//! so with its own queue; a mirror gets the deletes from the datacenter that owns the volume (`delete_sets`).
+//! `meridian-volume` turns the deleted bytes into free disk space.
 //!
 //! Invariants: A row is dropped only when its needles are deleted durably on every replica. The queue is the only
 //! durable state, so a new leader continues from it. An unreachable volume delays only the rows that have needles in
@@ -33,7 +35,7 @@ use crate::log_cuts;
 use crate::reclaim_pace::{ReclaimPace, Speed};
 use crate::report::own_report;
 
-/// From this level on every node understands the commands that reclaim needs.
+/// The lowest feature level (version of the formats that a release understands) that has the commands for reclaim.
 pub(crate) const RECLAIM_LEVEL: FeatureLevel = FeatureLevel(2);
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,8 +46,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How often the losers of conflicts are checked again. A loser is kept so that it can be restored. If its key has been
 /// deleted since the last check, the loser can be reclaimed.
 const LOSERS_INTERVAL: Duration = Duration::from_secs(60);
-/// The queue is read from its start at least this often. A write may arrive late and lose a conflict. Its row is then
-/// queued at a position that the current pass has already read, so only a new pass finds the row.
+/// A pass reads the queue from its start. A new pass begins at least this often. A write may arrive late and lose a
+/// conflict. Its row is then queued at a position that the current pass has already read, so only a new pass finds the
+/// row.
 const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(600);
 /// The maximum number of queued rows that one round counts for the status report.
 const ROWS_COUNTED_MAX: usize = 20_000;
@@ -57,8 +60,8 @@ const TRIMS_IN_ROUND_MAX: usize = 16;
 /// The maximum number of `count_usage` commands for one partition in one round. Each command adds some rows to the
 /// usage figures of their buckets. This is needed only for rows that an earlier release wrote.
 const COUNTS_IN_ROUND_MAX: usize = 64;
-/// A partition is compacted, to free the space of removed rows, when this many log entries were trimmed. If fewer were
-/// trimmed, it is compacted after `COMPACT_INTERVAL`.
+/// When this many log entries have been trimmed, a partition is compacted to free the space of removed rows. If fewer
+/// were trimmed, it is compacted after `COMPACT_INTERVAL`.
 const COMPACT_AFTER_ENTRIES: u64 = 100_000;
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// Replaces `COMPACT_INTERVAL` while clients send requests and the disk has room.
@@ -225,7 +228,8 @@ struct Worker {
     /// A timestamp for each partition that this node leads. Rows that were superseded at or before this timestamp are
     /// no longer needed by any read.
     unread: Mutex<BTreeMap<PartitionId, Timestamp>>,
-    /// The renames of earlier incarnations of this datacenter are complete.
+    /// Whether all renames that this datacenter began in earlier incarnations are complete. A new incarnation begins
+    /// after the datacenter's disks were lost or restored from an older copy.
     has_completed_renames: AtomicBool,
 }
 
@@ -283,9 +287,10 @@ impl Worker {
             let (led, stable_data) = (self.led(), self.inner.stable.lock().times().data);
             reads.retain(|partition, _| led.contains(partition));
             let unread = led.into_iter().filter_map(|partition| {
-                // Use the smaller of stable-data and the partition's closed timestamp. Every future entry has a stamp
-                // above this minimum, so no further row can be superseded at or before the minimum. In a cluster of one
-                // datacenter, stable-data alone does not give this guarantee.
+                // Use the smaller of stable-data and `closed`, a timestamp that all future local writes to the
+                // partition will exceed. Every future entry has a timestamp above this minimum, so no further row can
+                // be superseded at or before the minimum. In a cluster of one datacenter, stable-data alone does not
+                // give this guarantee.
                 let closed = queries::state(&self.inner.meta.local_view(partition).ok()?).ok()?.closed;
                 let reads = reads.entry(partition).or_default();
                 Some((partition, reads.advance(self.inner.monotonic_ms(), stable_data.min(closed))))
@@ -301,8 +306,8 @@ impl Worker {
         loop {
             tokio::time::sleep_until(began + ROUND_INTERVAL).await;
             began = Instant::now();
-            // Skip the round only if the feature level is too low or the control group has no leader. A full disk does
-            // not stop reclaim, because reclaim frees space on it.
+            // Skip the round only if the feature level is too low, or the control group (the raft group that records
+            // the volumes) has no leader. A full disk does not stop reclaim, because reclaim frees space on it.
             if inner.control.feature_level() < RECLAIM_LEVEL || !inner.control.is_led() {
                 continue;
             }
@@ -364,8 +369,9 @@ impl Worker {
         if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {
             return Ok(true);
         }
-        // Check the renames only once rows can be due. Before that, a partition may not have begun to copy its lost
-        // rows back, so the check would miss the renames in those rows.
+        // Do not check the renames while `unread` is zero, which means that no row is due yet. At that time, a
+        // partition may not have begun to copy its lost rows back from other datacenters, so the check would miss the
+        // renames in those rows.
         if self.unread(partition) == Timestamp::ZERO {
             return Ok(false);
         }
@@ -449,7 +455,7 @@ impl Worker {
         None
     }
 
-    /// Reads the next batch of a queue when the pace allows it.
+    /// Reads the next batch of a queue when the rate limit allows it.
     async fn next_batch(&self, partition: PartitionId, queue: &Queue) -> Result<Option<Batch>, String> {
         let mut pace = self.pace.lock().await;
         tokio::time::sleep_until(pace.free_at).await;

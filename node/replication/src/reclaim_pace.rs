@@ -1,7 +1,8 @@
 //! Sets how fast a node processes the reclaim queues, which list the overwritten and deleted data to be removed.
 //!
-//! Reclaim uses the same processors, logs and volumes as the clients. On an idle node it works in large batches. While
-//! clients send requests, it works in small batches at even intervals, so that no request waits for long.
+//! This work, called reclaim, uses the same processors, logs and volumes as the clients. On an idle node it works in
+//! large batches. While clients send requests, it works in small batches at even intervals, so that no request waits
+//! for long.
 //!
 //! Invariants: the rate is at most `ROWS_PER_SECOND_MAX`; if the disk is full or a queue falls behind, reclaim runs at
 //! that rate even while clients send requests.
@@ -15,8 +16,8 @@ const ROWS_PER_SECOND_MAX: u64 = 50_000;
 /// While clients send requests, this many rows per second are processed, plus one row for each request.
 const ROWS_PER_SECOND_BUSY: u64 = 5_000;
 /// A row is due when it is ready to be reclaimed. If a queue has continuously contained due rows for this long, it is
-/// processed at full speed. The reduced speed can be too low, because it depends only on this node's requests, while
-/// other nodes and datacenters add rows too.
+/// processed at full speed. This is needed because the rate on a busy node can be too low: it depends only on this
+/// node's requests, but other nodes and datacenters add rows too.
 const BEHIND_MAX: Duration = Duration::from_secs(300);
 /// A node with fewer requests per second is idle. The limit is above zero because the node's own workers send requests
 /// too.

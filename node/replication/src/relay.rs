@@ -1,13 +1,14 @@
-//! Relays: while a datacenter can't be reached, its log and the bytes of its volumes come from another member that has
-//! them (`any-member-relays`).
+//! Relays: while a datacenter can't be reached, its log and the bytes of its volumes come from another datacenter that
+//! has them (`any-member-relays`). The unreachable datacenter is called the *source* or *origin*. The datacenter that
+//! passes its data on is the *relay*, and the one that receives the data is the *destination*.
 //!
-//! `replicator::RelayChoice` selects the relay, and both replication lanes use that relay. One lane carries the log,
-//! and the other carries the bytes of volumes. This module covers both ends of a relayed link. On the relay, it lists
-//! another datacenter's volumes. On the destination, it records which of the relay's nodes has each mirror.
+//! Replication has two channels, called lanes: one carries the log, and the other carries the bytes of volumes. Both
+//! lanes use the relay that `replicator::RelayChoice` selects. This module covers both ends of a relayed link. On the
+//! relay, it lists the origin's volumes. On the destination, it records which of the relay's nodes has each mirror.
 //!
-//! Invariants: a relay passes on only what the origin has reported, so that the data watermark (W_data) at the
-//! destination is correct. The origin is the datacenter that owns the volumes. A relay sends only bytes that its own
-//! mirror has verified.
+//! Invariants: a relay passes on only what the origin has reported. This keeps the destination's data watermark
+//! (W_data) correct: the timestamp up to which it has all writes of the origin, including their bytes. A relay sends
+//! only bytes that its own mirror has verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,11 +33,11 @@ pub(crate) enum Way {
     /// From the source itself.
     Direct,
     Relay(Arc<Source>),
-    /// The source was forgotten, and no other member responds.
+    /// The source was forgotten, and no other datacenter responds.
     Nowhere,
 }
 
-/// The member that relays the bytes of a source's volumes.
+/// The datacenter that relays the bytes of a source's volumes.
 pub(crate) struct MirrorRelay {
     pub through: Arc<Source>,
     /// For each volume, the relay's node that has the mirror.
@@ -51,8 +52,8 @@ impl MirrorRelay {
         Self { through, holders: holders.collect() }
     }
 
-    /// Adds the holders from an earlier list of the same relay. This is needed because a list may omit unchanged sealed
-    /// volumes.
+    /// Adds the entries of `holders` from an earlier list of the same relay. This is needed because a list may omit
+    /// unchanged sealed volumes.
     pub fn and(mut self, earlier: Option<&Self>) -> Self {
         if let Some(earlier) = earlier.filter(|earlier| earlier.through.id() == self.through.id()) {
             for (volume, node) in &earlier.holders {
@@ -83,10 +84,10 @@ impl KnownVolumes {
     /// Records a volume list that came from the source itself or from a relay. Lists from older releases do not name
     /// the datacenters that must store a volume, and can't be relayed.
     ///
-    /// `registry_closed` is the timestamp up to which the recorded list is complete. A volume of unknown state is not
-    /// recorded. So `registry_closed` does not advance if the reply contains a new volume of unknown state. Otherwise
-    /// this node would relay an incomplete list as complete, and the data watermark at the destinations would be too
-    /// high (closed-before-watermark).
+    /// `registry_closed` is the timestamp up to which the recorded list is complete. A volume is not recorded if the
+    /// sender does not know its state (`unreported`). If such a volume was not recorded earlier either, the list is
+    /// incomplete, and `registry_closed` does not advance. If it advanced, this node would relay an incomplete list as
+    /// complete, and the data watermark at the destinations would be too high (closed-before-watermark).
     pub fn take(&mut self, reply: &VolumesReply) {
         let (repeatable, other): (Vec<_>, Vec<_>) =
             reply.volumes.iter().filter(|info| !info.unreported).partition(|info| !info.stored_in.is_empty());
@@ -135,8 +136,8 @@ impl Inner {
         known.filter(|known| known.source == from).any(|known| known.through == own)
     }
 
-    /// The metadata watermark (W_meta) of the link from `source` to `destination`, according to the destination's last
-    /// report. Zero if there is no report.
+    /// The timestamp up to which `destination` has applied the log of `source` (the metadata watermark, W_meta),
+    /// according to the destination's last report. Zero if there is no report.
     fn reported_meta(&self, source: DatacenterId, destination: DatacenterId) -> Timestamp {
         let reports = self.observed.cached.lock();
         let known = reports.get(&destination).into_iter().flat_map(|report| &report.sources);
@@ -168,7 +169,7 @@ impl Inner {
         // Read the version before the volumes, so that no change is missed.
         let version = *moved.borrow_and_update() + 1;
         let (registry_closed, mut volumes) = match self.departures.adopted.contains(origin.id()) {
-            true => (0, BTreeMap::new()), // only mirrors remain of a forgotten datacenter
+            true => (0, BTreeMap::new()), // a forgotten origin: list only the local mirrors
             false => {
                 let known = origin.known_volumes.lock();
                 (known.registry_closed, known.volumes.clone())

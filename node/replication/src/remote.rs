@@ -2,7 +2,8 @@
 //! freeze writes to a bucket that is being deleted.
 //!
 //! Invariants: the node that receives a fetch returns only bytes that it stores itself, and never forwards the request.
-//! A write freeze succeeds only if every other member confirms it. Otherwise the error names the unreachable member.
+//! A write freeze succeeds only if every other member datacenter confirms it. Otherwise the error names the unreachable
+//! member.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -35,7 +36,7 @@ use crate::siblings::Sibling;
 use crate::sources::{LaneState, Link, Source};
 use crate::{causal_token, full_copy, write_freezes};
 
-/// Deadline of one proxied read at one datacenter; a chunk is at most 4 MiB.
+/// Deadline of one request for bytes that another node stores. A request reads at most one chunk of an object (4 MiB).
 const FETCH_DEADLINE: Duration = Duration::from_secs(20);
 /// How long to wait for a node that may hold the bytes, before the next node is queried as well.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
@@ -124,7 +125,8 @@ impl RemoteBytes for Replication {
     }
 }
 
-/// A chunk that waits in the queue for appends. If the client disconnects, the chunk is removed from the queue.
+/// A chunk whose append is delayed in the queue of `WritePressure`, because another datacenter does not keep up. If the
+/// client disconnects, the chunk is removed from the queue.
 struct Waiting<'a> {
     pressure: &'a Mutex<WritePressure>,
     turn: Option<Turn>,
@@ -139,7 +141,8 @@ impl Drop for Waiting<'_> {
 }
 
 impl Replication {
-    /// Waits until the needle has arrived in the local mirror. Never returns if its volume has no mirror here.
+    /// Waits until the needle (the stored blob that `fid` identifies) has arrived in the local mirror. Never returns if
+    /// its volume has no mirror here.
     async fn arrival(&self, fid: Fid, range: Range<u32>) -> Bytes {
         let volumes = &self.inner.volumes;
         let mut changed = volumes.changed();
@@ -243,9 +246,8 @@ impl RemoteBuckets for Replication {
     ) -> Result<WriteFreezeOutcome, RemoteError> {
         let unreachable = |datacenter: String, reason| RemoteError::Unreachable { datacenter, reason };
         if self.inner.has_final_log(attempt.datacenter).await {
-            // The datacenter that made the attempt is gone, so decide locally. This datacenter has everything that the
-            // departed datacenter had committed to its catalog. An attempt that is not committed by now will never
-            // commit.
+            // The datacenter that started this write freeze is gone, and the local copy of its log is final. So the
+            // outcome can be determined locally: an attempt that is not committed by now will never commit.
             let outcome = meridian_object::write_freeze_outcome(&self.inner.meta, bucket, attempt).await;
             return outcome.map_err(|error| unreachable(format!("{}", attempt.datacenter), error.to_string()));
         }

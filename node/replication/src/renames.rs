@@ -1,14 +1,17 @@
 //! Completes half-replicated renames. A rename adds the new name and removes the old name, and these two changes are in
 //! the logs of different partitions. If the renaming datacenter loses the end of one log, only one change may arrive
 //! here (see `old_names` in `meridian_index`). If only the new name has arrived, this module removes the old name. If
-//! only the removal has arrived, this module restores the old name when the renaming datacenter is forgotten.
+//! only the removal has arrived, this module restores the old name when the renaming datacenter is forgotten (removed
+//! from the cluster permanently).
 //!
 //! Every datacenter checks every rename. The check runs on the leader of the partition that has the new name. Usually
-//! the old name is removed already, and only the row that records the rename is dropped.
+//! the old name is removed already, and the check only drops the row that records the rename. The check waits until the
+//! rename's timestamp is at or below the *settled time*. A change at or below this time has arrived everywhere, and so
+//! have all changes that are concurrent with it.
 //!
-//! Invariants (`one-owner-after-a-move`): the row of a rename is dropped only when every member has the removal of each
-//! old name; the renames of a lost datacenter are complete before it is forgotten; a datacenter that has lost some of
-//! its own entries deletes no bytes before its earlier renames are complete.
+//! Invariants (`one-owner-after-a-move`): the row of a rename is dropped only when every datacenter has the removal of
+//! each old name; the renames of a lost datacenter are complete before it is forgotten; a datacenter that has lost some
+//! of its own log entries deletes no bytes before its earlier renames are complete.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +26,7 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, PartitionId
 use crate::driver::{Inner, Replication};
 use crate::reclaim::{RECLAIM_LEVEL, in_words};
 
-/// Time between two rounds.
+/// The time between two checks of the renames.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the renaming datacenter gets to remove the old name itself. It is long enough to cover a failure of the
 /// node that coordinates the rename.
@@ -32,7 +35,7 @@ const LEFT_AFTER_MS: u64 = 40_000;
 const RENAMES_IN_BATCH: usize = 128;
 
 impl Replication {
-    /// Completes the renames that every member has, and drops their rows; never returns.
+    /// Completes the renames that have reached every datacenter, and drops their rows; never returns.
     pub async fn complete_renames(self) {
         let inner = &self.inner;
         loop {
@@ -181,8 +184,9 @@ impl Inner {
         Ok(complete)
     }
 
-    /// Whether an old name may remain from a rename that this datacenter made before `incarnation`. Also true while a
-    /// partition is incomplete, because the renames in that partition are then unknown.
+    /// Whether an old name may remain from a rename that this datacenter made before `incarnation`. An incarnation is a
+    /// counter that increases when the datacenter starts a new log. Also returns true while a partition is still being
+    /// copied from another datacenter, because the renames in that partition are then unknown.
     pub(crate) async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
         for partition in self.meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = self.meta.read(partition).await.map_err(in_words)?;

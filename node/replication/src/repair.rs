@@ -1,4 +1,5 @@
-//! The operator's view and control of repair: copies in progress, missing data, and the estimated time.
+//! Lets an operator watch and pause repair, which recreates lost copies of volumes. The listing shows the copies in
+//! progress, the missing data, and the estimated remaining time.
 //!
 //! Invariants: the progress of a copy is the length that its target node reports; the remaining time is estimated only
 //! after some bytes have been copied.
@@ -27,7 +28,7 @@ pub struct RepairListing {
     /// The nodes that are leaving, and the data that they still store.
     #[serde(default)]
     pub leaving: Vec<RemovedNode>,
-    /// The number of complete mirrors of sealed volumes in this datacenter.
+    /// The number of complete mirrors in this datacenter, counting only volumes that are sealed (closed for appends).
     pub mirrors_whole: u64,
     /// The number of mirrors of sealed volumes that are incomplete and are being fetched again.
     pub mirrors_fetched: u64,
@@ -40,7 +41,7 @@ pub struct RepairListing {
     pub bytes_per_second: u64,
     /// None while no copy makes progress.
     pub seconds_left: Option<u64>,
-    /// Overwritten and deleted data that waits for reclaim.
+    /// Overwritten and deleted data whose space has not been reclaimed yet.
     #[serde(default)]
     pub reclaim: ReclaimListing,
     /// How far the nodes have verified their volumes, and the damage that they have found.

@@ -1,10 +1,11 @@
-//! The report that a datacenter makes about itself. The status screen uses the report for that datacenter's row, and
-//! for the links into that datacenter.
+//! The report that a datacenter makes about itself. The status screen (`meridian replication status`) uses the report
+//! to show that datacenter and the replication from the others to it. For each other datacenter, the report has
+//! watermarks: the times up to which all changes of that datacenter have arrived here.
 //!
 //! Invariants: The report contains the last committed watermarks of metadata (W_meta) and of data (W_data). Only what
-//! these watermarks cover counts as complete (status-from-destination). The reported log heads and volume sizes include
-//! every write that this datacenter has acknowledged. A report waits at most `SIBLING_DEADLINE` (700 ms) for the other
-//! nodes of the datacenter.
+//! these watermarks cover counts as complete (status-from-destination). The reported log heads (the positions of the
+//! newest entries) and volume sizes include every write that this datacenter has acknowledged. A report waits at most
+//! `SIBLING_DEADLINE` (700 ms) for the other nodes of the datacenter.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -56,7 +57,8 @@ pub(crate) struct Observed {
     rates: Mutex<BTreeMap<DatacenterId, Rates>>,
     /// The last report of this node alone.
     recent: Recent<StatusReply>,
-    /// Proxied reads that succeeded and failed.
+    /// The counts of successful and of failed proxied reads. A proxied read fetches bytes from another datacenter,
+    /// because they are not stored here.
     proxied: Mutex<(MinuteCount, MinuteCount)>,
 }
 
@@ -385,8 +387,9 @@ fn source_status(inner: &Inner, source: &Source, committed: &[WatermarkReport]) 
         .map(|(partition, head)| head.saturating_sub(applied.get(partition).copied().unwrap_or(0)))
         .sum();
     let (state, reason) = match link_state(&facts, pending_entries) {
-        // A wrong clock usually shows as a held stream. But a source with a wrong clock may issue no stamps at all, and
-        // then no stream is held. So check the clock offset too.
+        // A wrong clock usually stops (holds) a replication stream, because the stamps of its entries are refused. But
+        // a source with a wrong clock may issue no stamps at all, and then no stream is held. So check the clock offset
+        // too.
         (LinkState::Ok | LinkState::CatchingUp, _) if inner.clock.is_too_far_ahead(clock_offset_ms) => {
             (LinkState::ClockSkewed, format!("its clock is {clock_offset_ms} ms ahead"))
         }
@@ -419,7 +422,7 @@ fn source_status(inner: &Inner, source: &Source, committed: &[WatermarkReport]) 
 
 /// Among the applied entries of an origin's log, finds the last one that is stamped at or below `watermark`, and
 /// returns its sequence number. Stamps increase with sequence numbers (stamps-only-rise), so a binary search finds the
-/// entry. Entries that are no longer kept are below the watermark.
+/// entry. Entries that were already trimmed from the log count as below the watermark.
 pub(crate) fn whole_through(
     view: &dyn KvRead,
     applied: &LogPosition,

@@ -1,5 +1,6 @@
-//! The members of the cluster, as reported by other datacenters. This list is used until this datacenter has a catalog
-//! that records the members.
+//! The members (datacenters) of the cluster, as reported by other datacenters. Normally the catalog, the partition that
+//! stores buckets and users, records the members. The reported list is used until this datacenter has copied the
+//! catalog.
 //!
 //! A datacenter that is new or has lost its disks initially knows only the members that `node.toml` names. That file
 //! may be outdated: members may have been forgotten or added after it was written. The catalogs of the other

@@ -1,14 +1,15 @@
-//! Tracks the sealed volumes of a source datacenter. There may be very many sealed volumes, and the long poll for the
-//! source's volumes returns several times a second. So the source lists the sealed volumes only when they have changed.
-//! Each reply contains a *token*, a hash of the source's sealed volumes. This node sends the token back in its next
-//! request. If the token is still current, the source omits the sealed volumes from its reply.
+//! Tracks the sealed volumes of another datacenter, the source. A sealed volume accepts no more appends. There may be
+//! very many sealed volumes, and the long poll for the source's volumes returns several times a second. So the source
+//! lists the sealed volumes only when they have changed. Each reply contains a *token*, a hash of the source's sealed
+//! volumes. This node sends the token back in its next request. If the token is still current, the source omits the
+//! sealed volumes from its reply.
 //!
 //! This node stores mirrors of some sealed volumes. This module also tracks which of these mirrors are still
 //! incomplete. When a mirror becomes complete, that fact is committed in the control group. A complete mirror is not
 //! moved to another node when this node stops responding.
 //!
-//! Invariant: the source omits a volume from its list only after this node has processed that volume; every
-//! `LIST_INTERVAL` all volumes are listed, even if the token is unchanged.
+//! Invariant: the source omits a volume from its list only after this node has processed that volume. All volumes are
+//! listed once every `LIST_INTERVAL`, even if the token is unchanged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::blob_lane::RemoteVolume;
 use crate::driver::Inner;
 use crate::sources::Source;
 
-/// How often all sealed volumes are listed again: a mirror may have been damaged, or its fetch may have ended early.
+/// How often all sealed volumes are listed again. This is needed because a mirror may have been damaged, or the
+/// transfer of its bytes may have ended early.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]

@@ -37,7 +37,8 @@ use crate::{ConflictQuery, ReplicationError, copy_source, drill, explain, forget
 
 /// The longest time that a request for log entries (a pull) or for a volume list waits for changes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// The longest wait for a watermark.
+/// The longest wait for a watermark. A watermark is the time up to which this datacenter has received all changes of
+/// another datacenter.
 const AWAIT_MAX: Duration = Duration::from_secs(100);
 /// The minimum time between two responses to a waiting datacenter. Commits that follow each other quickly then share
 /// one response. If the round trip of a link is longer than this interval, the interval adds no delay.
@@ -48,7 +49,8 @@ const LIST_LINGER: Duration = Duration::from_millis(20);
 /// The maximum number of cursors in one pull: one for each partition and one for the catalog.
 const CURSORS_MAX: usize = meridian_types::limits::PARTITIONS_MAX as usize + 1;
 
-/// The gRPC service. Its driver is set later, because the port has to serve raft before replication starts.
+/// The gRPC service. It passes calls to the driver (`Replication`), which runs replication on this node. The port has
+/// to serve raft before replication starts, so the driver is set only after the service was created.
 #[derive(Clone)]
 pub struct ReplicationService {
     local: LocalNode,
@@ -64,13 +66,15 @@ pub struct BootKnowledge {
     /// The last boot of that node.
     pub remembered: Option<RememberedBoot>,
     /// If the booting node is in another datacenter: the last incarnation that any node of that datacenter has
-    /// reported.
+    /// reported. The incarnation increases whenever a datacenter starts a new log after losing data.
     pub incarnation: Incarnation,
-    /// Whether this node's disk is unused. An unused disk remembers no boots.
+    /// Whether this node's disk is unused, which means that it has never taken part in a raft group. An unused disk has
+    /// no record of any boots.
     pub disk: DiskState,
-    /// The cluster map of the booting node's datacenter.
+    /// The cluster map of the booting node's datacenter: its nodes and the members of its raft groups.
     pub map: Option<DatacenterMap>,
-    /// Whether `map` is this datacenter's own map, as committed by the control group.
+    /// Whether `map` is this datacenter's own map, as committed by the control group (the raft group that stores the
+    /// datacenter's nodes and volumes).
     pub is_map_committed: bool,
     /// Set if this datacenter lost all of its disks and was founded again (bootstrapped anew). The value is the new
     /// incarnation of its logs.
@@ -126,8 +130,8 @@ impl ReplicationService {
     }
 }
 
-/// Returns the state of one of this datacenter's volumes, as its primary reported it. The flag is true if the primary
-/// has not reported yet.
+/// Returns the state of one of this datacenter's volumes, as its primary reported it. The returned boolean is true if
+/// the primary has not reported yet.
 fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option<NodeVolumeState>, bool) {
     if record.primary == inner.config.local.node {
         let state = inner.volumes.state(record.id).filter(|state| !state.mirror);
@@ -138,14 +142,16 @@ fn own_volume(inner: &Inner, record: &meridian_control::VolumeRecord) -> (Option
     let Some(sibling) = inner.siblings.get(record.primary) else { return (None, true) };
     let state = sibling.volume(record.id).filter(|state| !state.mirror);
     // The calling datacenter uses the reported length to check whether this datacenter has lost bytes. `unsettled`
-    // disables that check, because it means that the reported length may be too low. The check also requires that the
-    // response comes from the primary of the volume. This node is not the primary, so `unsettled` can be false.
+    // means that the reported length may be too low, and makes the caller skip that check. But the caller also skips
+    // the check if the response does not come from the primary of the volume. This node is not the primary, so the flag
+    // is not needed here.
     let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
     (report, !sibling.is_known())
 }
 
-/// A hash (token) of the registry records of the sealed volumes. It is the same on every node of the datacenter. If a
-/// request contains the current token, the response omits the sealed volumes.
+/// A hash (token) of the registry records of the sealed volumes (those that are closed for appends). The token is the
+/// same on every node of the datacenter. If a request contains the current token, the response omits the sealed
+/// volumes.
 fn sealed_token(records: &[meridian_control::VolumeRecord]) -> u64 {
     token(records.iter().filter_map(|record| {
         let length = record.sealed_length?;
@@ -199,8 +205,8 @@ impl ReplicationRpc for ReplicationService {
                 peer.datacenter
             )));
         }
-        // Respond even if the boot counter is refused: the caller must learn that its disk was restored from an older
-        // copy (rollback-detected).
+        // The boot counter is the number of times that the caller has started. A counter that has decreased is refused.
+        // Respond even then: the caller must learn that its disk was restored from an older copy (rollback-detected).
         let record = PeerRecord {
             datacenter: peer.datacenter,
             node: peer.node,
@@ -313,8 +319,9 @@ impl ReplicationRpc for ReplicationService {
                     // Report the sealed length of a sealed volume, even if the local file is shorter
                     // (committed-bytes-only, closed-before-watermark).
                     committed_bytes: record.sealed_length.unwrap_or_else(|| state.map_or(0, |state| state.committed)),
-                    // Every needle is stamped after its volume was created. So the creation time is a valid closed
-                    // timestamp, even while the volume has no file yet.
+                    // `closed` promises that all later needles (stored blobs) get greater timestamps. Every needle is
+                    // stamped after its volume was created. So the creation time is a valid value, even while the
+                    // volume has no file yet.
                     closed: state.map_or(record.created, |state| state.closed.max(record.created)).raw(),
                     sealed: record.sealed_length.is_some(),
                     mirrored_here: record.state != VolumeState::Dropped && record.mirrors.contains(&peer.datacenter),
@@ -614,8 +621,8 @@ pub(crate) async fn await_watermark(
 }
 
 /// Whether any of the requested partitions has entries that the caller is missing. For each partition, `seen` holds the
-/// applied index at the last check that found no such entries. A partition is checked again only when its index has
-/// changed, so that commits in one partition don't cause a check of all partitions.
+/// applied raft index at the last check that found no such entries. A partition is checked again only when its index
+/// has changed, so that commits in one partition don't cause a check of all partitions.
 fn has_news(inner: &Inner, request: &PullLogsRequest, seen: &mut BTreeMap<u32, u64>) -> Result<bool, Status> {
     for cursor in &request.cursors {
         let partition = fields::partition("partition", cursor.partition)?;
@@ -649,8 +656,8 @@ fn collect_batches(inner: &Inner, request: &PullLogsRequest) -> Result<Vec<Parti
                 ..PartitionBatch::default()
             }),
             Look::News(news) => {
-                // Once the budget is used up, the remaining partitions wait for the next pull. The first partition with
-                // new entries always makes progress.
+                // Once the size limit of the response (`budget`) is reached, the remaining partitions wait for the next
+                // pull. The first partition with new entries always gets a batch.
                 if budget == 0 {
                     continue;
                 }

@@ -6,7 +6,8 @@
 //! can be outdated but never wrong.
 //!
 //! Invariants: the state of a volume comes from its primary; a node is queried only for what is on its own disks; the
-//! location of a volume is looked up in the control group and never guessed.
+//! location of a volume is looked up in the control group (the raft group that manages the datacenter), and never
+//! guessed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,7 +108,8 @@ impl Sibling {
         self.volumes.lock().as_ref()?.get(&volume).copied()
     }
 
-    /// Stores a report. With `is_whole`, the report lists the sealed files too.
+    /// Stores a report. If `is_whole` is true, the report lists all files. Otherwise it may omit sealed files (files
+    /// that are closed for appends).
     fn take(&self, listed: Volumes, is_whole: bool) -> Change {
         let mut volumes = self.volumes.lock();
         let Some(known) = volumes.as_mut().filter(|_| !is_whole) else {
@@ -249,9 +251,9 @@ pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
                         inner.volumes_moved.send_modify(|version| *version += 1);
                     }
                     if change.has_grown {
-                        // Advance this node's closed timestamps soon. Other datacenters count the new bytes as
-                        // replicated only after every node here has advanced the closed timestamps of its volumes and
-                        // partitions.
+                        // Advance this node's closed timestamps (the times up to which it promises to stamp nothing
+                        // more) soon. Other datacenters count the new bytes as replicated only after every node here
+                        // has advanced the closed timestamps of its volumes and partitions.
                         inner.siblings_moved.store(true, Ordering::Relaxed);
                         inner.meta.close_soon();
                     }

@@ -45,7 +45,8 @@ impl SourceMap {
         self.0.read().is_empty()
     }
 
-    /// Adds a source. `start` starts the tasks that pull from it; they may already use the map.
+    /// Adds a source. `start` starts the tasks that pull from it. The map is not locked during `start`, so these tasks
+    /// can use it at once.
     pub fn add(&self, source: Arc<Source>, start: impl FnOnce(&Arc<Source>) -> Vec<AbortHandle>) {
         let id = source.id();
         self.0.write().insert(id, Entry { source: Arc::clone(&source), tasks: Vec::new() });

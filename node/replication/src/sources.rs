@@ -2,8 +2,8 @@
 //! module keeps the links to the nodes of each source, and the state of the replication from that source.
 //!
 //! Every call to a peer updates the state of the link to that peer. So a peer that has recovered is no longer shown as
-//! offline. Nothing here is durable: cursors are stored in the partitions, mirrors in the volumes, and reports in the
-//! control group.
+//! offline. Nothing here is durable: the applied log positions (cursors) are stored in the partitions, mirrors in the
+//! volume files, and progress reports in the datacenter's control group.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -76,18 +76,20 @@ pub struct Source {
     pub range_size: Mutex<RangeSize>,
     /// Limits the number of mirror requests that wait at the source for bytes that are not written yet.
     pub waits: Semaphore,
-    /// Incremented when a change of `facts` may have moved a watermark.
+    /// Incremented when a change of `facts` may have moved a watermark, the time up to which the source's changes have
+    /// arrived here.
     moved: watch::Sender<u64>,
     /// Wakes the mirror fetches that are in back-off.
     retry: Notify,
     /// The duration of the last successful status request to the source; `u32::MAX` before the first one.
     pub round_trip_ms: AtomicU32,
-    /// Decides whether the source's log and volumes are pulled directly or through a relay. A relay is used when the
-    /// source does not respond.
+    /// Decides whether the source's log and volumes are pulled directly or through a relay. A relay is another
+    /// datacenter that serves the source's data when the source does not respond.
     pub choice: Mutex<RelayChoice>,
     /// The relay from which mirrors are fetched while the source does not respond.
     mirror_relay: RwLock<Option<Arc<MirrorRelay>>>,
-    /// The last list of volumes that the source sent. This node relays the list to members that can't reach the source.
+    /// The last list of volumes that the source sent. This node relays the list to datacenters that can't reach the
+    /// source.
     pub known_volumes: Mutex<KnownVolumes>,
 }
 
@@ -129,7 +131,8 @@ pub struct SourceFacts {
     pub streams: BTreeMap<PartitionId, StreamState>,
     /// For each partition, the sequence number of the last log entry, as reported by the source.
     pub heads: BTreeMap<PartitionId, u64>,
-    /// For each lane, whether its last call got a response.
+    /// Metadata and bytes are replicated on separate channels, called lanes. These two fields record whether the last
+    /// call on each lane got a response.
     pub metadata_lane: LaneState,
     pub blob_lane: LaneState,
     pub clock: ClockOffset,
@@ -148,7 +151,7 @@ pub struct SourceFacts {
     pub primaries: BTreeMap<VolumeId, NodeId>,
     /// Volumes whose fetch is in back-off.
     pub retrying: BTreeMap<VolumeId, String>,
-    /// The member that the last entries came from, if that was not the source itself.
+    /// The datacenter that relayed the last log entries. `None` if they came from the source itself.
     pub through: Option<DatacenterId>,
 }
 
@@ -197,8 +200,9 @@ impl SourceFacts {
     }
 }
 
-/// The source's wall clock, measured against this node's monotonic clock. The readings do not depend on this node's
-/// wall clock. So if this node's wall clock jumps, the computed offset shows the jump at once.
+/// Computes the offset between the source's wall clock and this node's wall clock. Each reading measures the source's
+/// wall clock against this node's monotonic clock, so the readings do not depend on this node's wall clock. So if this
+/// node's wall clock jumps, the computed offset shows the jump at once.
 ///
 /// The transit time of a response makes the source's clock appear to be behind, never ahead. So the greatest reading of
 /// the last minute is the most accurate. With a smaller reading from a slow link, the replication lag would appear
@@ -434,7 +438,7 @@ impl Source {
         }
     }
 
-    /// The member that mirrors are fetched from, if it is not the source itself.
+    /// The datacenter that mirrors are fetched from, if it is not the source itself.
     pub fn mirror_relay(&self) -> Option<Arc<MirrorRelay>> {
         self.mirror_relay.read().clone()
     }
@@ -446,7 +450,7 @@ impl Source {
         result
     }
 
-    /// Pauses a mirror after a failure; `retry_now` ends the pause.
+    /// Pauses the fetch of a mirror after a failure; `retry_now` ends the pause.
     pub async fn pause(&self, backoff: &mut Backoff) {
         tokio::select! {
             () = backoff.pause() => {}

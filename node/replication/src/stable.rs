@@ -1,7 +1,8 @@
-//! Computes the stable times, up to which every datacenter has every write. The node requests the committed report of
-//! every other member, combines the reports (`StableView`), and commits the result in the partitions that it leads.
-//! After this commit, a partition can remove its old tombstones. It can also remove the data that its rows keep for the
-//! detection of concurrent writes (reclaim-after-all-members, concurrency-without-clocks).
+//! Computes the stable times, up to which every datacenter has every write. The node asks every other datacenter
+//! (member) for its committed replication progress. It combines these reports (`StableView`) and commits the result in
+//! the partitions that it leads. After this commit, a partition can remove its old tombstones. It can also remove the
+//! log positions that its rows store in order to detect concurrent writes (reclaim-after-all-members,
+//! concurrency-without-clocks).
 //!
 //! The result is durable only in the partitions; the reports are requested again after a restart. Invariants: if a
 //! member is unreachable, its last report is used as a lower bound; a member that never reported counts as zero
@@ -52,7 +53,8 @@ pub struct StableStatus {
     pub tombstones: u64,
 }
 
-/// Creates a view. Its initial times are the greatest stable times committed in the partitions of this node.
+/// Creates this node's `StableView`. Its initial times are the greatest stable times committed in the partitions of
+/// this node.
 pub(crate) fn view(config: &ReplicationConfig, meta: &Meta) -> StableView {
     let views = meta.partitions().filter_map(|partition| meta.local_view(partition).ok());
     let committed = views.filter_map(|view| queries::stable(&view).ok());
@@ -75,7 +77,8 @@ pub(crate) async fn run(inner: Arc<Inner>) {
 
 async fn follow_members(inner: &Inner) {
     let requests = inner.sources.all().into_iter().map(|source| async move {
-        // One node's report is enough. Watermarks are committed, so they are the same on every node of a datacenter.
+        // The reported progress is committed, so it is the same on every node of a datacenter. One node's report is
+        // therefore enough.
         let request =
             StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: REPORT_AGE_MS_MAX };
         let mut client = source.client();
@@ -89,9 +92,9 @@ async fn follow_members(inner: &Inner) {
     });
     let replies = join_all(requests).await;
     let own = member_report(inner.own(), &recent_report(inner, u64::from(REPORT_AGE_MS_MAX)));
-    // Read the list of datacenters after the reports. A datacenter that joins after this read starts with a full copy,
-    // which contains every write that the reports cover. So nothing is removed that the new datacenter still needs
-    // (silent-member-counts-zero).
+    // Read the list of datacenters after the reports. A datacenter that joins after this read starts by copying all
+    // rows, and that copy contains every write that the reports cover. So nothing is removed that the new datacenter
+    // still needs (silent-member-counts-zero).
     let known = match inner.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
         Ok(Ok(rows)) => rows,
         Ok(Err(error)) => return tracing::error!(%error, "the datacenters can't be read; nothing is released"),
@@ -111,13 +114,14 @@ async fn follow_members(inner: &Inner) {
     let (members, forgotten): (Vec<_>, Vec<_>) = known.iter().partition(|row| row.state.takes_part());
     let mut stable = inner.stable.lock();
     stable.round(members.iter().map(|row| row.id), reports);
-    // Remove the forgotten datacenters in every round. An earlier round may have added such a datacenter to the view
-    // again while the links to that datacenter were being removed.
+    // Remove the forgotten (permanently removed) datacenters from the view in every round. An earlier round may have
+    // added such a datacenter to the view again while the links to that datacenter were being removed.
     let others = forgotten.iter().filter(|row| row.id != inner.own());
     others.for_each(|row| stable.remove_member(row.id));
 }
 
-/// Sources with an invalid datacenter id are omitted, and so count as zero.
+/// Converts a member's reply to a report. A source datacenter with an invalid id is omitted, so the member's progress
+/// for that source counts as zero.
 fn member_report(member: DatacenterId, reply: &StatusReply) -> MemberReport {
     let sources = reply.sources.iter().filter_map(|source| {
         let id = u8::try_from(source.source).ok().and_then(|id| DatacenterId::new(id).ok())?;
@@ -153,21 +157,23 @@ fn log_feature_level(inner: &Inner) -> FeatureLevel {
     let levels = inner.feature_levels.lock().clone();
     let others = inner.sources.ids().into_iter().map(|other| {
         let reported = levels.get(&other).copied();
-        // A datacenter with a catalog row has at least `DATACENTERS_LEVEL`. Do not rely on its report, because a new
-        // datacenter may not run yet, or may report the lowest level while it starts.
+        // A datacenter that is listed in the catalog understands at least the feature level `DATACENTERS_LEVEL`. Do not
+        // rely on its report, because a new datacenter may not be running yet, or may report the lowest level while it
+        // starts.
         if inner.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
     });
     FeatureLevel::in_force(others.chain([Some(inner.control.feature_level())]))
 }
 
 impl Replication {
-    /// The stable-data time, as far as this node knows. Every write up to this time is durable in every member that has
-    /// to store the write.
+    /// The stable time for object data, as far as this node knows. Every write up to this time is durable in every
+    /// member that has to store the write.
     pub fn durable_everywhere(&self) -> Timestamp {
         self.inner.stable.lock().times().data
     }
 
-    /// The highest feature level that all datacenters understand. Entries of a replication log may use no newer format.
+    /// The highest feature level that all datacenters understand. Entries of a replication log must not use the formats
+    /// of a higher level.
     pub fn log_feature_level(&self) -> FeatureLevel {
         log_feature_level(&self.inner)
     }

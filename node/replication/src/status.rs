@@ -1,12 +1,13 @@
 //! Builds the replication status, which shows the lag between each pair of datacenters. The figures come from each
-//! datacenter's own committed report, so every region shows the same status. A datacenter that does not respond in time
-//! is shown with its last report, marked stale. Such a datacenter is shown as slow if it still responds to other calls,
-//! and unreachable otherwise.
+//! datacenter's own committed report, so all datacenters show the same status. A datacenter that does not respond in
+//! time is shown with its last report, marked stale. Such a datacenter is shown as slow if it still responds to other
+//! calls, and unreachable otherwise.
 //!
 //! `report` creates a datacenter's report, `exposure` computes what would be lost if a datacenter were destroyed, and
-//! `health` chooses the headline. Invariants: each cell of the lag table shows the destination's own report, and that
-//! report's age; the source never assumes more than the destination has reported (status-from-destination). Lag is
-//! measured at the time of the request, using this node's estimate of the source's clock.
+//! `health` chooses the headline. Invariants: the lag table has one cell for each pair of a source, which sends
+//! changes, and a destination, which receives them. Each cell shows the destination's own report, and that report's
+//! age; the source never assumes more than the destination has reported (status-from-destination). Lag is measured at
+//! the time of the request, using this node's estimate of the source's clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,14 +45,14 @@ pub struct ReplicationStatus {
     /// The responding datacenter.
     pub asked: String,
     pub verdict: Health,
-    /// The verdict and the worst link as text.
+    /// A text that states the verdict and describes the worst link.
     pub summary: String,
     pub datacenters: Vec<DatacenterStatus>,
     pub lag: Vec<LagCell>,
     pub links: Vec<LinkStatus>,
     /// For each datacenter, what would be lost if it were destroyed now.
     pub exposure: Vec<Exposure>,
-    /// The buckets with a loss budget.
+    /// The buckets with a loss budget: a limit on the time span of writes that may be lost with a datacenter.
     #[serde(default)]
     pub budgets: Vec<BudgetStatus>,
 }
@@ -70,8 +71,8 @@ pub struct DatacenterStatus {
     pub nodes_registered: u32,
     /// The clock of this datacenter minus the clock of the responding datacenter, in milliseconds.
     pub clock_offset_ms: Option<i64>,
-    /// `clock` if the offset exceeds the tolerated clock offset, `warn` if it exceeds half of that, and otherwise `ok`.
-    /// `unknown` while the datacenter is unreachable.
+    /// The value is `clock` if `clock_offset_ms` exceeds the tolerated offset, `warn` if it exceeds half of the
+    /// tolerated offset, and otherwise `ok`. It is `unknown` while the datacenter is unreachable.
     #[serde(default)]
     pub clock_state: LagState,
     /// The size of the replication log that the datacenter keeps, estimated from a sample of its entries.
@@ -84,7 +85,7 @@ pub struct DatacenterStatus {
     pub log_retain_bytes: u64,
     #[serde(default)]
     pub log_lasts_ms: Option<u64>,
-    /// Overwritten and deleted data that waits for reclaim.
+    /// Overwritten and deleted data whose space has not been reclaimed yet.
     #[serde(default)]
     pub reclaim: ReclaimListing,
     /// The progress of a full copy, if this datacenter is copying the metadata of other datacenters.
@@ -93,8 +94,9 @@ pub struct DatacenterStatus {
     /// The datacenter lost all of its disks, and gets its data back from the others.
     #[serde(default)]
     pub rebuild: Option<RebuildProgress>,
-    /// The last sequence number in the log of this datacenter's own catalog changes. `catalog_position` is the number
-    /// of entries that the catalog has applied, from all datacenters.
+    /// The catalog stores buckets, users, keys and policies. `catalog_sequence` is the sequence number of the last
+    /// catalog change that this datacenter made itself. `catalog_position` is the number of entries that the catalog
+    /// has applied, from all datacenters.
     pub catalog_sequence: u64,
     pub catalog_position: u64,
     /// The newest changes that are missing from this datacenter's catalog, such as `bucket photos`. Only changes that
@@ -132,10 +134,12 @@ pub struct LagCell {
     pub from: String,
     pub to: String,
     pub state: LagState,
-    /// The metadata watermark (W_meta) as a raw timestamp, and its age.
+    /// The metadata watermark (W_meta) is the time up to which the destination has applied the source's metadata.
+    /// `meta` is that time as a raw timestamp, and `visible_ms` is its age.
     pub meta: u64,
     pub visible_ms: Option<u64>,
-    /// The data watermark (W_data) as a raw timestamp, and its age.
+    /// The data watermark (W_data) is the time up to which the destination also has the bytes. `data` is that time as a
+    /// raw timestamp, and `durable_ms` is its age.
     pub data: u64,
     pub durable_ms: Option<u64>,
     /// The age of the destination's report.
@@ -218,8 +222,9 @@ enum Reachability {
 }
 
 impl Reachability {
-    /// `has_response` is true if the report arrived in time. `responds` is true if the datacenter responds to the blob
-    /// lane's long poll, which detects a broken link within seconds.
+    /// `has_response` is true if the report arrived in time. `responds` is true if the datacenter responds to the long
+    /// poll of the blob lane (the channel that replicates the bytes of volumes). That poll detects a broken link within
+    /// seconds.
     fn of(has_response: bool, responds: bool) -> Self {
         match (has_response, responds) {
             (true, _) => Reachability::InTime,

@@ -1,12 +1,12 @@
-//! Finds and deletes the needles of failed writes. If the client or a node fails before an object is committed, the
-//! object's needles may already be durable in a volume of this datacenter. No row will ever refer to these needles.
-//! This module also deletes expired blobs.
+//! Finds and deletes the needles of failed writes. A needle is a record in a volume. If the client or a node fails
+//! before an object is committed, the object's needles may already be durable in a volume of this datacenter. No row
+//! will ever refer to these needles. This module also deletes expired blobs, the unnamed files of the REST interface.
 //!
 //! The leader of each partition periodically raises the partition's *horizon*, a timestamp. The partition refuses new
 //! references to needles that are stamped at or below its horizon. Each node then searches the volumes of which it is
 //! the primary. If an unreferenced needle is older than the horizons of all partitions, no row can refer to it any more
-//! (horizon-before-sweep). Blobs are also unreferenced, but they are not failed writes. The search recognises a blob by
-//! the header at the start of its needle.
+//! (horizon-before-sweep). No row refers to a blob either, but a blob is not a failed write. The search recognises a
+//! blob by the header at the start of its needle.
 //!
 //! No index leads from a needle to its row, so a search reads the object rows of all partitions. A search covers only
 //! volumes that may contain needles of failed writes (`Replicas::with_unknown_writes`). If no write fails, there is
@@ -31,8 +31,8 @@ use tokio::time::Instant;
 use crate::driver::Replication;
 use crate::reclaim::{RECLAIM_LEVEL, in_words};
 
-/// The number of searches per `write_max`, the longest allowed duration of a write. The interval is clamped to the
-/// limits below.
+/// The number of searches per `write_max`, the longest allowed duration of a write. The interval between searches is
+/// clamped to the limits below.
 const SEARCHES_IN_WRITE: u32 = 4;
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -109,8 +109,9 @@ impl Search {
         for partition in meta.partitions().filter(|partition| !partition.is_catalog() && meta.serving(*partition)) {
             let raised = async {
                 let view = meta.local_view(partition).map_err(in_words)?;
-                // Use the committed closed timestamp, not the local clock. A clock that is far ahead would raise the
-                // horizon so high that the partition refused all writes.
+                // Use the partition's committed closed timestamp (no later change gets a stamp at or below it), not the
+                // local clock. A clock that is far ahead would raise the horizon so high that the partition refused all
+                // writes.
                 let closed = queries::state(&view).map_err(in_words)?.closed;
                 let write_max_ms = u64::try_from(self.write_max.as_millis()).unwrap_or(u64::MAX);
                 let oldest = Timestamp::from_unix_ms(closed.unix_ms().saturating_sub(write_max_ms));
@@ -150,7 +151,8 @@ impl Search {
         Ok(())
     }
 
-    /// The volumes that this node leads and that may have unused needles, with the number of their live needles.
+    /// The volumes whose primary is on this node and that may have unused needles, with the number of their live
+    /// needles.
     fn due(&mut self) -> Vec<(VolumeId, u64)> {
         let inner = &self.replication.inner;
         let volumes = inner.control.volumes();

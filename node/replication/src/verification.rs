@@ -1,5 +1,5 @@
-//! Lets an operator start a verification and list its results. Each node also verifies its volumes periodically
-//! (`verify_worker`).
+//! Lets an operator start a verification, which reads volumes again to find damage, and list its results. Each node
+//! also verifies its volumes periodically (`verify_worker`).
 //!
 //! Invariants: each node reports what is on its own disks; damage that no copy could repair is listed until it is
 //! repaired or deleted.
@@ -45,7 +45,8 @@ pub struct NodeVerification {
     pub node: String,
     /// All data is read again within this time.
     pub period_seconds: u64,
-    /// Bytes that were read in the current round, and the round's total.
+    /// A round reads all volumes of the node once. These are the bytes that the current round has read so far, and the
+    /// bytes that it must read in total.
     pub round_bytes: u64,
     pub round_bytes_total: u64,
     /// The age of the oldest verification: all data on the node was read within this time.
@@ -83,7 +84,7 @@ pub struct DamageListing {
     pub mirror: bool,
     pub offset: u64,
     pub length: u64,
-    /// The needle at this offset, written as its fid without the cookie, such as `769,01a3`. `None` if the needle is
+    /// The id of the blob (needle) at this offset: its volume and its key, such as `769,01a3`. `None` if the needle is
     /// unknown.
     pub needle: Option<String>,
     /// The object that the needle belongs to, if that object was found.
@@ -163,7 +164,7 @@ impl Inner {
         lengths.map(|(volume, length)| FileToVerify { volume, length }).collect()
     }
 
-    /// The volumes that the registry assigns to this node, but that have no complete file here.
+    /// The volumes that the datacenter's volume registry assigns to this node, but that have no complete file here.
     fn missing_volumes(&self) -> Vec<u32> {
         let node = self.config.local.node;
         let registry = self.control.registry();
@@ -250,7 +251,8 @@ impl Shared {
     }
 }
 
-/// A fid without its cookie. The needle key is padded to an even number of hex digits, as in a full fid.
+/// The full id of a needle (fid) consists of the volume, the needle key and a cookie. Returns the fid without the
+/// cookie. The needle key is padded to an even number of hex digits, as in a full fid.
 pub(crate) fn fid_prefix(volume: VolumeId, needle: NeedleKey) -> String {
     let digits = format!("{:x}", needle.0);
     format!("{volume},{}{digits}", if digits.len().is_multiple_of(2) { "" } else { "0" })

@@ -2,8 +2,8 @@
 //! `timing.verify_days`.
 //!
 //! `VerifyRound` selects what is read next; `VolumeCheck` reads it. Damage is repaired at once. A replica is repaired
-//! from other replicas or from mirrors. A mirror is repaired from its source or from other mirrors. If no copy can
-//! repair the damage, the worker reports the damage and the affected object, and retries the repair later.
+//! from other replicas or from mirrors. A mirror is repaired from the original volume or from other mirrors. If no copy
+//! can repair the damage, the worker reports the damage and the affected object, and retries the repair later.
 //!
 //! Invariants: after each read, the worker sleeps for `REST_FACTOR` times the duration of the read, so that clients
 //! have priority on a busy disk. The worker's position is stored, so that the round continues after a restart.
@@ -25,8 +25,8 @@ use crate::driver::{Inner, Replication};
 use crate::mirror_repair::repair_mirror;
 use crate::verification::{VerificationRun, fid_prefix};
 
-/// The longest time that the worker sleeps between two checks for work. There is work if a step is due, or if a read
-/// has found damage.
+/// The longest time that the worker sleeps between two checks for work. There is work if the round is due to read more
+/// bytes, or if any read has found damage.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Bytes that are read in one step.
 const STEP_SIZE: u64 = 4 << 20;

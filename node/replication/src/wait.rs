@@ -1,13 +1,13 @@
-//! `replication wait`: blocks until other datacenters have the metadata, bytes and catalog changes of every write
-//! acknowledged so far.
+//! `replication wait`: blocks until other datacenters have the metadata and bytes of every write acknowledged so far.
+//! This includes changes of the catalog (buckets, users and policies).
 //!
 //! An *origin* is a datacenter whose writes are awaited. Each origin determines its own "now". It takes a new timestamp
-//! and closes its partitions, its volumes and its volume registry at that timestamp. Closing guarantees that every
-//! later write gets a greater timestamp. The closed timestamp therefore covers every write that the origin has
-//! acknowledged so far. The caller can also pass the causal token of a client session instead of "now". Nothing is
-//! closed then, because the token already contains a timestamp for each origin. If a datacenter is both an origin and a
-//! destination, it does not wait for its own writes. The wait fails if an origin or a destination does not respond for
-//! `SILENCE_MAX`. Use `from` to exclude an unreachable origin.
+//! and closes its partitions, its volumes and its volume registry at that timestamp. That timestamp covers every write
+//! that the origin has acknowledged so far, and closing guarantees that every later write gets a greater timestamp.
+//! Instead of "now", the caller can pass the causal token of a client session, which records the latest timestamp that
+//! the client has seen from each origin. Nothing is closed then, because the wait uses these timestamps. If a
+//! datacenter is both an origin and a destination, it does not wait for its own writes. The wait fails if an origin or
+//! a destination does not respond for `SILENCE_MAX`. Use `WaitRequest::from` to exclude an unreachable origin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -116,8 +116,8 @@ impl Replication {
         let bad = |reason| ReplicationError::BadUntil { text: text.to_owned(), reason };
         let seen = CausalToken::from_text(text).map_err(|error| bad(error.to_string()))?;
         let members = self.members();
-        // Do not wait for a departed datacenter. All of its surviving writes are already replicated, and the rest will
-        // never arrive.
+        // Do not wait for a datacenter that was removed from the cluster. All of its surviving writes are already
+        // replicated, and the rest will never arrive.
         let is_gone = |origin: DatacenterId| {
             origin.get() == FALL_BACK_DATACENTER || self.inner.departures.adopted.contains(origin)
         };
@@ -150,7 +150,8 @@ impl Replication {
     }
 
     /// Queries `origin` for its "now". Retries until the deadline, because a request may have been sent over a dead
-    /// connection, or a proposal may have timed out. Another datacenter counts as unreachable after `SILENCE_MAX`.
+    /// connection, or a proposal may have timed out. If `origin` is not this datacenter, the retries end after
+    /// `SILENCE_MAX` at the latest.
     pub(crate) async fn now_at(
         &self,
         origin: DatacenterId,

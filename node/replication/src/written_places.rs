@@ -4,8 +4,9 @@
 //! Invariants: A write counts as applied once the local replica of the write's partition has applied it. If this node
 //! has no replica of the partition, the leader's replica is checked instead. Operations inside a datacenter are
 //! linearizable (promise 2 in docs/rules.md), so later reads on any node of this datacenter see the write. The wait
-//! ends early if `session_wait` has passed or if the partition's replication stream has stopped. In both cases the
-//! write still succeeds, and later requests can use its causal token to wait for the write.
+//! ends early if the time limit `session_wait` has passed or if the partition's replication stream has stopped. In both
+//! cases the write still succeeds, and the causal token in its response identifies the write. A later request that
+//! carries this token waits for the write.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Replication {
-    /// Waits until this datacenter has applied the log entries of `origin` that `written` names.
+    /// Waits until this datacenter has applied the log entries that `written` names. `origin` is the datacenter that
+    /// accepted the write.
     pub async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces) {
         let inner = &*self.inner;
         let wait = inner.config.limits.session_wait;

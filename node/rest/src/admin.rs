@@ -51,7 +51,7 @@ pub struct Readiness {
     pub missing: Vec<String>,
 }
 
-/// Gives this gateway access to the state and the operations of the node. The `meridian` binary implements it.
+/// Gives the REST gateway access to the state and the operations of the node. The `meridian` binary implements it.
 #[async_trait]
 pub trait NodeView: Send + Sync + 'static {
     fn readiness(&self) -> Readiness;
@@ -88,7 +88,7 @@ pub(crate) struct AdminState {
     pub objects: Objects,
     pub keys: Arc<dyn AdminKeys>,
     pub verifier: Arc<Verifier>,
-    /// Slots for requests that are not authenticated yet.
+    /// Limits the number of requests that are not authenticated yet. Each such request occupies one slot (a place).
     pub unauthenticated: Arc<Places>,
     /// The recent history of replication.
     pub history: Arc<History>,
@@ -184,7 +184,7 @@ pub struct RemoveRequest {
     pub node: String,
     #[serde(default)]
     pub removal: Removal,
-    /// Only reports what would move.
+    /// Only reports which data would move, and changes nothing.
     #[serde(default)]
     pub dry_run: bool,
 }

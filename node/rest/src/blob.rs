@@ -1,5 +1,5 @@
 //! The blob API: clients obtain file ids (fids), and then write, read and delete blobs by URL. A fid consists of a
-//! volume id, a needle key and a random cookie.
+//! volume id, a needle key (the number of the blob in the volume) and a random number called the cookie.
 //!
 //! ```text
 //! GET POST              /dir/assign    ?count= &collection= &replication= &ttl= &dataCenter= &rack= &dataNode=

@@ -1,4 +1,4 @@
-//! Administration of buckets, for the commands `meridian bucket`.
+//! Administration of buckets, for the `meridian bucket` commands.
 //!
 //! ```text
 //! GET POST  /admin/v1/buckets                 list; create {"name", "owner", "replication", "home"}
@@ -8,7 +8,8 @@
 //! PUT       /admin/v1/buckets/{bucket}/max-loss   {"max_loss_ms": 30000, "when_unreachable": "refuse"}
 //! ```
 //!
-//! `max-loss` sets the bucket's loss budget (`LossBudgetInfo`). A request with `"max_loss_ms": null` removes it.
+//! `max-loss` sets the bucket's loss budget (`LossBudgetInfo`): the longest time span of writes that may be lost with a
+//! datacenter. A request with `"max_loss_ms": null` removes the budget.
 
 use axum::Router;
 use axum::body::Bytes;

@@ -5,8 +5,9 @@
 //! .../ui/s3/BUCKET/KEY     the S3 gateway, as on the S3 port. The signature covers `/BUCKET/KEY`
 //! ```
 //!
-//! The console signs its requests in the browser, so the server keeps no session that a foreign page could abuse.
-//! S3 is served below `/ui/s3`, because a browser lets a page read only same-origin responses (ADR 0189).
+//! The console signs its requests in the browser, so the server keeps no session that a page of another site could
+//! abuse. A browser lets a page read only same-origin responses, so S3 is also served on the console's port, below
+//! `/ui/s3` (ADR 0189).
 //!
 //! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
 //! console's origin (`isolate`).

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `after` holds log positions, each as `[partition, incarnation, sequence]`. A write is listed if two conditions hold:
-//! it comes after the position given for its partition, and its stamp is at or below the timestamp `through`.
+//! it comes after the position given for its partition, and its timestamp is at or below `through`.
 
 use axum::body::Bytes;
 use axum::extract::{Query, State};

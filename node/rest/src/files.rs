@@ -16,8 +16,8 @@
 //!
 //! The path below `/buckets/B/` is the object key. A directory is a common prefix that ends with a slash. A directory
 //! exists as long as some object key begins with that prefix. A PUT of a directory creates a marker object: an empty
-//! object with the prefix as its key. Every request must be signed (service `meridian`) by an access key with the admin
-//! policy.
+//! object with the prefix as its key. Every request must be signed with SigV4, for the service name `meridian`, by an
+//! access key that has the admin policy.
 //!
 //! Invariants: a request without a valid signature has no effect; a body is committed only if it matches the hash that
 //! the signature covers.

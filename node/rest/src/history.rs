@@ -4,8 +4,8 @@
 //! The history is kept in memory and is lost when the process restarts. For a longer history, use Prometheus
 //! (docs/monitoring).
 //!
-//! Invariants: the memory is bounded by `LINKS_MAX` and the lengths of both series; a coarse point is the worst state
-//! of its interval, so that a short outage stays visible.
+//! Invariants: memory use is bounded by `LINKS_MAX` and by the maximum number of points at each resolution; a point of
+//! the coarse resolution shows the worst state during its interval, so that a short outage stays visible.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use crate::admin::AdminState;
 
-/// The maximum number of links: enough for 20 datacenters.
+/// The maximum number of links: enough for 20 datacenters. A link is the replication from one datacenter to another.
 const LINKS_MAX: usize = 380;
 /// The interval and the number of points of each series. `FINE` covers one hour, and `COARSE` one week.
 const FINE: Series = Series { interval_ms: 15_000, points_max: 240 };

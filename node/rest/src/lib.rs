@@ -29,8 +29,8 @@
 //! ```
 //!
 //! The gateway makes no decisions. It reports figures from `meridian-replication`, `meridian-meta` and
-//! `meridian-control`. It reads the last two crates through a `NodeView`, which the binary provides. An error response
-//! is JSON of the form `{"error": "..."}`, and its message says what to do next.
+//! `meridian-control`. It gets the figures of the last two crates through a `NodeView`, which the `meridian` binary
+//! provides. An error response is JSON of the form `{"error": "..."}`, and its message says what to do next.
 
 mod admin;
 mod blob;

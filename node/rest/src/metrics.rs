@@ -111,8 +111,8 @@ pub struct NodeMetrics {
     /// Without the cache, each request would need a lookup in the recorder. That lookup would double the time of a
     /// small request.
     requests: RwLock<BTreeMap<(RequestKind, u16), BTreeMap<String, RequestMetrics>>>,
-    /// The rendered text of the gauges whose series can disappear. These gauges bypass the recorder, because the
-    /// recorder would keep every series forever.
+    /// The rendered text of the gauges that `replace_gauge` sets. Their series can disappear. The recorder would keep
+    /// every series forever, so these gauges bypass it.
     replaced: Mutex<BTreeMap<&'static str, String>>,
 }
 

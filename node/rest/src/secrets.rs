@@ -20,7 +20,7 @@ use crate::admin::{AdminState, refuse};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretKind {
-    /// Seals secret keys of users, data keys and tokens.
+    /// Seals the secret keys of users, the data keys that encrypt objects, and tokens.
     ClusterKey,
     /// Seals gossip.
     Gossip,
@@ -89,7 +89,7 @@ pub enum SecretsStep {
     /// Removes the oldest version of the cluster key, if nothing in any datacenter is sealed under it. Repeat the step
     /// until the report shows one of two results: the version was removed, or some data is still sealed under it.
     /// Normally, the version is removed only after all temporary credentials issued under it have expired. If
-    /// `end_sessions` is true, this condition is skipped.
+    /// `end_sessions` is true, the step does not wait for these credentials to expire.
     Retire { end_sessions: bool },
 }
 
@@ -126,7 +126,8 @@ pub struct SealedTexts {
     pub partitions_searched: u16,
     /// Versions of objects, and uploads in progress.
     pub objects: u64,
-    /// Object versions that were replaced or deleted. They are kept until all datacenters have their successors.
+    /// Object versions that were replaced or deleted. They are kept until all datacenters have the writes that replaced
+    /// or deleted them.
     pub superseded: u64,
     /// Secret keys of users.
     pub access_keys: u64,

@@ -47,12 +47,12 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long requests in flight may continue at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
-/// The response to a connection beyond the limit.
+/// The response to a new connection when `connections_max` connections are already open.
 const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nRetry-After: 1\r\n\
     Connection: close\r\nContent-Length: 50\r\n\r\n\
     {\"error\":\"too many connections; slow down, retry\"}";
 
-/// Paths of the blob API that report nodes and volumes, or create volumes.
+/// Paths of the blob API that report on nodes and volumes, or manage volumes.
 const BLOB_STATUS_PATHS: [&str; 6] =
     ["/dir/status", "/vol/status", "/vol/grow", "/vol/vacuum", "/col/delete", "/cluster/status"];
 
@@ -76,7 +76,7 @@ pub struct RestConfig {
     /// Slots for requests that are not authenticated yet.
     pub unauthenticated: Arc<Places>,
     pub blob_auth: BlobAuth,
-    /// The S3 gateway for the console.
+    /// Passes the S3 requests of the web console to the S3 gateway.
     pub s3: S3Handler,
     pub imports: Arc<Imports>,
 }

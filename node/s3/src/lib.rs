@@ -1,7 +1,7 @@
 //! The S3 gateway: parses, authenticates and authorises S3 requests and turns them into operations of
-//! `meridian-object`. The library s3s reads and writes the protocol of S3 (parameters, XML). This crate adds limits,
-//! timeouts, memory limits for bodies, and S3's error messages. It also validates a request before any part of the
-//! request is used.
+//! `meridian-object`. The library s3s reads and writes the protocol of S3 (parameters, XML). This crate adds timeouts,
+//! S3's error messages, and limits such as the memory limits for bodies. It also validates a request before any part of
+//! the request is used.
 //!
 //! This crate does not use volumes, partitions or raft directly.
 //!
@@ -12,8 +12,8 @@
 //! signature) → `auth::access` (authorises the request) → `server::codec` (s3s reads the parameters) or
 //! `object::plain` (most GETs and PUTs) → an operation in `object` or `bucket` → `meridian-object`.
 //!
-//! Invariants: no request acts before its signature is verified; memory per request and for the whole gateway is
-//! bounded; invalid input causes a 4xx response and never a panic; no secret, signature or body is logged by this
+//! Invariants: no request has any effect before its signature is verified; memory per request and for the whole gateway
+//! is bounded; invalid input causes a 4xx response and never a panic; no secret, signature or body is logged by this
 //! crate. s3s itself logs whole requests, so a log filter must drop the events of the target `LOG_TARGET_SILENCED`.
 
 mod auth;

@@ -173,7 +173,7 @@ fn store(config: &S3Config, objects: Objects, guard: Guard) -> Store {
     }
 }
 
-/// The cluster's clock, or the machine's clock in tests that have no store.
+/// The clock of `objects`, or the machine's clock in tests that have no store.
 fn clock(objects: Option<Objects>) -> Clock {
     let of_machine = || UNIX_EPOCH.elapsed().map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     match objects {

@@ -1,8 +1,8 @@
 //! The canonical request and the string to sign.
 //!
-//! The canonical form of the path depends on the service, as documented by AWS. S3 encodes the decoded path once, and
-//! keeps `//` and `..`. Every other service normalises the path and encodes it without decoding it first, so the path
-//! is encoded twice.
+//! The canonical form of the path depends on the service, as documented by AWS. S3 decodes the path, encodes it once,
+//! and keeps `//` and `..`. Every other service normalises the path and encodes it without decoding it first, so the
+//! path is encoded twice.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -51,7 +51,8 @@ pub(crate) fn canonical_request(
 }
 
 /// Returns `canonical` with its path replaced by the path as the client sent it. Some clients sign the path without
-/// escaping characters such as `=`, although S3 expects them to be escaped. Returns `None` if the two paths are equal.
+/// escaping characters such as `=`, although S3 expects them to be escaped. Returns `None` if the canonical path
+/// already equals the path that was sent.
 pub(crate) fn with_path_as_sent(canonical: &str, uri: &Uri) -> Option<String> {
     let (method, rest) = canonical.split_once('\n')?;
     let (path, rest) = rest.split_once('\n')?;

@@ -4,8 +4,9 @@
 //! Version 0 is the key that the cluster was created with. Later versions have random numbers, so that two datacenters
 //! do not assign the same number to different keys.
 //!
-//! Nothing is sealed under a retired version. The key of a retired version is deleted. Only one derived key is kept,
-//! which verifies the cookies of fids (blob ids).
+//! An old version can be retired. Nothing is sealed under a retired version, and its key is deleted. Only one key that
+//! was derived from the deleted key is kept. This derived key verifies the cookies of fids. A fid is the id of a blob,
+//! and its cookie proves that this cluster assigned the id.
 //!
 //! Invariants: the key of a version never changes; a version is in use only after every node has it.
 
@@ -24,8 +25,9 @@ pub struct KeyVersion {
     pub version: u32,
     pub key: ClusterKey,
     /// When this version was replaced by a later one, in milliseconds since the Unix epoch. `None` if this version is
-    /// in use, or has not been used yet. Session tokens and blob tokens are made under a key version and have a maximum
-    /// lifetime. Once this version has been replaced for longer than that lifetime, all its tokens are refused.
+    /// in use, or has not been used yet. Session tokens and blob tokens (permissions to write a blob) are created with
+    /// a key version and have a maximum lifetime. When that lifetime has passed since the replacement, all tokens of
+    /// this version are refused.
     pub replaced_unix_ms: Option<u64>,
 }
 

@@ -21,7 +21,8 @@ impl PayloadHash {
 
     /// Parses 64 lower-case hex digits.
     pub fn from_hex(text: &str) -> Option<Self> {
-        // The fold scans the whole text for capitals. That is faster than `any`, which stops at the first one.
+        // The fold scans the whole text for capitals. This is faster than `any`, even though `any` could stop at the
+        // first capital.
         if text.bytes().fold(false, |found, byte| found | byte.is_ascii_uppercase()) {
             return None;
         }

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The first format is used with the cluster's original key. The second format is used with later versions of the key
-//! (`ClusterKeys`). Each text is sealed for a purpose (`Purpose`) and a context. The context is a string, such as the
-//! access key that the text belongs to. The encryption key for a purpose is
+//! (`ClusterKeys`). A sealed byte string is called a text. Each text is sealed for a purpose (`Purpose`) and a context.
+//! The context is a string, such as the access key that the text belongs to. The encryption key for a purpose is
 //! HMAC-SHA256(cluster key, "meridian seal 1 " + purpose). The header consists of the bytes before the nonce. The
 //! additional authenticated data is the header followed by the context. So a text can be opened only with the purpose
 //! and context that it was sealed for. The caller provides random nonces.
@@ -37,15 +37,17 @@ pub enum Purpose {
     SecretKey,
     /// A session token; its context is the temporary access key.
     SessionToken,
-    /// The secret key of a session; derived, never stored.
+    /// The secret key of a session. It is derived from the cluster key, and never stored.
     SessionSecret,
-    /// The cookie of a fid that was given to a client; derived.
+    /// The cookie of a fid (a blob id) that was given to a client. The cookie is the part of the fid that can't be
+    /// guessed. It is derived from the cluster key.
     BlobCookie,
-    /// A token that allows its holder to write certain fids for a limited time; derived.
+    /// A token that allows its holder to write certain fids for a limited time. It is derived from the cluster key.
     BlobToken,
-    /// A key that encrypts objects; derived, never stored. Its context is `id/version`.
+    /// A key for the encryption of objects. It is derived from the cluster key, and never stored. Its context is
+    /// `id/version`.
     ObjectKey,
-    /// The data key of one object; its context identifies the object and its encryption method.
+    /// The key that encrypts the bytes of one object; its context identifies the object and its encryption method.
     DataKey,
     /// Secrets in a response to an administrator. They are sealed under a key that is derived from the administrator's
     /// secret key.

@@ -1,8 +1,8 @@
 //! Verifies a request in three steps. `Claim::parse` returns the access key that the request names. The caller looks up
 //! the secret of that key. `Verifier::verify` then checks the signature.
 //!
-//! Invariants: no signature is computed until the time of the request has been checked against the server's time, which
-//! the caller passes; the signature covers `host` and all `x-amz-*` headers; signatures are compared in constant time.
+//! Invariants: the time of the request is checked against the server's time (`now_unix_ms`) before any signature is
+//! computed; the signature covers `host` and all `x-amz-*` headers; signatures are compared in constant time.
 
 use std::sync::Arc;
 
@@ -142,15 +142,15 @@ pub(crate) fn single(headers: &HeaderMap, name: HeaderName, error: VerifyError) 
     value.to_str().map(Some).map_err(|_| error)
 }
 
-/// Splits a text like `str::split`, but faster for such short texts.
+/// Splits a text like `str::split`, but faster for short texts such as header values.
 fn pieces(text: &str, separator: u8) -> impl Iterator<Item = &str> {
     let ends = memchr::memchr_iter(separator, text.as_bytes()).chain(std::iter::once(text.len()));
     ends.scan(0, |start, end| Some(&text[std::mem::replace(start, end + 1)..end]))
 }
 
 pub(crate) fn parse_credential(text: &str) -> Option<(&str, &str, Scope)> {
-    // Parsed from the right, because an access key may contain slashes. The four fields of the scope never contain a
-    // slash.
+    // An access key may contain slashes, but the four fields of the scope that follow it never do. So the text is
+    // parsed from the right.
     let mut slashes = memchr::memrchr_iter(b'/', text.as_bytes());
     let (last, third, second, first) = (slashes.next()?, slashes.next()?, slashes.next()?, slashes.next()?);
     let (access_key, day, region) = (&text[..first], &text[first + 1..second], &text[second + 1..third]);
@@ -178,7 +178,7 @@ pub(crate) fn parse_signed(text: &str) -> Option<Vec<&str>> {
     are_single.then_some(names)
 }
 
-/// Verifies the signatures of requests to one service, and caches the day's signing keys.
+/// Verifies the signatures of requests to one service, and caches the signing keys, each of which is valid for one day.
 pub struct Verifier {
     service: String,
     unsigned_payload: bool,

@@ -125,8 +125,9 @@ impl ClaimV2 {
         &self.access_key
     }
 
-    /// Verifies the claim at the server's time `now_unix_ms`. `parts` must be the request from which the claim was
-    /// parsed. `host_bucket` is the bucket name if the request names the bucket in the host name instead of the path.
+    /// Verifies the signature at the server's time `now_unix_ms`. `parts` must be the request from which the signature
+    /// was parsed. `host_bucket` is the bucket name if the request names the bucket in the host name instead of the
+    /// path.
     ///
     /// # Errors
     /// `Expired` or `Skewed` if the time check fails. `Mismatch` for a wrong secret, and for any change of the
@@ -182,8 +183,9 @@ fn date_of(parts: &Parts) -> Result<AmzDate, VerifyError> {
     }
 }
 
-/// The part of the signed text before the resource. A presigned URL may carry headers as query parameters, so that its
-/// user does not have to send them. A real header in the request takes precedence.
+/// The part of the signed text before the resource. A presigned URL may carry headers as query parameters, so that the
+/// client does not have to send these headers. If the request has both a header and a parameter of the same name, the
+/// header takes precedence.
 fn signed_head(parts: &Parts, date: &str, is_url: bool) -> Option<String> {
     let mut parameters = Vec::new();
     for pair in parts.uri.query().filter(|_| is_url).unwrap_or_default().split('&') {

@@ -3,8 +3,8 @@
 //! verified.
 //!
 //! Invariants: the server and the load generator are separate processes, so that the server's CPU time can be measured.
-//! A workload runs against all targets back to back before the next workload starts. The results of the targets can
-//! therefore be compared even on a machine with other load.
+//! A *target* is a server that is measured. A workload runs against each target in turn before the next workload
+//! starts. The results of the targets can therefore be compared even on a machine with other load.
 
 mod connection;
 mod content;

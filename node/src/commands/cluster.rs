@@ -146,7 +146,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let status: Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
     let ready = status["ready"].as_bool().unwrap_or(false);
     let has_all_copies = status["short_volumes"].as_array().is_none_or(Vec::is_empty);
-    // An older node does not send this field, so a missing field is treated as an empty listing.
+    // A node of an older release does not send this field, so a missing field is treated as an empty listing.
     let verification: VerificationListing = serde_json::from_value(status["verification"].clone()).unwrap_or_default();
     let is_intact = !verification.nodes.iter().any(NodeVerification::has_damage);
     let rebuilds: Vec<RebuildListing> = serde_json::from_value(status["rebuilds"].clone()).unwrap_or_default();

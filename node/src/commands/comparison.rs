@@ -1,5 +1,5 @@
-//! `meridian replication verify` and `backlog`: whether datacenters are equal, and which writes a datacenter has not
-//! received.
+//! `meridian replication verify` and `backlog`: they show whether the datacenters have the same data, and which writes
+//! a datacenter has not received.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -116,7 +116,7 @@ fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {
 }
 
 /// Returns when all existing datacenters have committed the new datacenter with the id `added.id`. If two datacenters
-/// can't reach each other, a concurrent `dc add` command in each of them may get the same id. Each command writes a
+/// can't reach each other and `dc add` runs in both, the two commands may choose the same id. Each command writes a
 /// catalog row for that id, and the later row wins everywhere. Only the command that wrote the winning row continues
 /// (ids-issued-once).
 async fn wait_until_known(

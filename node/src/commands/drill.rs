@@ -1,8 +1,9 @@
 //! `meridian drill`: cuts a datacenter off for a while, measures what happens, and writes a report.
 //!
-//! The command calls every datacenter at the REST port that the ready file lists. The drill simulates the loss of one
-//! datacenter. That datacenter closes its links to the other datacenters, which are called the survivors. The links
-//! stay closed as long as the command renews a lease. If the command dies, the links open again after `LEASE_MS`.
+//! The command calls every datacenter at the REST port that the ready file (`ready.json`) lists. The drill simulates
+//! the loss of one datacenter. That datacenter closes its links to the other datacenters, which are called the
+//! survivors. The links stay closed as long as the command renews a lease. If the command dies, the links open again
+//! after `LEASE_MS`.
 //!
 //! Invariants: the links are always opened again, even if the drill fails or is interrupted. While the links are
 //! closed, the command determines which writes would have been lost. It uses the data that the survivors have at that
@@ -277,7 +278,8 @@ impl Drill {
         Ok(result)
     }
 
-    /// Renews the lease forever. If renewals keep failing, the links open automatically, and the samples show it.
+    /// Renews the lease in an endless loop. If renewals keep failing, the links open automatically, and the samples
+    /// show it.
     async fn keep_closed(&self) {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
@@ -297,8 +299,8 @@ impl Drill {
         }
     }
 
-    /// Examines the logs of the disconnected datacenter up to the stamp `through`. Returns the writes that are missing
-    /// on the survivors, and the position of each partition's log at that stamp.
+    /// Examines the logs of the disconnected datacenter up to the timestamp `through`. Returns the writes that are
+    /// missing on the survivors, and the position of each partition's log at that timestamp.
     async fn losses(&self, through: u64) -> Result<(Losses, Vec<DrillPlace>)> {
         let positions = self.settled().await?;
         let saved = Saved::new(&positions);

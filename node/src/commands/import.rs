@@ -27,8 +27,8 @@ use crate::output::{Table, remark, say, say_json, table};
 
 const PATH: &str = "/admin/v1/imports";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Deadline of the request that starts an import. The nodes contact every bucket of the other store, and wait until all
-/// gateways know of the import.
+/// Deadline of the request that starts an import. It is long because the nodes check that they can reach every bucket
+/// of the other store, and then wait until all gateways know of the import.
 const START_DEADLINE: Duration = Duration::from_secs(120);
 
 pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Result<ExitCode> {

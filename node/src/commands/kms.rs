@@ -1,8 +1,10 @@
 //! `meridian kms`: the named keys that objects are encrypted under.
 //!
-//! The command edits each node's key list file and sends no requests. A running node reloads the file when it changes.
+//! Each node has a file that lists the keys (its key list). The command edits these files and sends no requests. A
+//! running node reloads its file when it changes.
 //!
-//! Invariant: when a command changes a key, the key gets the same number of versions in all of the selected lists.
+//! Invariant: when a command changes a key, the key gets the same number of versions in every list that the command
+//! edits.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

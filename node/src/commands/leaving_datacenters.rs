@@ -40,7 +40,7 @@ const WAIT_STEP: Duration = Duration::from_secs(10);
 #[derive(Debug, Serialize)]
 struct Departure {
     datacenter: String,
-    /// The state of the datacenter: `member`, `leaving`, `lost` (given up, but not forgotten yet) or `forgotten`.
+    /// The state of the datacenter: `member`, `leaving`, `lost` (declared lost, but not forgotten yet) or `forgotten`.
     state: String,
     /// The number of writes whose bytes are missing or incomplete in every other datacenter. The list of lost writes
     /// has one line for each of these writes.
@@ -180,8 +180,8 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
 pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_beyond(connection, &args.names)?;
     if !args.dry_run {
-        // Declare all named datacenters lost before forgetting any of them. Forgetting a datacenter needs the agreement
-        // of all remaining datacenters, and a datacenter counts as remaining until it is declared lost.
+        // Forgetting a datacenter needs the agreement of all remaining datacenters, and a datacenter counts as
+        // remaining until it is declared lost. So declare all named datacenters lost before forgetting any of them.
         for name in &args.names {
             let request = DepartureRequest { also_lost: args.names.clone(), ..DepartureRequest::of(name) };
             let _: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;

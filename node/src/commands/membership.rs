@@ -26,7 +26,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// time to commit its first cluster map (the list of its nodes and of the members of its raft groups).
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The lowest feature level at which a datacenter has a cluster map.
+/// The lowest feature level (the version of the formats that all nodes understand) at which a datacenter has a cluster
+/// map.
 const MAP_LEVEL: u64 = 2;
 
 /// The `--json` output for a node that was or would be added.
@@ -71,8 +72,8 @@ async fn join(
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces: None })
 }
 
-/// Replaces a node with a new one. If the old node is not live, it is removed as lost. Otherwise it leaves once its
-/// data has moved.
+/// Replaces a node with a new one. If the old node is not live, it is treated as lost and is removed immediately.
+/// Otherwise it is removed once its data has moved to other nodes.
 pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Result<ExitCode> {
     let directory = open(connection, &args.new)?;
     let client = client(connection, &directory)?;
@@ -99,8 +100,9 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
         return report(connection, &Addition { name, datacenter, id: None, config: None, bytes, replaces });
     }
     check_free(&directory, &name)?;
-    // If the datacenter has no cluster map yet, remove a lost node before adding the new one. As long as the lost node
-    // is a member, it blocks every change that all nodes must agree to.
+    // As long as a lost node is a member, it blocks every change that all nodes must agree to, such as the creation of
+    // the first cluster map. So if the datacenter has no cluster map yet, remove the lost node before adding the new
+    // one.
     let status: Value = client.get("/admin/v1/status").await?;
     let has_map = status["feature_level"].as_u64() >= Some(MAP_LEVEL);
     let removed = if is_lost && !has_map { Some(remove(false).await?) } else { None };

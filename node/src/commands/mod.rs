@@ -1,4 +1,5 @@
-//! The implementation of the commands. Client commands only use REST or S3 endpoints.
+//! The implementation of the `meridian` commands. Commands that act on a running cluster reach it only through its REST
+//! or S3 endpoints.
 
 mod bench;
 mod bucket;

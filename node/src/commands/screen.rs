@@ -1,7 +1,8 @@
-//! The screen of `meridian replication status`: the response as a sequence of tables.
+//! The screen of `meridian replication status`: the server's response, shown as a sequence of tables.
 //!
 //! This module only formats the response, and derives no states of its own. Invariants: an unknown value is shown as
-//! `?`, and a value that does not exist is shown as `-`. A cell from a stale report shows the report's age.
+//! `?`, and a value that does not exist is shown as `-`. If a datacenter did not respond in time, its last report is
+//! used and is called stale. A cell from a stale report shows the report's age.
 
 use meridian_replication::{
     BudgetState, BudgetStatus, DatacenterStatus, Exposure, LagCell, LagState, LinkStatus, ReplicationStatus,
@@ -11,7 +12,8 @@ use meridian_types::Timestamp;
 
 use crate::output::table;
 
-/// If the log has room for a longer outage than this, the exact time is not shown.
+/// The screen shows how long a datacenter can be away before a replication log reaches its size limit. Above this
+/// duration, it shows "a month or more" instead of the exact time.
 const LOG_LASTS_MS_SHOWN: u64 = 30 * 24 * 60 * 60 * 1000;
 
 /// The whole screen, without a line break at its end.
@@ -152,7 +154,8 @@ fn links(rows: &[LinkStatus]) -> String {
     format!("{}{}", shown.fitted(), reasons.collect::<String>())
 }
 
-/// The table of the buckets' loss budgets. It shows whether each budget is currently met.
+/// The table of the buckets' loss budgets. A loss budget limits the time span of writes that may be lost with a
+/// datacenter. The table shows whether each budget is currently met.
 fn budgets(rows: &[BudgetStatus]) -> String {
     let mut shown = table(&["LOSS BUDGET", "MAX", "STATE", "WITHOUT COPY", "WAITED", "REFUSED", "UNCOVERED"]);
     for row in rows {
@@ -215,7 +218,7 @@ fn totals(status: &ReplicationStatus) -> String {
 }
 
 /// The line that shows the time up to which every datacenter has all metadata and object bytes. Data that was deleted
-/// after this time is kept for the datacenter that lags most.
+/// after this time is kept until the datacenter that lags most has caught up.
 fn everywhere(lag: &[LagCell]) -> Option<String> {
     let last = lag.iter().max_by_key(|cell| cell.durable_ms.unwrap_or(u64::MAX))?;
     let Some(behind) = last.durable_ms else {

@@ -24,9 +24,9 @@ use crate::output::{Table, remark, say, say_json, table};
 use crate::pki::Authority;
 use crate::secrets::REPORT_CONTEXT;
 
-/// The path of all requests.
+/// The URL path of all requests that these commands send.
 const PATH: &str = "/admin/v1/secrets";
-/// Deadline of a step, which may wait for nodes that do not respond.
+/// The deadline of the request for one step of a rotation. A step may have to wait for nodes that do not respond.
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -212,7 +212,8 @@ impl Rotation<'_> {
         }
     }
 
-    /// Writes the administrator's new keys to the ready file, or prints the keys if there is no ready file.
+    /// Writes the administrator's new keys to the ready file (`ready.json`, from which commands read the cluster's
+    /// endpoints and keys). Prints the keys if there is no ready file.
     fn keep_admin(&mut self, (access_key, secret_key): (String, String)) -> Result<()> {
         let file = match (&self.connection.ready_file, &self.connection.endpoint) {
             (Some(file), _) => Some(file.clone()),
@@ -335,8 +336,8 @@ fn sign(authority: &Authority, (place, public_key): (NodePlace, String), days: u
     Ok(NewCertificate { place, certificate_pem: Some(certificate) })
 }
 
-/// The directory `ca` of a cluster directory. While one CA replaces another, `ca.pem` contains the certificates of both
-/// CAs, and the new certificate comes first.
+/// The subdirectory `ca` of the directory that `meridian init` created. While one CA replaces another, `ca.pem`
+/// contains the certificates of both CAs, and the new certificate comes first.
 struct CaDirectory {
     path: PathBuf,
     cluster_name: String,
@@ -393,8 +394,8 @@ impl CaDirectory {
     }
 
     /// Writes the CA certificates `trusted` to `ca.pem`, so that new nodes trust them. Also adds the first certificate
-    /// to the ready file, so that clients trust that CA. The ready file keeps its old CAs, because the certificates of
-    /// the client ports were signed by the old CAs.
+    /// to the ready file, so that clients trust that CA. The ready file keeps its old CAs, because those CAs signed the
+    /// certificates that the nodes present to clients.
     fn trust(&self, trusted: &str) -> Result<()> {
         write_atomically(&self.path.join("ca.pem"), trusted.as_bytes())?;
         let ready_file = self.path.with_file_name("ready.json");

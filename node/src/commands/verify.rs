@@ -96,7 +96,7 @@ pub fn say_damage(listing: &VerificationListing) -> Result<()> {
 }
 
 /// Describes the progress of the background verification. The text includes the longest time that any data has gone
-/// without verification, and the limit for that time. Both values come from the node that lags most.
+/// without verification, and the limit for that time. Both values come from the node that stores this data.
 pub fn progress(listing: &VerificationListing) -> Option<String> {
     let latest = listing.nodes.iter().max_by_key(|node| node.oldest_seconds)?;
     let sum = |field: fn(&NodeVerification) -> u64| listing.nodes.iter().map(field).sum::<u64>();

@@ -3,8 +3,8 @@
 //! the mount continues with the files that another datacenter has (docs/files.md).
 //!
 //! Invariants: each request has a deadline. After a switch to another endpoint, the first endpoint is tried again
-//! periodically. Each of these attempts uses only one request, because a request to a failed endpoint may take a long
-//! time.
+//! periodically. A request to a failed endpoint may take a long time, so only one request is sent to the first endpoint
+//! each time.
 
 use std::time::Duration;
 
@@ -23,9 +23,9 @@ use crate::client::UsageError;
 use crate::output::remark;
 use crate::tls_client::{HttpClient, http_client};
 
-/// The timeout for sending a request and receiving the response headers. The request may upload one part of a file. The
-/// same timeout applies to each piece of the response body. A long server-side copy does not time out, because the
-/// server sends whitespace until the copy ends.
+/// The timeout for sending a request and receiving the response headers. It must be long enough to upload one part of a
+/// file. The same timeout applies to each piece of the response body. A long server-side copy does not time out,
+/// because the server sends whitespace until the copy ends.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 /// Maximum size of a response body. The largest responses are listings and blocks of files.
 const RESPONSE_SIZE_MAX: usize = 64 << 20;

@@ -1,7 +1,7 @@
 //! Handles FUSE requests from the kernel. Each request runs as a task, which sends the response.
 //!
 //! This module makes no decisions; `mounted` implements the operations. The kernel checks permissions
-//! (`default_permissions`) and caches attributes and names for `CACHED`.
+//! (`default_permissions`) and caches attributes and names for the duration `CACHED`.
 
 use std::ffi::OsStr;
 use std::path::Path;

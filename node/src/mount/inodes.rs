@@ -12,7 +12,7 @@ pub const ROOT: u64 = 1;
 struct Node {
     /// `None` if the file was deleted. The inode remains while the file is open or the kernel refers to it.
     path: Option<String>,
-    /// The kernel's reference count: lookups minus forgets.
+    /// The kernel's reference count: the number of its lookups, minus the references that it has dropped with `forget`.
     lookups: u64,
     /// The size that the kernel has cached, in bytes.
     size: u64,
@@ -103,7 +103,8 @@ impl Inodes {
         !node.is_refused
     }
 
-    /// Records when the entries of a directory changed. With `None`, the stored modification time applies again.
+    /// Records when the entries of a directory changed. This time is shown as the directory's modification time. With
+    /// `None`, the modification time that is stored in the bucket applies again.
     pub fn note_entries(&mut self, number: u64, now_ns: Option<i128>) {
         if let Some(node) = self.nodes.get_mut(&number) {
             node.entries_ns = now_ns;

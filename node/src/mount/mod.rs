@@ -75,7 +75,8 @@ pub async fn mount(connection: &ConnectionArgs, args: &MountArgs) -> Result<Exit
     // ready.
     tokio::task::spawn_blocking(move || raise_read_ahead(&directory)).await?;
     say(format!("{READY}: {} at {}", args.source, args.directory.display()))?;
-    // Both tasks run until the process ends. Even during the unmount, writers may wait for `relieve` to free memory.
+    // `relieve` frees write buffers, and `renew` renews the file locks. Both tasks run until the process ends, because
+    // writers may wait for buffer memory even during the unmount.
     let (relieved, renewed) = (Arc::clone(&mounted), Arc::clone(&mounted));
     tokio::spawn(async move { relieved.relieve(&pressure).await });
     tokio::spawn(async move { renewed.locks.renew().await });
@@ -178,7 +179,7 @@ fn config(args: &MountArgs) -> fuser::Config {
     config
 }
 
-/// Finds the store and checks that the user can use the bucket.
+/// Connects to the S3 endpoint and checks that the user can use the bucket.
 async fn prepare(connection: &ConnectionArgs, args: &MountArgs, pressure: &Arc<Notify>) -> Result<Mounted> {
     let (transport, credentials) = store(connection, args)?;
     let client = Client::new(Arc::new(transport), credentials, Arc::new(SystemClock::new()), args.retry_for);

@@ -1,13 +1,13 @@
 //! The operations of a mounted bucket. They identify files by inode numbers and handles. The module `file_system`
 //! translates the kernel's requests into these operations.
 //!
-//! All handles of a file share one `FileContent`, so that they see each other's writes. A file is committed when a
-//! handle is closed, and is read again from the store when it is opened. This gives close-to-open consistency between
-//! the mounts of a datacenter: once one mount has closed a file, a process that opens the file in another mount sees
-//! the writes.
+//! All handles of a file share one `FileContent`, so that they see each other's writes. A file is committed (its
+//! changes are uploaded to the store) when a handle is closed, and is read again from the store when it is opened. This
+//! gives close-to-open consistency between the mounts of a datacenter: once one mount has closed a file, a process that
+//! opens the file in another mount sees the writes.
 //!
-//! Invariants: if an open file is deleted, it is moved to a reserved key (below `DELETED_PREFIX`). It stays there until
-//! its last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
+//! Invariants: if an open file is deleted, it is moved to a reserved key (a key that begins with `DELETED_PREFIX`). It
+//! stays there until its last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -201,7 +201,7 @@ impl Mounted {
         }
     }
 
-    /// Assigns an inode number to a path, and counts one lookup.
+    /// Assigns an inode number to a path, and adds one to the count of the kernel's references to that inode.
     fn known(&self, path: &str, found: Found) -> Node {
         let number = self.inodes.lock().look_up(path);
         self.node(number, found.attributes, found.size)
@@ -286,9 +286,9 @@ impl Mounted {
     /// Opens a file and returns a handle.
     ///
     /// # Errors
-    /// `Changed` if another mount has written the file, so that the size in the kernel's cache is outdated.
-    /// The kernel then looks the file up and opens it again. With the outdated size, the kernel would truncate reads
-    /// and append at the wrong offset.
+    /// `Changed` if another mount has written the file, so that the size in the kernel's cache is outdated. With that
+    /// size, the kernel would truncate reads and append at the wrong offset. The error makes the kernel look the file
+    /// up and open it again.
     pub async fn open(&self, number: u64) -> Result<u64, FileError> {
         let mut shared = self.add_handle(number, None);
         if shared.is_none() {
@@ -356,7 +356,8 @@ impl Mounted {
         let (path, opening) = self.renames.opening(|| self.path_in(parent, name)).await?;
         let attributes = FileAttributes::new(FileKind::File, permissions, owner, self.tree.client().now_ns());
         let attributes = self.inherited(parent, attributes);
-        // The object is stored at once, so that other clients see it, and only one of several mounts creates it.
+        // The object is stored at once, so that other clients see it. If several mounts create the same file
+        // concurrently, only one of them succeeds.
         match self.tree.make_file(&path, &attributes, Bytes::new()).await {
             Ok(etag) => {
                 let (config, key) = (self.content.clone(), self.tree.key(&path)?);
@@ -526,8 +527,8 @@ impl Mounted {
             return Ok(());
         };
         // Programs may continue to use a deleted file that is open, so the file is moved to a reserved key. `hold`
-        // commits the file first. If that commit fails, the file must still be deleted. So call `hold` again: it skips
-        // the commit for a file whose commit has failed.
+        // commits the file and locks it for the move. If that commit fails, the file must still be deleted. A second
+        // call of `hold` skips the failed commit and only locks the file.
         let mut file = match content.hold().await {
             Ok(file) => file,
             Err(_) => content.hold().await?,

@@ -23,7 +23,7 @@ pub fn is_within(path: &str, directory: &str) -> bool {
 }
 
 impl Renames {
-    /// Marks the paths as being renamed, and waits until all running opens have finished.
+    /// Marks the paths as being renamed, and waits until no file is in the process of being opened.
     pub async fn begin<'r>(&'r self, paths: [&'r str; 2]) -> Renaming<'r> {
         self.paths.send_modify(|known| known.extend(paths.map(str::to_owned)));
         let renaming = Renaming { renames: self, paths };

@@ -3,13 +3,15 @@
 //!
 //! The private key is generated here and never leaves the node. The CA signs only the public key. A renewed identity
 //! (CAs, certificate and key) is stored as one file in the data directory, because the configuration may be read-only
-//! for the node. The renewed identity overrides the certificate that was in `node.tls` at the time of the renewal. If
-//! the operator later puts another certificate into `node.tls`, the node uses that certificate instead.
+//! for the node. The configured certificate is in the directory that the setting `node.tls` names. The renewed identity
+//! overrides the certificate that was in this directory at the time of the renewal. If the operator later puts another
+//! certificate into `node.tls`, the node uses that certificate instead.
 //!
-//! Invariants: a new certificate is installed only if it names this node and the node trusts the certificate's CA both
-//! before and after the installation. So a wrong certificate can't lock the node out. The node remembers which CAs have
-//! signed its certificates. Once such a CA is removed from the trusted CAs, the node never trusts it again. Replaying
-//! an old installation request that lists the CA does not restore the trust.
+//! Invariants: a new certificate is installed only if it names this node and is signed by a trusted CA. An installation
+//! can also replace the list of trusted CAs, so the signing CA must be in both the old and the new list. A wrong
+//! certificate therefore can't lock the node out. The node remembers which CAs have signed its certificates. Once such
+//! a CA is removed from the trusted CAs, the node never trusts it again. Replaying an old installation request that
+//! lists the CA does not restore the trust.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -172,7 +174,7 @@ impl NodeCertificate {
         Ok(())
     }
 
-    /// Whether this authority has signed the present certificate.
+    /// Whether this authority has signed the node's current certificate.
     fn has_signed(&self, authority_pem: &str) -> bool {
         let identity = Identity::from_pem(authority_pem, &self.identity.certificate_pem(), &self.identity.key_pem());
         identity.is_ok_and(|identity| identity.check_name(&self.server_name).is_ok())

@@ -1,5 +1,4 @@
-//! Exchanges versions of secrets between nodes. Each node sends all versions that it knows, and receives all that the
-//! other node knows.
+//! Exchanges versions of secrets between nodes. In an exchange, two nodes send each other all versions that they know.
 //!
 //! The node that performs a step of a rotation calls all other nodes. In addition, every node calls all others when it
 //! starts, and then periodically calls them one at a time. These calls bring a node up to date after it was down or cut
@@ -35,7 +34,7 @@ use crate::secrets::keeper::SecretKeeper;
 use crate::secrets::sealed_search::SealedSearch;
 use crate::secrets::versions::Versions;
 
-/// How long a node may take to respond. It only has to write a small file.
+/// How long a node may take to respond. The time is short because the node only has to write a small file.
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a starting node waits for others that do not respond.
 const START_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -65,7 +64,7 @@ struct Inner {
     timings: LinkTimings,
     keeper: SecretKeeper,
     certificate: NodeCertificate,
-    /// All current nodes, the local datacenter first.
+    /// All current nodes, grouped by datacenter. The local datacenter comes first.
     nodes: RwLock<Vec<Datacenter>>,
     /// Set once this node serves objects.
     search: OnceLock<SealedSearch>,
@@ -90,7 +89,7 @@ impl SecretExchange {
         &self.0.keeper
     }
 
-    /// Sets the nodes of the cluster, the local datacenter first.
+    /// Sets the nodes of the cluster, grouped by datacenter. The local datacenter must come first.
     pub fn set_nodes(&self, datacenters: Vec<Datacenter>) {
         *self.0.nodes.write() = datacenters;
     }

@@ -1,5 +1,7 @@
-//! Stores the versions of all secrets in this node's data directory, and passes the secrets to the components that need
-//! them. The first version of each secret is in `secrets.toml`, which only the operator changes.
+//! Stores the cluster's secrets in this node's data directory, and passes them to the components that need them. The
+//! secrets are the cluster key (which encrypts stored keys), the gossip key and the administrator's access keys. Each
+//! rotation of a secret adds a version of it. The first version of each secret is in `secrets.toml`, which only the
+//! operator changes.
 //!
 //! Invariant: a new version is durable before it is used, and before this node reports having that version.
 
@@ -168,8 +170,9 @@ impl Inner {
             let ends_unix_ms = versions.ends_unix_ms(SecretKind::Admin, version);
             Ok(AdminKey { access_key: access_key.to_owned(), secret_key: SecretKey::new(secret_key), ends_unix_ms })
         };
-        // A gossip key with an end time is dropped at once. Only a key of the administrator stays valid until its end
-        // time, because clients need time to switch to the new key.
+        // When a gossip key or a key of the administrator is rotated, the old version gets an end time. A gossip key is
+        // dropped as soon as it has an end time. Only a key of the administrator stays valid until its end time,
+        // because clients need time to switch to the new key.
         let has_ended = |(version, _): &(u32, &str)| versions.ends_unix_ms(SecretKind::Gossip, *version).is_some();
         let gossip = of(SecretKind::Gossip).into_iter().filter(|version| !has_ended(version));
         Ok(Parts {

@@ -24,9 +24,9 @@ use crate::secrets::versions::{RotatedSecret, Versions};
 /// The context string with which the report of a step is sealed (encrypted). The command needs the same string to
 /// decrypt the report.
 pub const REPORT_CONTEXT: &str = "secrets";
-/// The lowest feature level at which nodes support versions of secrets.
+/// The lowest feature level (version of the data formats) at which nodes support versions of secrets.
 const LEVEL: FeatureLevel = FeatureLevel(2);
-/// The longest time that the nodes in a rotation need to switch to the new version.
+/// The longest time that the nodes need, during a rotation, to switch to the new version.
 const SWITCH_MS_MAX: u64 = 60_000;
 const KINDS: [SecretKind; 3] = [SecretKind::ClusterKey, SecretKind::Gossip, SecretKind::Admin];
 
@@ -139,9 +139,9 @@ pub async fn change(
     Ok(SealedReport { sealed: hex::encode(sealed) })
 }
 
-/// Creates a new version, or reuses a pending one (created but not yet in use). A pending key of the administrator is
-/// never reused. The purpose of the rotation may be to lock a person out, and that person may have created the pending
-/// key.
+/// Creates a new version, or reuses a pending one (created but not yet in use). The exception is the administrator's
+/// key. It may be rotated to lock a person out, and that person may have created the pending key. So a pending
+/// administrator's key is never reused.
 async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepReport> {
     // Query the other nodes first, because one of them may have a pending version.
     exchange.exchange_all().await;

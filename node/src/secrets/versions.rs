@@ -3,12 +3,13 @@
 //!
 //! A version has three stages. While it is `new`, it is distributed to the nodes. While it is `used`, new ciphertexts
 //! refer to it. It is `ended` when a later rotation has expired it. Version 0 is the secret that `meridian init` made;
-//! it has an entry here only after it has ended. The numbers of the other versions are chosen at random, because two
-//! datacenters may rotate at the same time.
+//! the set has an entry for version 0 only once an end time has been set for it. Two datacenters may rotate a secret at
+//! the same time, so the numbers of the other versions are chosen at random.
 //!
-//! A version of the cluster key is an exception: a rotation does not expire it. Such a version ends when it is retired.
-//! It can be retired once no data is encrypted under it any more. Its secret is then discarded. Only the key that
-//! verifies blob ids, which is derived from the secret, is kept.
+//! The cluster key, which protects stored secret keys and encrypted objects, is an exception: a rotation does not
+//! expire its versions. Such a version ends when it is retired. It can be retired once no data is encrypted under it
+//! any more. Its secret is then discarded. Only one key that was derived from that secret is kept: the key that
+//! verifies blob ids.
 //!
 //! This module does no I/O. Invariants: merging is commutative and idempotent, so that the order of messages does not
 //! matter. The secret of a version is never replaced with a different secret. The version in use never ends, even if
@@ -159,8 +160,8 @@ impl Versions {
         kept.filter_map(|version| Some((version, self.replaced_unix_ms(KIND, version)?))).min_by_key(|(_, at)| *at)
     }
 
-    /// Retires a version of the cluster key. No data may be encrypted under this version any more. Does nothing if the
-    /// version is in use.
+    /// Retires a version of the cluster key. The caller must ensure that no stored data is still encrypted under this
+    /// version. Does nothing if the version is in use.
     pub fn retire_cluster_key(&mut self, version: u32, now_unix_ms: u64) {
         const KIND: SecretKind = SecretKind::ClusterKey;
         if version == self.in_use(KIND) {
@@ -174,8 +175,8 @@ impl Versions {
         self.merge([end]);
     }
 
-    /// Uses a version from now on. If `others_end` is given, all other versions of this secret end at the time
-    /// `others_end` at the latest.
+    /// Uses a version from now on. If `others_end` is given, all other versions of this secret end no later than that
+    /// time.
     pub fn use_version(&mut self, (kind, version): (SecretKind, u32), now_unix_ms: u64, others_end: Option<u64>) {
         // The new version must get a later time than the previous one, even if this node's clock is behind.
         let last = self.later(kind).filter_map(|secret| secret.used_since_unix_ms).max().unwrap_or(0);

@@ -28,7 +28,8 @@ use crate::server::view::View;
 use crate::traces;
 use crate::users::Users;
 
-/// The feature level from which every node of a datacenter understands the rows that store webhook events.
+/// A feature level says which data formats all nodes of a datacenter understand. From this level on, they understand
+/// the rows that store webhook events.
 const EVENTS_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// Starts the S3 and REST servers. Returns the view from which the REST port reports this node's status.

@@ -2,9 +2,10 @@
 //! volume replication, because the control group needs them.
 //!
 //! Invariants: before the node issues a timestamp, casts a vote or appends to a log, it queries its peers. Each peer
-//! reports its current time. It also reports the last boot that it has recorded for this node (rollback-detected,
-//! stamps-below-durable-bound). If a node's disk was restored from an older state, the node performs a *renewal* before
-//! it serves any client: it switches to new volumes and to a new incarnation of its logs.
+//! reports its current time. Each peer also reports the last boot that it has recorded for this node
+//! (rollback-detected, stamps-below-durable-bound). If a node's disk was restored from an older state, the node
+//! performs a *renewal* before it serves any client: it switches to new volumes, and starts its replication logs anew
+//! under a higher number, the *incarnation*.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -154,7 +155,7 @@ impl Consensus {
         // level.
         feature_level::check(store, config.feature_level)?;
         // The group plan, which lists the members of each raft group, comes from the cluster map. Refresh the map
-        // first, so that this node does not apply a plan from before this node was registered.
+        // first, so that this node does not apply a plan that predates its own registration.
         map.learn(control.newer_maps(|_| 0));
         let plan = map.groups();
         control.apply_plan(&plan);

@@ -1,5 +1,5 @@
-//! Plans which nodes vote in which raft group of the datacenter. The leader of the control group makes a new plan after
-//! a node is added, is lost or leaves.
+//! Plans which nodes vote in which raft group of the datacenter. The control group is the raft group that stores the
+//! datacenter's topology. Its leader makes a new plan after a node is added, is lost or leaves.
 //!
 //! Each plan changes a few groups, and each of these groups changes by one node. The plan is committed first, and the
 //! leaders of these groups then carry it out. The next plan is made when these leaders have finished. A new leader of

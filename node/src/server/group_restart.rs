@@ -1,9 +1,9 @@
 //! Restarts the raft groups of a datacenter from its only surviving node (`explicit-restart`). The node's server
 //! process must not be running during the restart.
 //!
-//! 1. Each other datacenter reports how much of this datacenter's logs and volumes it has, and where its own logs end.
-//!    If a datacenter can't be reached, the operator decides whether to continue without it. The command fails if this
-//!    node needs log entries that no datacenter has any more.
+//! 1. Every other datacenter reports how much of this datacenter's replication logs and volumes it has, and where its
+//!    own logs end. If a datacenter can't be reached, the operator decides whether to continue without it. The command
+//!    fails if this node needs log entries that no datacenter has any more.
 //! 2. One write batch makes this node the only member of every group and marks the other nodes as lost.
 //! 3. Each partition fetches the entries that only other datacenters have.
 //!
@@ -66,7 +66,7 @@ pub struct RestartReport {
     pub volumes: Vec<VolumeReport>,
     /// Other datacenters have everything that was written to `volumes` up to this time; `None` if `volumes` is empty.
     pub bytes_until_ms: Option<u64>,
-    /// One message for each log whose comparison with another datacenter, or whose recovery, has failed.
+    /// One message for each log that could not be compared with another datacenter's copy, or could not be recovered.
     pub problems: BTreeSet<String>,
 }
 
@@ -122,7 +122,7 @@ struct Restart<'a> {
     storage: &'a Storage,
     /// The configuration, with the current nodes of all datacenters.
     config: NodeConfig,
-    /// The map of this datacenter.
+    /// The cluster map of this datacenter: its nodes and the members of its raft groups.
     map: DatacenterMap,
 }
 
@@ -180,8 +180,9 @@ impl<'a> Restart<'a> {
             let volumes = patiently(async || logs.volumes(*datacenter).await).await;
             kept.insert(*datacenter, volumes.map_err(|reason| unreachable(name, &reason))?);
         }
-        // A datacenter in `--without` may still respond. No entries are fetched from that datacenter, but its logs are
-        // still checked for gaps. A gap would permanently stop replication with that datacenter.
+        // A datacenter in `--without` may still respond. No entries are fetched from that datacenter, but this node
+        // still checks whether that datacenter has trimmed entries that this node needs. Such a gap would permanently
+        // stop replication with that datacenter.
         for (datacenter, name) in logs.datacenters().filter(|(id, _)| !kept.contains_key(id)) {
             let own = (self.config.datacenter.id, before.clone());
             for (origin, heads) in [own, (datacenter, self.applied(datacenter)?)] {
@@ -396,9 +397,10 @@ impl LongerLog {
 
 /// Fails if this node needs the next entries of a log and no datacenter can supply them.
 ///
-/// One supplier is enough. An entry is trimmed only after all datacenters have applied it (`trim-the-released`). The
-/// supplier has therefore applied every entry that another datacenter has trimmed. Any entries that the supplier does
-/// not have are still in the logs of the other datacenters, so no gap remains.
+/// It is enough that one datacenter (the supplier) has the next entries. An entry is trimmed only after all datacenters
+/// have applied it (`trim-the-released`). The supplier has therefore applied every entry that another datacenter has
+/// trimmed. Any entries that the supplier does not have are still in the logs of the other datacenters, so no gap
+/// remains.
 fn check_continued(logs: &[LongerLog]) -> Result<()> {
     let given: BTreeSet<(DatacenterId, PartitionId)> =
         logs.iter().filter(|log| !log.is_trimmed).map(|log| (log.origin, log.partition)).collect();

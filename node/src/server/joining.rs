@@ -1,6 +1,6 @@
 //! Joins a new datacenter to a running cluster (`meridian dc add`). The new datacenter copies the metadata of the other
-//! datacenters, and becomes a member when the copy is complete. A datacenter that has lost all its disks copies the
-//! metadata in the same way when it is started again.
+//! datacenters, and becomes a member of the cluster when the copy is complete. A datacenter that has lost all its disks
+//! copies the metadata in the same way when it is started again.
 //!
 //! This module only starts the copy and waits for its end. `Replication` copies the rows. Invariants: the partitions
 //! are durably marked as incomplete before any client is served; the datacenter becomes a member only when every

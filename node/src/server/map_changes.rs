@@ -1,8 +1,9 @@
-//! Applies changes of the cluster map to all parts of a running node: certificates, links, the sources of replication,
-//! and the raft groups.
+//! Applies changes of the cluster map to all parts of a running node: the accepted certificates, the connections to
+//! other nodes, the datacenters from which changes are replicated, and the raft groups. A datacenter's cluster map
+//! lists its nodes and the members of its raft groups.
 //!
-//! This module makes no decisions. The control group commits the cluster map of each datacenter, and the catalog
-//! defines which datacenters exist.
+//! This module makes no decisions. The control group (the raft group that stores the topology) commits the cluster map
+//! of each datacenter. The catalog (the partition with cluster-wide data) defines which datacenters exist.
 //!
 //! Invariant: if a change can't be applied, the error is logged, and the parts that were not updated keep their
 //! previous state. The update is retried when the map changes again.
@@ -48,7 +49,8 @@ impl MapChanges {
         let (mut is_first, mut catalog_applied) = (true, None);
         loop {
             changed.borrow_and_update();
-            // Update the datacenters first, because the control group keeps maps only for datacenters that it knows.
+            // Update the list of datacenters first, because the control group keeps maps only for datacenters that it
+            // knows.
             let has_datacenters = self.learn_datacenters(&mut catalog_applied)
                 | self.map.learn_datacenters(replication.reported_members());
             let maps = self.control.newer_maps(|datacenter| self.map.version(datacenter));

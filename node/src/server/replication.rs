@@ -24,8 +24,7 @@ use crate::server::tasks::Tasks;
 const COMPARISON_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// The parts of replication that are created earlier, in the consensus phase of the node's start. That phase needs some
-/// of these parts for the boot checks. In these checks, peers verify that a node's disk was not restored from an older
-/// copy.
+/// of these parts, so that peers can verify that the node's disk was not restored from an older copy.
 pub(super) struct ReplicationParts {
     pub config: ReplicationConfig,
     pub service: ReplicationService,
@@ -62,8 +61,8 @@ impl ReplicationParts {
 }
 
 /// After the node has started, a peer may report that the node's disk was restored from an older copy. This task
-/// records the report, so that the next start switches to new volumes and a new incarnation of the logs
-/// (rollback-detected).
+/// records the report, so that at its next start the node switches to new volumes and starts new replication logs,
+/// called a new incarnation (rollback-detected).
 async fn mark_rollback(replication: Replication, identity: Arc<Mutex<Identity>>) {
     let remembered = replication.disk_went_back().await;
     let marked = tokio::task::spawn_blocking(move || identity.lock().went_back(remembered)).await;

@@ -31,9 +31,9 @@ use crate::secrets::{self, SecretExchange};
 use crate::server::storage::Storage;
 use crate::usage_figures;
 
-/// If reading the usage of all buckets takes at most this long, no pause follows.
+/// `/metrics` reads the usage of all buckets. If that takes at most this long, the usage may be read again at once.
 const USAGE_READ_SHORT: Duration = Duration::from_millis(50);
-/// A longer read is followed by a pause of `(read time - USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR`.
+/// After a longer read, the usage is not read again for `(read time - USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR`.
 const USAGE_PAUSE_FACTOR: u32 = 20;
 
 /// What the REST port reports of this node.
@@ -82,7 +82,7 @@ impl View {
         self.free_bytes().filter(|free| *free < PLACEMENT_FREE_BYTES_MIN)
     }
 
-    /// Updates the usage of buckets in `/metrics`. With many buckets that takes long, and any client may read
+    /// Updates the usage of buckets in `/metrics`. With many buckets the update is slow, and any client may request
     /// `/metrics`. So only one request at a time updates the usage, and a slow update is followed by a pause. Requests
     /// that arrive during an update or a pause get the previous values.
     fn show_usage(&self) {

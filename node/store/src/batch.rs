@@ -1,9 +1,10 @@
 //! Writes that become visible together and are replayed together.
 //!
-//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. No snapshot may
-//! be installed into a group between building a batch for that group and writing the batch. The installation changes
-//! the group's key prefix, so the batch's keys would have the old prefix. The store does not check this rule. Each
-//! group's state has a single owner, which both writes batches and installs snapshots. The owner must follow the rule.
+//! Invariants: a batch is written to the WAL as one record, so that recovery has all of it or nothing. Installing a
+//! snapshot changes the key prefix of a raft group, and a batch that was built earlier would still use the old prefix.
+//! So no snapshot may be installed into a group between building a batch for that group and writing the batch. The
+//! store does not check this rule. Each group's state has a single owner, which both writes batches and installs
+//! snapshots. The owner must follow the rule.
 
 use meridian_index::kv::WriteSet;
 use rocksdb::WriteBatch;
@@ -21,7 +22,8 @@ pub enum Column {
     Log,
 }
 
-/// A RocksDB batch, and the state rows that it changes. `empty_ranges` needs these changes to update its cache.
+/// A RocksDB batch, and the state rows that it changes. The module `empty_ranges` needs these changes to update its
+/// cache of key ranges that contain no rows.
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) batch: WriteBatch,

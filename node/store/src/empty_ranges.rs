@@ -6,12 +6,12 @@
 //! finds many deleted rows between two live rows, it records that range as empty (`Known::learn`). If a row is later
 //! written into the range, the range is split. If that row is deleted, the two parts are joined again.
 //!
-//! This is only a cache: it is lost with the process, and limited to `RANGES_MAX` ranges for each group.
+//! This is only a cache: it is lost with the process, and limited to `RANGES_MAX` ranges for each raft group.
 //!
 //! Invariants: whenever no thread holds the lock of `Known::groups`, no range contains a visible row. Three rules
 //! ensure this. The key of a new row is removed from its range before the row becomes visible. The key of a deleted row
-//! is added to a range only after the deletion is visible. A view takes its snapshot and its ranges under the same
-//! lock. These rules assume that the rows of a group are written by one thread at a time.
+//! is added to a range only after the deletion is visible. A reader (a *view*) takes its RocksDB snapshot and its list
+//! of ranges while it holds that lock. These rules assume that the rows of a group are written by one thread at a time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ impl Change {
     }
 }
 
-/// The ranges under one prefix.
+/// The ranges of one raft group. All keys of a group have the same `Prefix`.
 #[derive(Default)]
 struct Group {
     ranges: Arc<EmptyRanges>,
@@ -197,9 +197,9 @@ impl Known {
     }
 
     /// Records a range that a scan has found empty. Rows may have been written since the snapshot of that scan, so
-    /// `visit_rows` checks again. `visit_rows` reads the rows that are now in the range, and passes each key to a
-    /// callback. It stops early if the callback returns false. Its own result is whether the read succeeded. Rows that
-    /// are written meanwhile split the range as usual.
+    /// `visit_rows` checks again. `visit_rows` must read the rows that are now in the range, pass each key to the
+    /// callback that it is given, and stop early if the callback returns false. `visit_rows` returns whether the read
+    /// succeeded. Rows that are written meanwhile split the range as usual.
     pub(crate) fn learn(
         &self,
         prefix: Prefix,

@@ -1,8 +1,8 @@
-//! The open RocksDB database, the key prefix of each group, and the failure state.
+//! The open RocksDB database, the key prefix of each raft group, and whether the store has failed.
 //!
 //! Each group has two key ranges, called slots. The *slot row* says which slot holds the group's state. A snapshot from
-//! a peer is written to the unused slot, and becomes the state when the slot row flips. The slot is the top bit of the
-//! key's prefix.
+//! a peer is written to the unused slot, and becomes the state when the slot row is switched (flipped) to that slot.
+//! The top bit of a key's prefix says which slot the key belongs to.
 //!
 //! Invariants: `slots` is the in-memory copy of the slot rows. A slot row and its copy change only under the write lock
 //! of `slots`. A point-in-time view of a group reads the slot and takes its RocksDB snapshot under the read lock. So

@@ -13,8 +13,8 @@ pub enum StoreError {
     Rocks { action: &'static str, source: rocksdb::Error },
     #[error("{action} {}: {source}", .path.display())]
     File { action: &'static str, path: PathBuf, source: Arc<io::Error> },
-    /// Bytes that had been synced are now missing or corrupt (cut-torn-tail-only). The node must not vote with the
-    /// remaining data.
+    /// Bytes that had been synced are now missing or corrupt (cut-torn-tail-only). With only the remaining data, the
+    /// node must not vote in raft elections.
     #[error("write-ahead log {} is damaged at byte {offset}: {reason}", .path.display())]
     WalDamaged { path: PathBuf, offset: u64, reason: String },
     /// A write or a sync failed earlier; nothing is acknowledged until the store is opened again

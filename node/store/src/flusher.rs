@@ -5,8 +5,8 @@
 //!
 //! Invariants: a callback gets `Ok` only from a sync that began after the callback was passed to `sync`. If that sync
 //! fails, the callback gets the error of the store. Every callback runs exactly once. After a failed sync no callback
-//! ever gets `Ok` (failed-sync-is-final). The thread is joined on drop, because the process aborts at exit if a
-//! detached thread still owns the database.
+//! ever gets `Ok` (failed-sync-is-final). If a detached thread still owned the database at exit, the process would
+//! abort. So dropping the `Flusher` joins its thread.
 
 use std::mem;
 use std::sync::Arc;
@@ -90,7 +90,8 @@ fn run(engine: &Engine, queue: &Queue) {
             done(synced.clone());
         }
     }
-    // A clean close syncs, so that recovery finds no unsynced tail. A failed store has reported its error already.
+    // A clean close syncs, so that recovery finds no unsynced tail. If the store has failed, its error was reported
+    // earlier, so a warning is enough here.
     if let Err(error) = engine.sync() {
         tracing::warn!(%error, "closed without a last sync");
     }

@@ -1,8 +1,9 @@
 //! The ids of a node's raft groups. The id of a group is the prefix of all its keys.
 //!
 //! Invariants: the assignment of ids is part of the disk format and never changes. The ids of partitions start at 16.
-//! Lower ids are reserved for groups that exist only once, such as the control group and the catalog. An id fits in 31
-//! bits, because the top bit of a prefix selects one of the group's two state slots (see `engine`).
+//! Lower ids are reserved for groups that exist only once, such as the control group and the catalog. Each group has
+//! two key ranges for its state, called slots (see `engine`). The top bit of a prefix selects the slot, so an id must
+//! fit in 31 bits.
 
 use std::fmt;
 

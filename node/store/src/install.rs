@@ -1,10 +1,10 @@
-//! Replaces a group's whole state with rows from a peer. The replacement is atomic: a crash leaves either the old state
-//! or the new one.
+//! Replaces a raft group's whole state with rows from a peer. The replacement is atomic: a crash leaves either the old
+//! state or the new one.
 //!
-//! Each group has two key ranges (slots), and a slot row that selects the current slot. The new rows go to the unused
-//! slot, in batches of bounded size. `finish` then writes one atomic batch. This batch selects the new slot, drops the
-//! old slot and includes any extra writes of the caller. A crash can leave rows in the unused slot. These rows are
-//! dropped when the store is opened (see `engine`), and before the next installation.
+//! Each group has two key ranges, called slots, and a row that records which slot is current. The new rows go to the
+//! unused slot, in batches of bounded size. `finish` then writes one atomic batch. This batch selects the new slot,
+//! drops the old slot and includes any extra writes of the caller. A crash can leave rows in the unused slot. These
+//! rows are dropped when the store is opened (see `engine`), and before the next installation.
 //!
 //! Invariants: at most one installation runs per group. Readers see the old state until `finish`. A view that was
 //! created before `finish` continues to show the old state.

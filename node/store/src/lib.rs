@@ -1,10 +1,10 @@
 //! The ordered key-value store of a node. It uses one RocksDB database, and one sync makes the writes of all raft
 //! groups durable (group commit).
 //!
-//! Each raft group of the node has a key range of its own in two columns. `State` contains the rows of the group's
-//! state machine. `Log` contains the raft log, the vote, and the committed and purged positions of the log. This crate
-//! knows nothing of raft or of rows: it keeps bytes in order, reports when they are durable, and refuses to open a
-//! store whose write-ahead log is damaged (cut-torn-tail-only). The layout is in docs/formats/store.md.
+//! Each raft group of the node has a key range of its own in each of two column families. `State` contains the rows of
+//! the group's state machine. `Log` contains the raft log, the vote, and the committed and purged positions of the log.
+//! This crate knows nothing of raft or of rows: it keeps bytes in order, reports when they are durable, and refuses to
+//! open a store whose write-ahead log is damaged (cut-torn-tail-only). The layout is in docs/formats/store.md.
 
 mod batch;
 mod empty_ranges;

@@ -14,7 +14,8 @@ pub(crate) const LOG_COLUMN: &str = "log";
 
 const STATE_WRITE_BUFFER_BYTES: usize = 32 << 20;
 const LOG_WRITE_BUFFER_BYTES: usize = 16 << 20;
-/// Small, because a node has three columns and a process may run nine nodes.
+/// The size of the blocks in which a write buffer allocates memory. It is small, because a node has three column
+/// families, each with its own buffer, and a process may run nine nodes.
 const ARENA_BLOCK_BYTES: usize = 256 << 10;
 /// Limits the total size of the WAL files. This bounds the replay time when the node starts. It also bounds the disk
 /// space of old WAL files, which are kept while a rarely written column has unflushed rows in them.
@@ -58,8 +59,8 @@ fn column(memory: &SharedMemory, write_buffer_bytes: usize) -> Options {
     table.set_block_cache(&memory.cache);
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
-    // Partition the filters. As a single block, the filter of a large table would not fit a cache shard, and every
-    // lookup would read that block from the file again (ADR 0116).
+    // Split the Bloom filter of each table into several blocks. As a single block, the filter of a large table would
+    // not fit a cache shard, and every lookup would read that block from the file again (ADR 0116).
     table.set_partition_filters(true);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_cache_index_and_filter_blocks(true);
@@ -78,8 +79,8 @@ pub(crate) fn own_column(memory: &SharedMemory) -> Options {
 
 pub(crate) fn state_column(memory: &SharedMemory) -> Options {
     let mut options = column(memory, STATE_WRITE_BUFFER_BYTES);
-    // Each mutation looks up rows that usually do not exist (its request id, a write freeze of its bucket, its object
-    // key). A filter over the write buffer avoids the search in its skip list.
+    // Each mutation looks up rows that usually do not exist (its request id, a row that blocks writes to its bucket,
+    // its object key). A filter over the write buffer avoids the search in its skip list.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(MEMTABLE_FILTER_SHARE);
     options.set_bottommost_compression_type(DBCompressionType::Zstd);

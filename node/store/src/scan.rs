@@ -1,4 +1,5 @@
-//! Ordered scans of one group's rows. After each row, the visitor returns a `kv::Step` to continue, seek or stop.
+//! Ordered scans of the rows of one raft group. After each row, the visitor returns a `kv::Step` to continue, seek or
+//! stop.
 //!
 //! Invariants: both bounds are always set on the RocksDB iterator, so it never reaches the rows or tombstones of a
 //! neighbouring group. In forward scans, the bounds also exclude ranges that are known to be empty. A visitor gets

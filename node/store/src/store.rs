@@ -1,8 +1,8 @@
 //! The store of a node: open, write, sync, read.
 //!
 //! Invariants: a write is atomic, and is visible when the call returns. The write is durable once a later call of
-//! `sync` reports success. Writes become durable in the order in which they were made, because all groups share one
-//! WAL.
+//! `sync` reports success. Writes become durable in the order in which they were made, because all raft groups share
+//! one WAL.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -27,7 +27,8 @@ const FORMAT: &str = "meridian store 1";
 /// Called before each sync; an `Err` counts as a sync that failed. For tests that inject disk faults.
 pub type SyncHook = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-/// The one store of a node. Cheap to clone; closed when the last clone and the last view are gone.
+/// The one store of a node. Cheap to clone; closed when the last clone and the last view (see `view` and `live`) are
+/// dropped.
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
@@ -68,7 +69,8 @@ pub struct StoreStats {
     pub log_bytes_on_disk: u64,
     /// Rows not yet in a table file.
     pub buffered_bytes: u64,
-    /// The number of open views. Each view prevents RocksDB from removing overwritten rows from the disk.
+    /// The number of open views (RocksDB snapshots). Each view prevents RocksDB from removing overwritten rows from the
+    /// disk.
     pub views: u64,
     pub failed: bool,
 }
@@ -243,7 +245,7 @@ impl Store {
     }
 
     /// The kinds of writes that the disk still has room for. A store that does not track free space assumes that there
-    /// is room.
+    /// is room for metadata.
     pub fn room(&self) -> Room {
         self.inner.engine.room.as_ref().map_or(Room::Metadata, |room| room.room())
     }

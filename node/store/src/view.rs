@@ -1,9 +1,10 @@
-//! Reads of one group's state: as of one moment (`GroupView`), or as it is now (`LiveView`).
+//! Reads of one raft group's state: as of one moment (`GroupView`), or as it is now (`LiveView`).
 //!
 //! Neither view waits for raft. The raft crate decides whether a view is recent enough for a read.
 //!
-//! Invariants: a `GroupView` never changes, whatever is applied or installed meanwhile. While a `GroupView` exists,
-//! RocksDB can't drop the overwritten rows of any group. A `GroupView` should therefore not outlive a request.
+//! Invariants: a `GroupView` never changes, even if log entries are applied or a raft snapshot is installed while it
+//! exists. While a `GroupView` exists, RocksDB can't drop the overwritten rows of any group. A `GroupView` should
+//! therefore not outlive a request.
 
 use std::sync::Arc;
 
@@ -68,7 +69,7 @@ impl GroupView {
         self.inner.group
     }
 
-    /// Reads a row of the group's log column from the same snapshot as the state.
+    /// Reads one of the group's rows in the column family `Column::Log`, from the same RocksDB snapshot as the state.
     ///
     /// # Errors
     /// `KvError` when RocksDB fails.

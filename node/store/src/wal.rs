@@ -5,11 +5,11 @@
 //! it as the end of the log and silently drops everything after it. So RocksDB is configured to tolerate no corruption,
 //! and this module truncates a torn end first.
 //!
-//! Marks distinguish a torn end from damage. Each sync first writes a *mark* into the log. The mark contains the last
-//! sequence number that the previous sync made durable. Whole records may follow the gap that a torn write leaves,
-//! because the kernel writes unsynced pages in any order. But the data in such a gap was never synced, so no mark in
-//! the later records covers its sequence numbers. If a mark does cover the missing data, that data had been synced, and
-//! the log is damaged.
+//! To distinguish a torn end from damage, each sync first writes a *mark* into the log. The mark contains the last
+//! sequence number that the previous sync made durable. The kernel writes unsynced pages in any order, so a torn write
+//! can leave a gap that is followed by whole records. But the data in such a gap was never synced, so no mark in the
+//! later records covers its sequence numbers. If a mark does cover the missing data, that data had been synced, and the
+//! log is damaged.
 //!
 //! ```text
 //! log file   = blocks of 32 KiB; a record that does not fit is split into fragments
@@ -18,8 +18,8 @@
 //! mark       = magic 8 | store identity 16 | sequence u64 LE | crc32c u32 LE; RocksDB "log data" in a payload
 //! ```
 //!
-//! A mark contains the store's identity, which clients don't know. So a client can't forge a mark inside a row that it
-//! stores.
+//! A mark contains the store's identity, the unique id that RocksDB generates for a database. Clients don't know this
+//! id. So a client can't forge a mark inside a row that it stores.
 //!
 //! Invariants: a log file is truncated only if no newer file contains a whole record. It is truncated only at a record
 //! boundary. Data is never removed if a mark proves that it had been synced. A log that fails the check is left

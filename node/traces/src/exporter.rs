@@ -1,6 +1,7 @@
 //! Sends spans to an OTLP receiver over gRPC. A thread of the OpenTelemetry SDK sends them in batches.
 //!
-//! Invariants: the queue of the SDK is bounded, and spans that do not fit are dropped; a batch has a deadline.
+//! Invariants: the queue of the SDK is bounded, and spans that do not fit are dropped; the export of each batch has a
+//! timeout.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 
 use crate::sampling::Sampling;
 
-/// The deadline of one batch.
+/// The timeout for the export of one batch.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The system's CA certificate bundle (Debian and most others).
@@ -102,7 +103,7 @@ impl Exporter {
         (span, context)
     }
 
-    /// Sends the queued spans. Blocks at most for the deadline of a batch.
+    /// Sends the queued spans. Blocks for at most `EXPORT_TIMEOUT`.
     pub fn shutdown(&self) {
         if let Err(error) = self.provider.shutdown() {
             tracing::debug!(%error, "the last spans were not sent");

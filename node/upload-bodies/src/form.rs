@@ -129,7 +129,7 @@ struct Search {
 }
 
 impl Search {
-    /// Whether the limit was exceeded before the file began.
+    /// Whether more than `AHEAD_SIZE_MAX` bytes were read before the file began.
     fn is_over(&self) -> bool {
         !self.found.load(Ordering::Relaxed) && self.read.load(Ordering::Relaxed) > AHEAD_SIZE_MAX
     }

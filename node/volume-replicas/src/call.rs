@@ -1,13 +1,16 @@
 //! Calls from one node to another about a volume: each is an HTTP request to the bulk port, which carries volume data
-//! between nodes. See docs/formats/replica-calls.md.
+//! between nodes. One replica of a volume, the primary, accepts appends and forwards them to the other replicas, the
+//! secondaries. Each append stores one blob, called a needle. See docs/formats/replica-calls.md.
 //!
 //! ```text
 //! POST /v1/replica/VERB?cluster=HEX&datacenter=N&from=NODE&to=NODE&volume=N&generation=N&epoch=N&…
 //! ```
 //!
 //! The response is 200 with the result, or 409 with a `Refusal` as JSON. Every call names the cluster, the datacenter,
-//! both nodes, and the volume's generation and epoch. The server refuses a call if one of these values differs from
-//! what the server expects. The refusal names the field that differs. Reads and deletes are accepted at any epoch.
+//! both nodes, and the volume's generation and epoch. The generation is the version of the volume's file. The epoch is
+//! a counter that increases when the volume is sealed (closed for appends). The server refuses a call if the cluster,
+//! the datacenter, a node, the generation or the epoch differs from what the server expects. The refusal names the
+//! field that differs. Reads and deletes are accepted at any epoch.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -39,13 +42,13 @@ pub(crate) struct Call {
 pub(crate) enum Verb {
     /// Creates the volume's file; allowed only while the volume is being created.
     Create,
-    /// Starts the primary's session on a secondary. The response is the secondary's durable end: the offset up to which
-    /// its file is on disk.
+    /// Announces the primary's session to a secondary. A session identifies one run of the primary's process. The
+    /// response is the secondary's durable end: the offset up to which its file is on disk.
     Begin {
         session: Session,
     },
-    /// Writes a batch on a secondary. The body is the batch, which starts at `offset`. The response is the secondary's
-    /// durable end.
+    /// Writes a batch on a secondary. The body is the batch of needles, which starts at `offset` in the volume's file.
+    /// The response is the secondary's durable end.
     Write {
         session: Session,
         offset: u64,

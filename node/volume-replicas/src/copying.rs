@@ -1,9 +1,10 @@
-//! Copies sealed volumes to this node. The bytes come from the other replicas of this datacenter. If no replica can
-//! provide the bytes, they are read from mirrors in other datacenters.
+//! Copies sealed volumes (volumes that are closed for appends) to this node. The bytes come from the other replicas of
+//! this datacenter. If no replica can provide the bytes, they are read from mirrors in other datacenters.
 //!
-//! Higher layers decide which node gets a copy. Invariants: the deletes of a volume are copied before its bytes, and
-//! once more after the bytes have arrived (`deletes-travel-first`); only whole, verified needles are kept; an
-//! unfinished copy never counts as a replica.
+//! Higher layers decide which node gets a copy. A volume contains blobs, called needles, and has a list of the needles
+//! that were deleted (its "deletes"). Invariants: the deletes of a volume are copied before its bytes, and once more
+//! after the bytes have arrived (`deletes-travel-first`); only whole, verified needles are kept; an unfinished copy
+//! never counts as a replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::directory::{Placement, Stage};
 use crate::error::ReplicaError;
 use crate::replicas::{Inner, Replicas};
 
-/// Maximum size of one piece of a copy. The largest needle fits into it.
+/// A volume is copied in pieces of at most this size. The largest needle fits into one piece.
 const PIECE_SIZE_MAX: usize = 2 * NEEDLE_SPAN_MAX as usize;
 /// The request for a piece may take this much longer than the usual timeout of a call (`call_max`).
 const PIECE_GRACE: Duration = Duration::from_secs(20);

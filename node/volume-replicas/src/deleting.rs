@@ -1,4 +1,4 @@
-//! Deletes many needles of a volume on all of its replicas in this datacenter.
+//! Deletes many needles (stored blobs) of a volume on all of its replicas in this datacenter.
 //!
 //! Invariants: success means that the deletes are durable on every replica, so the caller may then remove the metadata
 //! rows that refer to the needles; needles that are already deleted are skipped, so that a batch may be repeated after
@@ -29,7 +29,7 @@ impl Replicas {
         keys: Vec<NeedleKey>,
         end_offset: u64,
     ) -> Result<(), ReplicaError> {
-        // The files of a dropped volume are deleted already, with all their needles.
+        // A dropped volume has no needles left, and its files have already been removed.
         if self.inner.peers.placement(volume).is_some_and(|placement| placement.stage == Stage::Dropped) {
             return Ok(());
         }

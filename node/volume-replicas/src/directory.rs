@@ -1,5 +1,5 @@
-//! The interface for looking up which nodes store the replicas of a volume. The control group supplies this
-//! information.
+//! The interface for looking up which nodes store the replicas of a volume. This information comes from the volume
+//! registry, which the datacenter's control group (a raft group) stores.
 
 use async_trait::async_trait;
 use meridian_types::{Epoch, FileGeneration, NodeId, ReplicaCode, VolumeId};
@@ -11,12 +11,13 @@ pub enum Stage {
     /// The volume's files are being created. A replica's file may be created in this stage only.
     Creating,
     Open,
-    /// A seal has begun: the epoch was raised, but the final length is not decided yet.
+    /// The volume is being sealed (closed for appends). Its epoch was raised, so that replicas refuse appends of older
+    /// epochs, but its final length is not decided yet.
     Sealing,
     Sealed {
         length: u64,
     },
-    /// All needles of the volume were deleted, and the volume's files have been removed.
+    /// All needles (records) of the volume were deleted, and the volume's files have been removed.
     Dropped,
 }
 
@@ -47,7 +48,7 @@ impl Placement {
 /// How a node of this datacenter is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeAddress {
-    /// `host:port` of the bulk port.
+    /// `host:port` of the bulk port, on which nodes exchange the bytes of volumes.
     pub bulk: String,
     /// The name in the node's certificate (`meridian_wire::tls::server_name`).
     pub server_name: String,

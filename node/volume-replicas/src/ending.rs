@@ -1,10 +1,11 @@
-//! Seals a volume on all replicas, and updates the replicas that missed the seal.
+//! Seals a volume on all replicas, which closes it for appends and fixes its length. Also updates the replicas that
+//! missed the seal.
 //!
-//! The control group runs three steps, each of which may be repeated after a crash. First, `seal` fences the replicas,
-//! so that they accept no more appends, and returns the volume's final length. Then the control group commits that
-//! length to the volume registry. Finally, `end` sends the length to the replicas. A replica that was unreachable
-//! catches up with `reconcile`: it truncates any bytes beyond the final length (committed-bytes-only), or copies the
-//! bytes that it is missing (see `copying`).
+//! The control group (the raft group that stores the datacenter's volume registry) runs three steps, each of which may
+//! be repeated after a crash. First, `seal` fences the replicas, so that they accept no more appends, and returns the
+//! volume's final length. Then the control group commits that length to the volume registry. Finally, `end` sends the
+//! length to the replicas. A replica that was unreachable catches up with `reconcile`: it truncates any bytes beyond
+//! the final length (committed-bytes-only), or copies the bytes that it is missing (see `copying`).
 //!
 //! Invariants: the final length includes every acknowledged append (seal-keeps-acknowledged). `protocol::sealing`
 //! ensures this. No replica is truncated before the final length is committed to the registry.
@@ -20,9 +21,9 @@ use crate::protocol::sealing::{Decision, FenceResponse, Sealing};
 use crate::replicas::{Inner, Replicas};
 
 impl Replicas {
-    /// Fences every replica of a volume at `epoch`, and decides the volume's final length (seal-keeps-acknowledged).
-    /// The registry must already have raised the volume's epoch to `epoch`. `known_committed` is the greatest committed
-    /// length known outside the replicas, for example by mirrors.
+    /// Fences every replica of a volume at `epoch`, so that it refuses appends of older epochs. Then decides the
+    /// volume's final length (seal-keeps-acknowledged). The registry must already have raised the volume's epoch to
+    /// `epoch`. `known_committed` is the greatest committed length known outside the replicas, for example by mirrors.
     ///
     /// No replica is truncated yet: the caller commits the length to the registry, and then calls `end`.
     ///
@@ -95,8 +96,9 @@ impl Replicas {
 impl Inner {
     async fn fence_at(&self, placement: &Placement, node: NodeId) -> FenceResponse {
         let is_live = self.peers.directory().is_none_or(|directory| directory.is_live(node));
-        // A node that gossip considers dead gets a shorter deadline. Waiting for that node delays the seal, and the
-        // data watermark (W_data) can't advance until the volume is sealed (closed-before-watermark).
+        // Waiting for a dead node delays the seal. Until the volume is sealed, the data watermark (W_data, the time up
+        // to which object bytes are replicated) can't advance (closed-before-watermark). So a node that gossip
+        // considers dead gets a shorter deadline.
         let deadline = if is_live { self.config.timings.fence_max } else { self.config.timings.fence_silent_max };
         let report = if node == self.config.local.node {
             match tokio::time::timeout(deadline, self.fence_here(placement.volume, placement.epoch)).await {

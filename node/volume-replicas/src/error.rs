@@ -13,7 +13,7 @@ pub enum ReplicaError {
     /// An error of the replica on this node.
     #[error(transparent)]
     Volume(#[from] VolumeError),
-    /// The append was not acknowledged; the needle may still be in the volume.
+    /// The append was not acknowledged; the needle (the appended blob) may nevertheless be in the volume.
     #[error("volume {volume} refused the append: {reason}")]
     TakeAnother { volume: VolumeId, reason: String },
     #[error("append to volume {volume}: {reason}")]
@@ -33,7 +33,7 @@ pub enum ReplicaError {
 
 impl ReplicaError {
     /// Returns the cause of a failed append, if it may be shown to clients. Two causes may be shown: the clock could
-    /// not issue a stamp (rollback-detected, stamps-below-durable-bound), or the disks are full
+    /// not issue a timestamp for the needle (rollback-detected, stamps-below-durable-bound), or the disks are full
     /// (full-disk-keeps-metadata).
     pub fn for_clients(&self) -> Option<String> {
         match self {
@@ -44,7 +44,7 @@ impl ReplicaError {
     }
 
     /// Whether the same append may succeed at once in another volume. If so, the caller also reports the failed volume
-    /// to the control group.
+    /// to the control group (the raft group that stores the volume registry).
     pub fn take_another(&self) -> bool {
         match self {
             Self::Volume(error) => error.take_another(),

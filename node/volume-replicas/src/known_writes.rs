@@ -1,6 +1,7 @@
-//! Tracks the volumes in which this process knows the outcome of every write. A failed write can leave a needle that no
-//! metadata row refers to. A background sweep searches for such needles, and has to read the rows of all partitions to
-//! do so (horizon-before-sweep). It can skip the volumes that are tracked here, because they contain no such needles.
+//! Tracks the volumes in which this process knows the outcome of every write. A failed write can leave a needle (a
+//! stored blob) that no metadata row refers to. A background sweep searches for such needles, and has to read the rows
+//! of all partitions to do so (horizon-before-sweep). The sweep can skip the volumes that are tracked here, because
+//! they contain no such needles.
 //!
 //! The tracked volumes form a set. A volume is added to the set when this process creates it, and again when a sweep of
 //! the volume begins. If this process does not know the outcome of a write, the volume is removed from the set.
@@ -66,8 +67,8 @@ impl Replicas {
     }
 
     /// Returns the volumes that may contain needles of failed writes. Call it before searching for such needles. `led`
-    /// must contain all volumes whose primary is on this node. The result is a subset of `led`. The next call reports
-    /// only writes that fail after this call.
+    /// must contain all volumes whose primary is on this node. The result is a subset of `led`. The next call no longer
+    /// reports a volume for writes that failed before this call.
     pub fn with_unknown_writes(&self, led: &[VolumeId]) -> Vec<VolumeId> {
         let led: BTreeSet<VolumeId> = led.iter().copied().collect();
         let mut known = self.inner.known_writes.0.lock();

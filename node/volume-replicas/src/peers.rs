@@ -20,11 +20,11 @@ use crate::client::{PeerClient, Pieces, SharedClient};
 use crate::directory::{Placement, ReplicaDirectory};
 use crate::error::PeerError;
 
-/// Maximum size of a response that contains no needle data, in bytes.
+/// Maximum size of a response that contains no object data, in bytes.
 pub(crate) const SMALL_RESPONSE_SIZE_MAX: usize = 64 << 10;
 
-/// For this long after a failure, a node gets no new volumes, and reads try it last. A failure that lasts longer is
-/// detected by gossip within this time.
+/// For this long after a failure, a node gets no new volumes, and reads try it last. This is long enough for gossip to
+/// detect a lasting failure.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

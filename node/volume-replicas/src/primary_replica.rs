@@ -1,5 +1,6 @@
-//! The I/O side (shell) of a volume's primary. The state machine in `protocol::primary` (the core) returns effects. The
-//! shell performs these effects on the local file and over the network.
+//! The I/O side (shell) of a volume's primary, the replica that orders all appends and sends them to the other replicas
+//! (the secondaries). Each append adds one blob, called a needle. The state machine in `protocol::primary` (the core)
+//! returns effects. The shell performs these effects on the local file and over the network.
 //!
 //! Appends wait in a bounded queue. One worker thread combines all waiting appends into a batch. It writes and syncs
 //! the batch locally while the batch is sent to the secondaries. One sync per replica therefore serves all these
@@ -94,7 +95,8 @@ pub(crate) struct PrimaryReplica {
 }
 
 impl PrimaryReplica {
-    /// Starts the session with all secondaries; appends wait until that is done. Must be called on the runtime.
+    /// Starts a replication session (see `Session`) with each secondary. Appends wait until all secondaries have
+    /// responded. Must be called on the Tokio runtime.
     pub(crate) fn start(
         placement: Placement,
         session: Session,
@@ -149,7 +151,9 @@ impl PrimaryReplica {
         outcome.await.unwrap_or_else(|_| Err(self.refusal("the node is shutting down")))
     }
 
-    /// Refuses all waiting appends. Called once the volume's new epoch is durable on this node.
+    /// Refuses all waiting appends because the volume is being sealed (closed for appends). Sealing raises a counter,
+    /// the volume's epoch. This method is called once the new epoch is durable on this node, which "fences" the
+    /// replica.
     pub(crate) fn fenced(self: &Arc<Self>) {
         self.put(Item::Event(Event::Fenced));
     }
@@ -343,7 +347,7 @@ impl PrimaryReplica {
                         && !matches!(refusal, Refusal::WrongEpoch { .. })
                     {
                         // A refusal means that the node's disk or file has failed. The exception is `WrongEpoch`, which
-                        // only means that a seal has fenced the replica.
+                        // only means that the volume is being sealed, so the replica has a newer epoch.
                         peers.suspect(node);
                     }
                     Event::LinkFailed { node, reason: error.to_string() }

@@ -1,8 +1,9 @@
-//! Reads needles, from the local replica if possible, and otherwise from another node. If that node is slow, the same
-//! request is also sent to the next replica.
+//! Reads needles (the blobs in a volume), from the local replica if possible, and otherwise from another node. If that
+//! node is slow, the same request is also sent to the next replica.
 //!
 //! Invariants: bytes that fail their checksum are never returned. The needle is read from another replica instead, and
-//! the local replica is repaired. Only a complete replica can report that a needle does not exist.
+//! the local replica is repaired. Only a replica that has all needles of its volume can report that a needle does not
+//! exist.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -83,7 +84,8 @@ impl Replicas {
 }
 
 impl Inner {
-    /// Returns the volume's placement if another replica may succeed after this local error.
+    /// Called after a local read has failed with `error`. If another replica may succeed, returns the volume's
+    /// placement, which names the nodes that have replicas.
     fn elsewhere(&self, fid: Fid, error: &VolumeError) -> Option<Placement> {
         let status = self.volumes.state(fid.volume);
         if status.as_ref().is_some_and(|status| !status.role.is_replicated()) {

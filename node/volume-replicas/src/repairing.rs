@@ -1,7 +1,8 @@
 //! Repairs the damaged ranges of a replica. The intact bytes come from another replica of this datacenter, or from a
 //! mirror in another datacenter.
 //!
-//! Invariants: only verified needles are written; a range that no copy can provide stays listed as damaged.
+//! Invariants: only verified needles (the records of a volume file) are written; a range that no copy can provide stays
+//! listed as damaged.
 
 use std::ops::Range;
 

@@ -1,8 +1,10 @@
-//! The entry point of this crate. `Replicas` appends, reads and deletes needles in any volume of this datacenter,
-//! regardless of which nodes store the volume.
+//! The entry point of this crate. `Replicas` appends, reads and deletes needles (stored blobs) in any volume of this
+//! datacenter, regardless of which nodes store the volume.
 //!
-//! The control group, not this module, places volumes and decides when to seal one. A volume without other replicas is
-//! written directly to its file, at no extra cost.
+//! This module neither chooses the nodes of a volume nor decides when to seal it (close it for appends). The control
+//! group, the raft group that manages the datacenter, does both. One replica of a volume is its primary, which orders
+//! the appends and sends them to the other replicas, the secondaries. A volume with only one replica is written
+//! directly to its file, without the cost of the replication protocol.
 //!
 //! Invariants: an append goes to the volume's primary only; an acknowledged append is durable on every replica of the
 //! datacenter.
@@ -47,9 +49,10 @@ pub struct ReplicaTimings {
     pub hedge_after: Duration,
     /// Longest duration of any other call.
     pub call_max: Duration,
-    /// How long a seal waits for replicas that do not respond.
+    /// Sealing first fences the replicas, that is, makes them refuse further appends. This is how long it waits for
+    /// replicas that do not respond.
     pub fence_max: Duration,
-    /// How long a seal waits for a replica if gossip reports that the replica's node is dead.
+    /// How long sealing waits for a replica if gossip reports that the replica's node is dead.
     pub fence_silent_max: Duration,
 }
 
@@ -70,8 +73,8 @@ impl Default for ReplicaTimings {
 #[derive(Debug, Clone, Copy)]
 pub struct ReplicasConfig {
     pub local: LocalNode,
-    /// The session number of this node's primaries. It is registered with the control group before the node serves
-    /// (rollback-detected).
+    /// The number of times that this node has started. The primaries on this node use it to identify their sessions
+    /// (see `Session`). It is registered with the control group before the node serves requests (rollback-detected).
     pub boot_counter: u64,
     pub timings: ReplicaTimings,
 }
@@ -116,8 +119,8 @@ impl Replicas {
         }
     }
 
-    /// Sets the replica directory. Call this method only once. Before the call, only volumes without other replicas can
-    /// be used.
+    /// Sets the `ReplicaDirectory`, in which the nodes of each volume are looked up. Call this method only once. Before
+    /// the call, only volumes without other replicas can be used.
     pub fn attach(&self, directory: Arc<dyn ReplicaDirectory>) {
         self.inner.peers.attach(directory);
     }
@@ -208,7 +211,7 @@ impl Replicas {
         &self.inner.volumes
     }
 
-    /// Ensures that every later append to a volume of this node gets a stamp greater than `t`
+    /// Ensures that every later append to a volume of this node gets a timestamp (stamp) greater than `t`
     /// (closed-before-watermark).
     pub fn close_through(&self, t: Timestamp) {
         self.inner.volumes.close_through(t);
@@ -216,8 +219,9 @@ impl Replicas {
 
     /// Starts this node's session (see `Session`) as the primary of a volume. Without this call, the session would
     /// start only with the next append. Some bytes may have been in flight when the previous session ended. The new
-    /// session commits these bytes if all replicas have them, and otherwise reports the volume as failed. Until the
-    /// session has started, the volume's closed timestamp does not advance (closed-before-watermark). Returns at once.
+    /// session commits these bytes if all replicas have them, and otherwise reports the volume as failed. The volume's
+    /// closed timestamp, the time up to which all its appends are known to be committed, does not advance until the
+    /// session has started (closed-before-watermark). This method returns without waiting for the session.
     ///
     /// # Errors
     /// `NoSuchVolume`, `Volume`, and `TakeAnother` when this node is not the primary of an open volume.

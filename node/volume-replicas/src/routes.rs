@@ -1,4 +1,5 @@
-//! Serves the calls under `/v1/replica/` at the bulk port. Only nodes of this datacenter may call.
+//! Serves the calls under `/v1/replica/` at the bulk port, which carries volume data between nodes. Only nodes of this
+//! datacenter may call.
 //!
 //! Invariants: a call is processed only after its certificate, cluster, datacenter and destination node are checked.
 //! The size of each body is bounded, and so is the total size of all bodies.
@@ -31,8 +32,8 @@ use crate::secondary_replica::SecondaryCall;
 /// Largest range of a volume in one response.
 const RANGE_SIZE_MAX: u64 = 2 * meridian_volume::NEEDLE_SPAN_MAX;
 
-/// An append can arrive before this node has applied the registry entry that opens the volume. The append then waits at
-/// most `OPENED_WAIT`, and checks the registry every `OPENED_PAUSE`.
+/// An append can arrive before this node has applied the change to the volume registry that opens the volume. The
+/// append then waits at most `OPENED_WAIT`, and checks the registry every `OPENED_PAUSE`.
 const OPENED_WAIT: Duration = Duration::from_secs(1);
 const OPENED_PAUSE: Duration = Duration::from_millis(10);
 
@@ -188,7 +189,8 @@ impl Inner {
             return Err(Refusal::NotPrimary(call.from));
         }
         let secondary = self.secondary(call.volume).map_err(|error| match error {
-            // The replica is fenced or sealed. Refuse with its current epoch.
+            // The replica accepts no more appends, because the volume is sealed or being sealed. Sealing raises the
+            // volume's epoch, so the refusal reports the current epoch.
             VolumeError::Sealed(_) => match self.volumes.state(call.volume) {
                 Some(status) => Refusal::WrongEpoch { current: status.header.epoch, requested: call.epoch },
                 None => Refusal::NoSuchVolume(call.volume),
@@ -222,8 +224,8 @@ impl Inner {
             error if error.take_another() => Refusal::TakeAnother(error.to_string()),
             error => Refusal::Failed(error.to_string()),
         })?;
-        // Only the calling node learns whether a metadata row refers to this needle. The volume must therefore be swept
-        // for unused needles (see `known_writes`).
+        // Only the calling node learns whether a metadata row refers to the appended blob (needle). The volume must
+        // therefore be searched later for unreferenced needles (see `known_writes`).
         replicas.write_is_unknown(call.volume);
         json_of(&AppendedResponse { end_offset: appended.end_offset, stamp: appended.stamp.raw() })
     }

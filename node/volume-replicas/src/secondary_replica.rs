@@ -1,5 +1,6 @@
-//! The I/O side (shell) of a volume's secondary. The state machine in `protocol::secondary` returns effects, and this
-//! module performs them on the local file.
+//! Performs the I/O of a secondary replica of a volume. A secondary receives batches of needles (the records of a
+//! volume) from the primary replica. The state machine in `protocol::secondary` returns effects, and this module
+//! performs them on the local file.
 //!
 //! Invariants: every needle is verified before a byte is written; at most `WINDOW_BATCHES_MAX` batches are held, and
 //! one is written at a time; a batch is acknowledged only when it is durable.

@@ -1,6 +1,7 @@
-//! Measures the cost of the index of one volume. It prints the memory per live needle, both while the volume is open
-//! and after it is sealed. It also prints how long the volume takes to open, once with its index journal and once with
-//! only its data file.
+//! Measures the cost of the index of one volume. It prints the memory per live needle (a record of the volume that is
+//! not deleted), both while the volume accepts appends and after it is sealed (closed for appends). It also prints how
+//! long the volume takes to load, once with its index journal (the file that lists the needles) and once with only its
+//! data file.
 //!
 //! ```text
 //! cargo run -p meridian-volume --example index_memory -- [NEEDLES] [DIRECTORY]

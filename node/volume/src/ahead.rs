@@ -1,4 +1,5 @@
-//! Preallocates space in an open volume by writing zeros after its last needle. The next needles overwrite them.
+//! Preallocates space in a volume that accepts appends, by writing zeros after its last needle (stored blob). The next
+//! needles overwrite the zeros.
 //!
 //! When a write only overwrites zeros, the file system does not have to record a new file length and new extents. On
 //! ext4, a sync of a few KiB then needs only two thirds of the CPU time and of the elapsed time. So when a small batch
@@ -6,9 +7,10 @@
 //! the file is written twice: first with zeros, then with needles. No zeros are written after a large batch, because
 //! the extra writes would cost more than they save.
 //!
-//! Invariants: the file has nothing but zeros after the last batch. Code that truncates the file must call `cut` if
-//! more needles will be appended. The zeros are removed when the node stops cleanly and when the volume is sealed.
-//! After a crash, recovery truncates the zeros like the remains of a torn write.
+//! Invariants: the file has nothing but zeros after the last batch. Code that truncates the file must call `Ahead::cut`
+//! if more needles will be appended. The zeros are removed when the node stops cleanly and when the volume is sealed
+//! (closed for appends). After a crash, recovery removes the zeros in the same way as it removes an incomplete last
+//! write.
 
 use std::io::IoSlice;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,16 +1,17 @@
 //! The thread that appends to a volume. It is used for volumes that have only one replica in this datacenter.
 //!
-//! The thread takes all appends that wait in its queue as one batch. `ReplicaFile` stamps the batch, writes it, syncs
-//! it once and commits it, in the same way as for a replicated volume. Then the thread responds to the appends in the
-//! order of the queue (seal-keeps-acknowledged). The queue limits both the number of needles and their total size. When
-//! the queue is full, callers wait.
+//! Each append adds one needle (a blob) to the volume. The thread takes all appends that wait in its queue as one
+//! batch. `ReplicaFile` assigns timestamps (stamps) to the needles, writes the batch, syncs it once and commits it, in
+//! the same way as for a replicated volume. Then the thread responds to the appends in the order of the queue
+//! (seal-keeps-acknowledged). The queue limits both the number of needles and their total size. When the queue is full,
+//! callers wait.
 //!
 //! Invariants:
 //! - A batch is written only when the previous one is durable. A flag in its first needle marks the start of the batch,
 //!   so that crash recovery can distinguish a torn batch from damage (`scan::cut_at`).
 //! - An append succeeds only when it is durable; none succeeds after a failed write or sync (failed-sync-is-final).
-//! - The stamps of needles increase with their offsets. After a call of `close_through(t)`, every new needle gets a
-//!   stamp greater than `t` (closed-before-watermark).
+//! - The stamps of needles increase with their offsets. After a call of `VolumeSet::close_through(t)`, every new needle
+//!   gets a stamp greater than `t` (closed-before-watermark).
 
 use std::sync::Arc;
 use std::thread::JoinHandle;

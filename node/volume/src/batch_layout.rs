@@ -1,4 +1,4 @@
-//! Assigns offsets and stamps to the needles of one group commit.
+//! Assigns offsets and stamps (timestamps) to the needles of one group commit. A needle is one blob in a volume file.
 //!
 //! This module only encodes the needle headers. The caller writes them to the file. Invariants: a needle at a greater
 //! offset has a greater stamp; each stamp is greater than every timestamp that the clock has observed
@@ -14,7 +14,8 @@ use crate::VolumeError;
 use crate::needle::{NeedleHeader, encode_front, span};
 use crate::volume::Volume;
 
-/// The offset and stamp of a needle, and the bytes that precede its data: the header and the block table.
+/// The offset and stamp of a needle, and the bytes that precede its data: the header, and a table with one checksum for
+/// each block of the data.
 pub(crate) struct NeedleSlot {
     pub(crate) offset: u64,
     pub(crate) stamp: Timestamp,
@@ -36,9 +37,9 @@ impl<'a> BatchLayout<'a> {
         Self { volume, clock, size_max, offset: start, keys: HashSet::new() }
     }
 
-    /// Assigns the next needle's offset and stamp. `table` contains one checksum for each block of `data`. The call may
-    /// wait for the disk: the clock stores an upper bound of its stamps there, and sometimes has to raise and sync this
-    /// bound.
+    /// Assigns the next needle's offset and stamp. `table` contains one checksum for each block of `data`. The clock
+    /// keeps an upper bound of its stamps on disk, and sometimes has to raise and sync this bound. So the call may wait
+    /// for the disk.
     ///
     /// # Errors
     /// `Full`, `KeyUsed`, `Clock`: the other needles of the commit are not affected.

@@ -1,9 +1,9 @@
 //! Scrubs a volume: reads it again, to find bytes that were corrupted or lost on disk.
 //!
-//! The index journal lists the needles. Each live needle is read from the device and verified. Deleted needles are
-//! skipped: their bytes may be gone (deletes-travel-first). Damaged headers, state files and journals are rewritten at
-//! once, because their content is also in memory or in the data file. Higher layers decide when each volume is checked,
-//! and which copy is used to repair damaged needles.
+//! The volume's index journal lists its blobs (needles). Each needle that is not deleted (live) is read from the device
+//! and verified. Deleted needles are skipped: their bytes may be gone (deletes-travel-first). Damaged headers, state
+//! files and journals are rewritten at once, because their content is also in memory or in the data file. Higher layers
+//! decide when each volume is checked, and which copy is used to repair damaged needles.
 //!
 //! Invariants: a needle that fails its check is listed as damage, unless it was deleted meanwhile; a check adds nothing
 //! to the page cache.
@@ -27,8 +27,8 @@ use crate::volume::Volume;
 use crate::window::Window;
 use crate::{DamagedRange, VolumeError, VolumeSet, repair};
 
-/// Maximum number of index journal entries in one step. Deleted needles don't count towards the byte limit of a step.
-/// Without a limit on entries, a step that finds mostly deleted needles could take a long time.
+/// Maximum number of index journal entries in one call of `VolumeCheck::step`. Deleted needles don't count towards the
+/// byte limit of a step. Without a limit on entries, a step that finds mostly deleted needles could take a long time.
 const ENTRIES_IN_STEP_MAX: usize = 1 << 20;
 
 /// Checks one volume, step by step. Dropping it stops the check. To resume, pass the last `CheckedPart::offset` to
@@ -71,7 +71,7 @@ impl VolumeSet {
         self.summaries().iter().map(|it| (it.volume, it.committed)).collect()
     }
 
-    /// Returns the volumes on this node that have damaged ranges. This is cheaper than `states`.
+    /// Returns the volumes on this node that have damaged ranges. This is cheaper than `VolumeSet::states`.
     pub fn damaged_volumes(&self) -> Vec<VolumeId> {
         let is_damaged = |id: &VolumeId| self.opened(*id).is_ok_and(|volume| !volume.tail.lock().damaged.is_empty());
         self.summaries().iter().filter(|it| it.was_damaged).map(|it| it.volume).filter(is_damaged).collect()
@@ -304,9 +304,9 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
     Ok(restored)
 }
 
-/// Restores the entries that a damaged delete journal has lost. A needle that is in the index journal but is not live
-/// in the index must have been deleted. If the delete journal has no entry for such a needle, the entry was lost.
-/// Returns 1 if the delete journal was damaged.
+/// Restores the entries that a damaged delete journal (the file that lists deleted needles) has lost. A needle that is
+/// in the index journal but is not live in the in-memory index must have been deleted. If the delete journal has no
+/// entry for such a needle, the entry was lost. Returns 1 if the delete journal was damaged.
 fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
     let header = header_of(volume);
     let count = volume.deletes.count();

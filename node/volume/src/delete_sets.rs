@@ -1,5 +1,5 @@
-//! Deletes needles in batches, and reports the number of deletes in each volume. Other nodes that hold a copy of the
-//! volume use that number to see whether there are new deletes to fetch.
+//! Deletes needles (the blobs in a volume) in batches, and reports the number of deletes in each volume. Other nodes
+//! that hold a copy of the volume use that number to see whether there are new deletes to fetch.
 //!
 //! Invariants: a batch is durable with one sync; needles that are already deleted are skipped, so that a batch may be
 //! repeated.
@@ -21,8 +21,8 @@ pub struct DeleteCount {
 
 impl VolumeSet {
     /// Deletes the needles with these keys; durable on return. `end_offset` is the greatest end offset of these
-    /// needles. A replica refuses if its committed length is still below `end_offset`, because it would not find the
-    /// needles.
+    /// needles. A replica whose committed length is still below `end_offset` would not find all of the needles, so it
+    /// refuses the call.
     ///
     /// # Errors
     /// `NoSuchVolume`; `Gap` when the replica is behind; `DiskFull`, `Failed` when the journal cannot be written.

@@ -1,8 +1,8 @@
-//! The delete journal of a volume: lists the deleted needles.
+//! The delete journal of a volume: lists the deleted needles. A needle is one blob in the volume file.
 //!
 //! ```text
 //! file header, 64 bytes (kind deletes), then entries of 32 bytes:
-//!    0  checksum  u32  CRC32C of the entry's place in this file and of everything after this field
+//!    0  checksum  u32  CRC32C of the entry's position in this file and of everything after this field
 //!    4  magic     "Md", version u8 1, zero u8
 //!    8  key       u64
 //!   16  offset    u64  of the needle in the volume file
@@ -193,16 +193,16 @@ impl DeleteJournal {
         Ok(entries.filter_map(|(position, entry)| decode(self.header.identity, position, entry)).collect())
     }
 
-    /// Whether the journal lists this needle. Returns true if the journal cannot be read,
-    /// because a deleted needle must not come back.
+    /// Whether the journal lists this needle. Also returns true if the journal cannot be read, because a deleted needle
+    /// must not come back.
     pub(crate) fn holds(&self, key: NeedleKey, offset: u64) -> bool {
         self.read().map_or(true, |deletes| deletes.contains(&(key, offset)))
     }
 
-    /// Repairs the journal by overwriting its damaged entries with the `lost` deletes. If there are more damaged
-    /// entries than lost deletes, the remaining damaged entries are overwritten with a duplicate of a valid entry, so
-    /// that no damage is left. Returns the lost deletes that did not fit. If the file is missing, the next delete
-    /// creates it.
+    /// Repairs the journal by overwriting its damaged entries with `lost`, the deletes that are missing from the
+    /// journal. If there are more damaged entries than lost deletes, the remaining damaged entries are overwritten with
+    /// a duplicate of a valid entry, so that no damage is left. Returns the lost deletes that did not fit. If the file
+    /// is missing, the next delete creates it.
     pub(crate) fn restore(&self, mut lost: Vec<Delete>) -> Result<Vec<Delete>, DiskError> {
         let mut end = self.end.lock();
         let file = match self.disk.open(&self.path) {

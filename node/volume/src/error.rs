@@ -17,7 +17,7 @@ pub enum VolumeError {
     Exists(VolumeId),
     #[error("volume {0} is full")]
     Full(VolumeId),
-    /// The volume is sealed, or is fenced because it is being sealed. It will never accept appends again.
+    /// The volume is sealed (closed for appends), or is being sealed. It will never accept appends again.
     #[error("volume {0} is sealed")]
     Sealed(VolumeId),
     #[error("volume {0} is a mirror: only its source appends to it")]
@@ -34,7 +34,8 @@ pub enum VolumeError {
     NeedleTooLarge { size: usize, size_max: usize },
     #[error("key {key} is already used in volume {volume}")]
     KeyUsed { volume: VolumeId, key: NeedleKey },
-    /// The needle was never written, has been deleted, or was requested with a wrong cookie.
+    /// The needle (a stored blob) was never written, has been deleted, or was requested with a wrong cookie (the random
+    /// part of its id).
     #[error("no needle {0:?}")]
     NoSuchNeedle(Fid),
     /// The needle may be in a damaged range: read another copy.

@@ -18,7 +18,8 @@ use meridian_types::{FileGeneration, ReplicaCode, VolumeId};
 
 use crate::needle::{FileIdentity, checksum};
 
-/// Bytes before the first needle of a volume file, and before the first record of its journals.
+/// The size of the header in bytes. The header precedes the first needle (stored blob) in a volume's data file, and the
+/// first record in each of the volume's journals.
 pub const VOLUME_HEADER_SIZE: u64 = 64;
 
 const SIZE: usize = VOLUME_HEADER_SIZE as usize;

@@ -1,7 +1,8 @@
-//! Finds the needles of a volume by key, either in the in-memory index or in the volume's sorted index file. Also
-//! visits all needles in file order.
+//! Finds the needles (stored blobs) of a volume by key, either in the in-memory index or in the volume's sorted index
+//! file. Also visits all needles in file order.
 //!
-//! Locks are taken in this order: the delete journal, the index journal, the index, the tail.
+//! Locks are taken in this order: the delete journal (the file that records deletes), the index journal (the file that
+//! records the locations of needles), the index, and `Volume::tail`.
 //!
 //! Invariants: no lock is held while the sorted index is read, so that a slow disk delays only lookups in that index. A
 //! sorted index that can't be read is replaced by an index in memory, which is rebuilt from the journals.
@@ -38,7 +39,7 @@ impl Volume {
         self.locate(fid.key)?.ok_or_else(|| self.missing(fid))
     }
 
-    /// Like `find`, but returns `None` if the lookup would have to wait for the device.
+    /// Like `find`, but returns `None` if the lookup would have to read from the disk.
     pub(crate) fn find_cached(&self, fid: Fid) -> Option<Result<NeedleLocation, VolumeError>> {
         let place = match self.look_up(fid.key) {
             Lookup::Found(place) => Some(place),

@@ -1,5 +1,5 @@
-//! The header of a gap. A gap replaces a run of consecutive deleted needles, so that their space can be returned to the
-//! file system.
+//! The header of a gap. In a volume file, a gap replaces consecutive deleted needles (blobs), so that their space can
+//! be returned to the file system.
 //!
 //! ```text
 //!    0  checksum  u32  CRC32C of the gap's position and of everything after this field

@@ -1,18 +1,19 @@
-//! Returns the space of deleted needles to the file system, by punching holes into the volume file. Each node does this
-//! on its own disk, without network traffic.
+//! Returns the space of deleted needles (stored blobs) to the file system, by punching holes into the volume file. Each
+//! node does this on its own disk, without network traffic.
 //!
-//! Deleted needles that follow each other form a run. The first bytes of the run are overwritten with a gap header (see
-//! `gap`), and every file-system block that lies completely within the rest of the run becomes part of a hole. So small
-//! needles free space too, once their neighbours are deleted. Offsets, the journals and all live needles stay as they
-//! are (offsets-never-move).
+//! Deleted needles that follow each other form a run. The run is turned into a gap, a range that readers skip (see
+//! `gap`). Its first bytes are overwritten with a gap header, and every file-system block that lies completely within
+//! the rest of the run becomes part of a hole. So small needles free space too, once their neighbours are deleted.
+//! Offsets and live needles do not change (offsets-never-move). Neither do the volume's two journals: the index
+//! journal, which lists the needles, and the delete journal, which lists the deleted ones.
 //!
 //! Invariants:
 //! - A needle is part of a run only if it is in the delete journal and is no longer in the index. A run can also
 //!   include gaps that were copied from another replica. The index journal lists these gaps.
 //! - The headers of gaps are durable before a hole is made. Until then the old needles can be read, so a crash at any
 //!   moment leaves a file that can be read from start to end.
-//! - Only sealed volumes and mirrors have gaps. Other volumes must keep their needles intact, because crash recovery
-//!   uses the needles at the end of the file to detect a torn write.
+//! - Only mirrors and sealed volumes (which accept no more appends) have gaps. Other volumes must keep their needles
+//!   intact, because crash recovery uses the needles at the end of the file to detect a torn write.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -55,7 +56,7 @@ struct Hole {
 }
 
 impl HolePunch {
-    /// Finds the runs of deleted needles. Reads both journals of the volume; blocks.
+    /// Finds the runs of deleted needles. Reads both journals of the volume, with blocking I/O.
     ///
     /// # Errors
     /// `Failed` or `Unsealed` when the volume's file must not be changed; `Disk`.
@@ -114,7 +115,7 @@ fn holes_of(run: Range<u64>) -> Vec<Hole> {
         .collect()
 }
 
-/// Writes and syncs the gap headers, then punches the holes. Blocks.
+/// Writes and syncs the gap headers, then punches the holes. Uses blocking I/O.
 fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeError> {
     check_takes_holes(volume)?;
     // Punching a hole can fail on a full disk, because splitting an extent may need a new block.
@@ -145,8 +146,8 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
     Ok(())
 }
 
-/// Syncs the file and measures its holes. Blocks. The sync allows `OnDemandDisk` to close the file once the file is
-/// idle.
+/// Syncs the file and measures its holes. Uses blocking I/O. The sync is needed because `OnDemandDisk`, which closes
+/// idle files, keeps a file open while it has unsynced writes.
 fn finish(volume: &Volume) -> Result<(), VolumeError> {
     volume.data.sync_data().map_err(|error| volume.fail(&error))?;
     volume.measure()?;
@@ -154,8 +155,8 @@ fn finish(volume: &Volume) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// Returns the runs of deleted needles, ordered by offset. Adjacent runs are merged. Reads both journals of the volume;
-/// blocks.
+/// Returns the runs of deleted needles, ordered by offset. Adjacent runs are merged. Reads both journals of the volume,
+/// with blocking I/O.
 pub(crate) fn deleted_runs(volume: &Volume) -> Result<Vec<Range<u64>>, VolumeError> {
     let committed = volume.committed();
     let mut deletes: Vec<(u64, u64)> =

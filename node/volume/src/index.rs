@@ -1,8 +1,9 @@
-//! The location of each live needle of a volume: key → offset and length.
+//! The location of each live needle (stored blob) of a volume: key → offset and length.
 //!
-//! New needles are in memory, in a hash table that uses at most 39 bytes per needle (16 for the entry and 1 control
-//! byte, in a table that is at worst 7/16 full). The needles of a sealed volume or a mirror move to a sorted file
-//! (`sorted_index`, `sorting`), which needs only a sixth of a byte of memory per needle.
+//! The entries of new needles are in memory, in a hash table that uses at most 39 bytes per needle (16 for the entry
+//! and 1 control byte, in a table that is at worst 7/16 full). The entries of a mirror, or of a sealed volume (one that
+//! accepts no more appends), move to a sorted file (`sorted_index`, `sorting`), which needs only a sixth of a byte of
+//! memory per needle.
 //!
 //! Invariants: an entry names a committed needle; offsets are multiples of 8, and an offset divided by 8 fits into 32
 //! bits; a volume that accepts appends has its whole index in memory.
@@ -20,8 +21,8 @@ use crate::sorted_index::SortedIndex;
 
 /// A volume that has stopped growing gets a new sorted file if it has more needles than this in memory.
 const IN_MEMORY_MAX: u64 = 1024;
-/// A growing mirror gets a new sorted file if it has more needles than this in memory. The needles in memory must also
-/// number more than half of those in the current sorted file.
+/// A growing mirror gets a new sorted file if it has more needles than this in memory. It must also have more than half
+/// as many needles in memory as in its current sorted file.
 const GROWING_IN_MEMORY_MAX: u64 = 64 << 10;
 
 /// The offset of a needle, and the length of its data.
@@ -137,9 +138,9 @@ impl Index {
         }
     }
 
-    /// Deletes needles. `committed` is the committed length of the volume. A needle at or after this offset has not
-    /// arrived yet, and is dropped when it arrives. `in_file` is the count and size of the needles that the caller has
-    /// already deleted in the sorted file.
+    /// Deletes needles. `committed` is the committed length of the volume. If a needle to be deleted is at or after
+    /// this offset, it has not arrived yet, and is dropped when it arrives. `in_file` is the count and size of the
+    /// needles that the caller has already deleted in the sorted file.
     pub(crate) fn delete(&mut self, deletes: &[Delete], in_file: Total, committed: u64) {
         self.total.subtract(in_file);
         for (key, offset) in deletes {
@@ -213,8 +214,8 @@ impl Index {
     }
 
     /// Switches to a new sorted file. Some needles in that file may have been deleted after the file was written.
-    /// `deleted` is their count and size, and is subtracted from the total. Returns the old index. Dropping it takes a
-    /// while.
+    /// `deleted` is their count and size, and is subtracted from the total. Returns the old index, which takes a while
+    /// to drop.
     pub(crate) fn replace_sorted(&mut self, sorted: SortedIndex, deleted: Total, committed: u64) -> Self {
         let through = sorted.covered().journal.through;
         let mut index = Self::with_sorted(sorted);

@@ -1,5 +1,6 @@
-//! Rebuilds the index journal of an open or sealed volume from the volume's data file. This is needed when the journal
-//! itself is damaged, or when the journal lists a damaged range of the data that has since been repaired.
+//! Rebuilds the index journal of an open or sealed volume from the volume's data file. The journal lists the needles
+//! (records) of that file. A rebuild is needed when the journal itself is damaged, or when the journal lists a damaged
+//! range of the data that has since been repaired.
 //!
 //! Invariants: the old journal stays until the new one is complete and durable; appends continue during the main scan
 //! of the volume, and are blocked only while a second scan reads the bytes that were appended meanwhile; the new

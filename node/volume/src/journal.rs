@@ -1,5 +1,5 @@
-//! The index journal: lists the needles of the volume file, so that opening the volume does not require a scan of that
-//! file.
+//! The index journal: lists the needles (stored blobs) of the volume file, so that opening the volume does not require
+//! a scan of that file.
 //!
 //! ```text
 //! file header, 64 bytes (kind index), then blocks, each a multiple of 8 bytes:
@@ -15,8 +15,8 @@
 //!   40  entries   needles: key u64, offset/8 u32, length u32 · ranges: offset u64, length u64, known u64, key u64
 //! ```
 //!
-//! A gap replaces a run of deleted needles in the volume file (see `gap`). It is listed like a needle, with the key
-//! `GAP_KEY` and its size/8 as the length.
+//! A gap replaces a run of deleted needles in the volume file (see `gap`). A gap is listed like a needle: its key is
+//! `GAP_KEY`, and its length field holds the size of the gap divided by 8.
 //!
 //! A block is written after its needles are durable and before they are acknowledged. The journal of a mirror is synced
 //! after each block, but the journals of this datacenter's own volumes are not. If a block is lost in a power cut, the
@@ -57,9 +57,9 @@ pub(crate) type Entry = (NeedleKey, NeedleLocation);
 /// The key of a gap. It is never issued for a needle.
 const GAP_KEY: NeedleKey = NeedleKey(u64::MAX);
 
-/// The journal entry for a gap. The gap was found by a scan, or copied from another replica. The entry records both the
-/// start and the size of the gap. The size can't be taken from the gap header in the volume file later, because that
-/// header changes when the gap grows.
+/// The journal entry for a gap. The gap was found by a scan, or copied from another replica. The gap's header in the
+/// volume file changes when the gap grows, so the original size can't be read from that header later. The entry
+/// therefore records both the start and the size of the gap.
 pub(crate) fn gap_entry(gap: &Range<u64>) -> Entry {
     let units = u32::try_from((gap.end - gap.start) / ALIGNMENT).expect("a volume ends at VOLUME_SIZE_MAX");
     (GAP_KEY, NeedleLocation::new(gap.start, units))
@@ -77,7 +77,7 @@ pub(crate) struct JournalPoint {
     pub(crate) position: u64,
     /// The blocks before `position` cover the volume file's bytes before this offset.
     pub(crate) through: u64,
-    /// The stamp of the last needle before `through`.
+    /// The stamp (write timestamp) of the last needle before `through`.
     pub(crate) stamp: Timestamp,
 }
 

@@ -1,6 +1,7 @@
-//! Append-only volumes: files of needles, with an index, group commit, mirrors, seals and deletes.
+//! Append-only volumes: files of blobs, which are called needles. This crate implements the index of needles, group
+//! commit, mirrors, deletes, and sealing (closing a volume for appends).
 //!
-//! This crate handles bytes and stamps, not objects: higher layers decide which object a needle belongs to, where
+//! This crate handles bytes and timestamps, not objects: higher layers decide which object a needle belongs to, where
 //! volumes are placed, which datacenters mirror a volume, and when a volume is sealed. The formats are in
 //! docs/formats/volume.md and docs/formats/volume-index.md.
 //!
@@ -8,7 +9,7 @@
 //! - An append succeeds only when it and all earlier appends are durable. No append succeeds after a failed sync
 //!   (seal-keeps-acknowledged, failed-sync-is-final).
 //! - Readers and mirrors see only committed bytes (committed-bytes-only). Bytes are addressed by volume, generation and
-//!   offset (mirror-by-generation).
+//!   offset (mirror-by-generation). The generation identifies the volume's file, and increases with each compaction.
 //! - Up to its committed length, a mirror has the same live needles as its source volume, with the same bytes at the
 //!   same offsets (offsets-never-move). The bytes of deleted needles may be gone.
 //! - Bytes are verified before they are returned. Bytes that fail their checksum are reported as damaged and stay in

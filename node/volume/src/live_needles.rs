@@ -1,10 +1,11 @@
-//! Fingerprints and lists of the live needles in parts of a volume. They are used to compare the copies of the volume.
+//! Fingerprints and lists of the live needles (stored blobs that are not deleted) in parts of a volume. The
+//! fingerprints and lists are used to compare the copies of the volume.
 //!
 //! A needle is identified by its key, its offset and its length, which are the same in every copy (offsets-never-move).
-//! This module does not read the bytes of needles. A needle's checksum covers the volume, the generation and the offset
-//! as well as the data, so a needle that was written to the wrong place fails its checksum and is not intact. Two
-//! copies that both have an intact needle at the same place therefore have the same bytes there. Verification (`check`)
-//! finds the needles that are not intact.
+//! This module does not read the bytes of needles. A needle's checksum covers the volume id, the generation of the
+//! volume's file and the offset as well as the data, so a needle that was written at the wrong offset fails its
+//! checksum and is not intact. Two copies that both have an intact needle at the same offset therefore have the same
+//! bytes there. Verification (`check`) finds the needles that are not intact.
 //!
 //! Invariants: deleted needles never count, whether or not their space was returned to the disk; a fingerprint
 //! (`NeedleSum`) does not depend on the order of the needles.

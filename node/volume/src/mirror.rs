@@ -1,12 +1,12 @@
 //! Appends the committed bytes of a source volume to its mirror.
 //!
-//! The source's bytes are written unchanged, at the same offsets; every needle is verified first. The caller may split
-//! the bytes anywhere: only complete needles are kept, and `append` returns the offset where they end. The caller
-//! continues from that offset. Where the source has a gap (a run of deleted needles, see `gap`), only the gap header is
-//! written, and the rest of the gap is a hole in this file.
+//! The source's bytes are written unchanged, at the same offsets; every needle (one stored blob) is verified first. The
+//! caller may split the bytes anywhere: only complete needles are kept, and `append` returns the offset where they end.
+//! The caller continues from that offset. A gap replaces consecutive deleted needles in the source (see `gap`). Only
+//! the header of a gap is written. The rest of the gap is a hole in the mirror's file.
 //!
-//! Invariants: the data file and the index journal are both durable up to the returned offset, so that recovery knows
-//! what was acknowledged. No byte that fails its checksum is written.
+//! Invariants: the data file and the index journal (the file that records where each needle is) are both durable up to
+//! the returned offset, so that recovery knows what was acknowledged. No byte that fails its checksum is written.
 
 use std::io::IoSlice;
 use std::ops::Range;
@@ -38,7 +38,7 @@ struct Verified {
 }
 
 /// Appends the source's bytes from `offset` on; bytes that are already here are skipped. Returns the offset up to which
-/// the mirror is durable. Blocks.
+/// the mirror is durable. This function blocks the calling thread.
 pub(crate) fn append(volume: &Volume, offset: u64, data: &Bytes) -> Result<u64, VolumeError> {
     let mut journal = volume.journal.lock(); // one append at a time
     volume.check_takes_copies()?;

@@ -3,7 +3,8 @@
 //! If this process still has the deleted file open, it copies the bytes to a new file. Otherwise the process closes the
 //! volume on this node. The volume then counts as a missing copy, and is recreated from other nodes.
 //!
-//! Invariants: only sealed volumes and mirrors are changed; the new file is durable before it is used.
+//! Invariants: only mirrors and sealed volumes (which are closed for appends) are changed; the new file is durable
+//! before it is used.
 
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -45,7 +46,8 @@ impl VolumeSet {
                     set.reopen(&volume)?;
                     Ok(true)
                 }
-                // The needles of a packed volume are in another file, and reopening the volume recreates the data file.
+                // The volume is packed: its remaining blobs were moved to another file to save space. Reopening the
+                // volume recreates the data file.
                 Err(error) if error.is_not_found() && volume.file.packed_through() > 0 => {
                     set.reopen(&volume)?;
                     Ok(true)

@@ -16,11 +16,12 @@
 //! ```
 //!
 //! The checksum covers three parts: the needle's position, the header from byte 4 on, and the block table. If there is
-//! no block table, the third part is the data. The position consists of the volume, the generation and the offset;
-//! these 16 bytes are not stored. Because the position is covered, verification rejects a needle that was written to
-//! the wrong place. It also rejects a needle inside the data of another needle, which occurs when a volume file is
-//! stored as an object. To read a range of a large needle, only the blocks that overlap the range have to be verified.
-//! The needle's checksum is the first field because it is computed last and read first. See docs/formats/volume.md.
+//! no block table, the third part is the data. The position consists of the volume id, the file's generation (a number
+//! that distinguishes successive files of one volume) and the offset. These 16 bytes are not stored. Because the
+//! position is covered, verification rejects a needle that was written to the wrong place. It also rejects a needle
+//! inside the data of another needle, which occurs when a volume file is stored as an object. To read a range of a
+//! large needle, only the blocks that overlap the range have to be verified. The needle's checksum is the first field
+//! because it is computed last and read first. See docs/formats/volume.md.
 //!
 //! Invariants: a needle passes `verify` only if it is exactly what was written at that offset: the output of
 //! `encode_front`, the data and the padding. Every bit is checked.
@@ -45,7 +46,7 @@ const FLAG_BLOCKS: u8 = 1;
 const FLAG_BATCH_FIRST: u8 = 2;
 const CHECKSUM_SIZE: usize = 4;
 
-/// The file that a checksum is bound to.
+/// Identifies a volume file. These values are included in the checksum of each needle in the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileIdentity {
     pub(crate) volume: VolumeId,

@@ -1,10 +1,11 @@
 //! Creates a volume's files, and recovers them at startup.
 //!
 //! Recovery first reads the state file, which identifies the volume. Then it reads the index journal, which lists the
-//! needles up to some offset and gives the length that is known to be committed. Recovery scans the data after that
-//! offset, and truncates a torn write at the end of the file. Then it syncs the remaining data. If the process was
-//! killed, that data may exist only in the page cache. Readers and mirrors must not see it until it is durable
-//! (committed-bytes-only). The journals are synced last, because they only repeat what the data contains.
+//! needles (the records in the data file) up to some offset. The journal also gives the length that is known to be
+//! committed. Recovery scans the data that the journal does not cover, and truncates a torn write at the end of the
+//! file. Then it syncs the remaining data. If the process was killed, that data may exist only in the page cache.
+//! Readers and mirrors must not see it until it is durable (committed-bytes-only). The journals are synced last,
+//! because they only repeat what the data contains.
 //!
 //! Invariants: acknowledged bytes are never truncated; apart from a torn write at the end of the file, bytes that fail
 //! their checksum are kept and listed as damaged.
@@ -93,8 +94,9 @@ pub(crate) fn holds_needles(disk: &dyn Disk, files: &Files) -> Result<bool, Disk
     Ok(false)
 }
 
-/// Switches to the volume's packed file, if there is one. A crash may have left a second packed file. That second file
-/// is not removed here, because it may hold the only intact copy of the needles. The next packing removes it.
+/// Switches to the volume's packed file, if there is one. Packing frees the space of deleted needles by copying the
+/// other needles into such a file. A crash may have left a second packed file. That second file is not removed here,
+/// because it may hold the only intact copy of the needles. The next packing removes it.
 fn use_packed(disk: &dyn Disk, files: &Files, file: &VolumeFile, header: &FileHeader) -> Result<(), DiskError> {
     let mut best: Option<Packed> = None;
     for names in &files.packed {
@@ -186,8 +188,8 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
     if let Some(reason) = &failed {
         tracing::error!(volume = %state.volume, reason, "volume failed at startup");
     }
-    // If acknowledged bytes are lost, the closed timestamp stays zero. A higher value would claim that the missing
-    // needles are present (closed-before-watermark).
+    // `closed` is the timestamp up to which the volume is complete. If acknowledged bytes are lost, `closed` stays
+    // zero, because a higher value would claim that the missing needles are present (closed-before-watermark).
     let closed = if recovered.acknowledged > recovered.committed { Timestamp::ZERO } else { recovered.last };
     let volume = Volume {
         identity,
@@ -256,8 +258,8 @@ struct Recovered {
 }
 
 impl Recovery<'_> {
-    /// Returns the usable sorted index that covers the most needles, if there is one. Removes any other sorted index
-    /// file that a crash left behind.
+    /// A sorted index is a file that lists needles by key. Returns the usable sorted index that covers the most
+    /// needles, if there is one. Removes any other sorted index file that a crash left behind.
     fn sorted_index(&self) -> Result<Option<SortedIndex>, DiskError> {
         let end = self.sealed().unwrap_or(u64::MAX).min(self.data.length()?);
         let mut best: Option<SortedIndex> = None;
@@ -281,8 +283,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Reads what `sorted` does not cover: the rest of both journals, and the needles that the index journal does not
-    /// list yet.
+    /// Reads what `sorted` does not cover: the rest of the index journal and of the delete journal, and the needles
+    /// that the index journal does not list yet.
     fn run(&self, sorted: Option<SortedIndex>) -> Result<(Recovered, LoadedDeletes), VolumeError> {
         let covered = sorted.as_ref().map_or(Covered::NOTHING, SortedIndex::covered);
         let mut recovered = self.needles(sorted.map_or_else(Index::default, Index::with_sorted), covered.journal)?;
@@ -386,8 +388,8 @@ impl Recovery<'_> {
             self.data.sync_data()?;
         }
         // In a replicated volume, bytes that are not known to be committed stay pending. They become readable only when
-        // the other replicas confirm them, or when the volume is sealed at a length that includes them
-        // (committed-bytes-only).
+        // the other replicas confirm them, or when the volume is sealed (closed for appends) at a length that includes
+        // them (committed-bytes-only).
         let waits = self.state.role.is_replicated() && sealed.is_none() && !copied;
         let mut pending = Pending::default();
         let mut committed = end;

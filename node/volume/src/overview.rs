@@ -1,7 +1,7 @@
 //! The lengths and counters of all volumes of a node, in one list. Several workers read the list every second, and a
 //! node may have 10,000 volumes. To update the list, only the volumes that have changed are locked and read again.
 //!
-//! Invariant: once an operation has returned, the list shows its changes.
+//! Invariant: once an operation on a volume has returned, the list shows its changes.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,10 @@
 //! Presents a volume as one file, whether its bytes are still in the volume file or were moved to a packed file.
 //!
-//! A run is a sequence of adjacent live needles. A packed volume stores its runs back to back in a separate packed
-//! file, and its volume file is truncated to the header. A table maps the offset of each run in the volume to its
-//! position in the packed file. The table is a `sorted_index`. Readers still see each run at its original offset, with
-//! gaps (module `gap`) between the runs. So offsets never change for any reader (offsets-never-move).
+//! A run is a sequence of adjacent live needles (stored blobs that are not deleted). A packed volume stores its runs
+//! back to back in a separate packed file, and its volume file is truncated to the header. A table maps the offset of
+//! each run in the volume to its position in the packed file. The table is a `sorted_index`. Readers still see each run
+//! at its original offset, and the ranges between the runs appear as gaps, which readers skip (module `gap`). So
+//! offsets never change for any reader (offsets-never-move).
 //!
 //! The table is stored twice, because the packed file can't be read without it.
 //!

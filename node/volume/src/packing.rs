@@ -1,14 +1,14 @@
-//! Packs the live needles of a volume into another file. Packing is used when punching holes frees too little space.
-//! That has two possible causes: a small live needle between deleted needles still occupies a whole file system block,
-//! and some file systems do not support holes.
+//! Packs the live needles (the blobs that are not deleted) of a volume into another file. Packing is used when punching
+//! holes frees too little space. Punching holes can fall short for two reasons: a small live needle between deleted
+//! needles still occupies a whole file system block, and some file systems do not support holes.
 //!
 //! A run is a sequence of adjacent live needles. The runs are copied unchanged, step by step, while the volume stays in
 //! use. Then two copies of a table are written. The table gives the position of each run in the new file. Finally,
 //! readers are switched to the packed file (`packed_file`), and the volume file is truncated. A packed file does not
 //! change: when many of its needles are deleted, the volume is packed again, into a file with another name.
 //!
-//! Invariants: a volume is packed only if it has no damaged ranges and is either sealed or a mirror that is not
-//! growing; packing frees at least as many bytes as it writes.
+//! Invariants: a volume is packed only if it has no damaged ranges and is either sealed (closed for appends) or a
+//! mirror that is not growing; packing frees at least as many bytes as it writes.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -139,10 +139,10 @@ impl Packing {
     fn finish(&mut self) -> Result<(), VolumeError> {
         let volume = Arc::clone(&self.volume);
         {
-            // A volume can be reopened after a crash, or by `restore_file`. It then uses any packed file that has a
-            // table, even if that file is out of date. So the volume must not be written between the creation of the
-            // tables and the switch to the packed file. This lock blocks writes until the switch is done or the tables
-            // are removed.
+            // A volume can be reopened after a crash, or by `VolumeSet::restore_file`. It then uses any packed file
+            // that has a table, even if that file is out of date. So the volume must not be written between the
+            // creation of the tables and the switch to the packed file. This lock blocks writes until the switch is
+            // done or the tables are removed.
             let _appends = volume.journal.lock();
             if volume.file.writes() != self.writes {
                 // Give up, because the volume was written during packing and the packed file is out of date.

@@ -1,4 +1,5 @@
-//! Reads needles and raw bytes of a volume.
+//! Reads the needles (blobs) and the raw bytes of a volume. A needle's id contains a random number, the cookie, which
+//! must match the one stored with the needle.
 //!
 //! A small read is first tried on the caller's thread, because it takes a microsecond if the page cache has the data.
 //! Reads that would wait for the device, and all large reads, run on a blocking thread.
@@ -101,7 +102,7 @@ pub(crate) fn locate(volume: &Volume, fid: Fid) -> Result<NeedleLocation, Volume
 
 /// Returns bytes of the volume file without verifying them; the caller must verify them. Returns fewer than `size_max`
 /// bytes if the committed length is reached. If `offset` is at a deleted needle whose space was freed, the result
-/// starts with the header of a gap instead.
+/// starts with a gap header instead, which marks a range of deleted needles (see `gap`).
 pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) -> Result<Bytes, VolumeError> {
     let committed = volume.committed();
     if offset > committed {
@@ -134,8 +135,8 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
     .await
 }
 
-/// `bytes` was read at `offset`. Returns false if it starts with a needle whose space was freed. Returns true if
-/// `bytes` is too short to decide.
+/// Checks `bytes`, which was read at `offset`. Returns false if `bytes` starts with a needle whose space was freed.
+/// Returns true if `bytes` is too short to decide.
 fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
     if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
         return true;

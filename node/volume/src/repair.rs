@@ -1,5 +1,5 @@
-//! Repairs a replica with the bytes of another replica. Live needles are byte-identical in all replicas, so a repair
-//! only has to copy a byte range.
+//! Repairs a replica with the bytes of another replica. Live needles (the records of a volume that are not deleted) are
+//! byte-identical in all replicas, so a repair only has to copy a byte range.
 //!
 //! The caller decides which replica to copy from. Invariants: only verified needles are written; a repaired range is
 //! read back before it counts as intact; an unfinished copy does not count as a replica until `seal_at` seals it
@@ -115,8 +115,8 @@ fn reveal(volume: &Volume, intact: Range<u64>, needles: Vec<(NeedleKey, NeedleLo
     volume.tail.lock().damaged.retain(is_damaged);
 }
 
-/// Reads the damaged ranges again, and removes those that are intact from the list. This is needed because the index
-/// journal still lists a range after it was repaired. Blocks.
+/// Reads the damaged ranges again, and removes those that are intact from the list. This is needed because the volume's
+/// index journal (a file on disk) still lists a range as damaged after the range was repaired. Blocks.
 pub(crate) fn recheck(volume: &Volume) {
     let damaged = volume.tail.lock().damaged.clone();
     for range in damaged_parts(&damaged) {
@@ -144,7 +144,7 @@ pub(crate) fn begin_filling(volume: &Volume, epoch: Epoch) -> Result<u64, Volume
         Phase::Open | Phase::Fenced if current <= epoch => {}
         _ => return Err(VolumeError::StaleEpoch { volume: volume.id(), current, requested: epoch }),
     }
-    // One primary wrote the whole epoch, so the local bytes are a prefix of the other replicas' bytes.
+    // All appends of this epoch came from one primary, so the local bytes are a prefix of the other replicas' bytes.
     volume.commit_pending(&mut journal, durable)?;
     journal.blocks.sync()?;
     drop(journal);

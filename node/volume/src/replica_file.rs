@@ -1,4 +1,5 @@
-//! The file of a replica: writes and syncs batches, and commits those that all replicas have.
+//! The file of a replica: writes and syncs batches of needles, and commits the batches that all replicas have. A needle
+//! is one blob in a volume.
 //!
 //! If a volume has several replicas, the protocol between them (`node/volume-replicas`) decides what to write, where to
 //! send it, and when it is committed. If a volume has only one replica, each batch is committed immediately
@@ -9,13 +10,13 @@
 //!   has the `batch_first` flag. So on every replica, a needle with this flag proves that all earlier needles were
 //!   durable (`scan::cut_at`).
 //! - If there are other replicas, each offset is written only once. After a failed write, this replica is marked as
-//!   failed. It can't reuse the offset for another batch, because the other replicas may already have the failed batch
-//!   at that offset. If the write failed because the disk was full, it is still possible to seal the file, to fill it
-//!   from another replica, and to free its space.
+//!   failed. The other replicas may already have the failed batch at that offset, so this replica can't reuse the
+//!   offset for another batch. If the write failed because the disk was full, it is still possible to seal the file
+//!   (close it for appends), to fill it from another replica, and to free its space.
 //! - If the disk is found to be full before a batch is sent anywhere, only the needles of that batch are refused. The
 //!   replica does not fail.
-//! - Only durable bytes are committed. Nothing is committed after the volume is fenced. The fence is the first step of
-//!   a seal, and stops new appends (seal-keeps-acknowledged).
+//! - Only durable bytes are committed. The first step of a seal is the fence, which stops new appends. Nothing is
+//!   committed after the volume is fenced (seal-keeps-acknowledged).
 
 use std::collections::{HashSet, VecDeque};
 use std::io::IoSlice;
@@ -144,7 +145,7 @@ impl Batch {
     }
 }
 
-/// The result of `place`.
+/// The result of `ReplicaFile::place`, which assigns offsets to ("places") needles.
 pub struct PlacedNeedles {
     /// `None` when no needle could be placed.
     pub batch: Option<Batch>,
@@ -176,8 +177,9 @@ impl ReplicaFile {
         (tail.epoch, tail.durable, tail.committed)
     }
 
-    /// Assigns each needle a stamp and an offset after the durable end. Writes nothing, and must not be called on a
-    /// secondary. If the disk has no room for the needles, all are refused with `DiskFull`.
+    /// Assigns each needle a timestamp, and an offset after the durable end (the end of the synced bytes). Writes
+    /// nothing, and must not be called on a secondary. If the disk has no room for the needles, all are refused with
+    /// `DiskFull`.
     pub fn place(&self, needles: &[NewNeedle]) -> PlacedNeedles {
         const ZEROS: &[u8] = &[0; ALIGNMENT as usize];
         self.volume.begin_flight();
@@ -251,8 +253,8 @@ impl ReplicaFile {
         if volume.role == ReplicaRole::Secondary
             && let Err(full) = volume.check_room(batch.end - batch.offset)
         {
-            // The batch would use the disk's reserved space. Treat this like a full disk: the replica fails for this
-            // epoch.
+            // The batch would use the disk's reserved space. Treat this like a full disk: mark the replica as failed
+            // until the volume's next epoch, which begins with a seal.
             return Err(volume.fail_without_space(&full));
         }
         self.write_and_sync(batch)?;
@@ -320,7 +322,7 @@ impl ReplicaFile {
         self.volume.refusal()
     }
 
-    /// Fails the replica until the process restarts: it accepts no further appends.
+    /// Marks the replica as failed until the process restarts: it accepts no further appends.
     pub fn fail(&self, reason: &str) {
         self.volume.fail(&reason);
     }

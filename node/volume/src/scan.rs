@@ -1,5 +1,6 @@
-//! Reads needles from the part of a volume file that no journal covers. This is needed after a crash, and to rebuild
-//! the index.
+//! Reads needles (stored blobs) directly from a volume file. Normally the index journal, a separate file, lists the
+//! needles. A scan reads the part of the volume file that this journal does not cover. This is needed after a crash,
+//! and to rebuild the index.
 //!
 //! `scan` returns the needles, the gaps (ranges of deleted needles) and the damaged ranges. `cut_at` decides whether
 //! the file ends with a torn write, and where that write begins. Neither function changes the file.
@@ -77,7 +78,8 @@ pub(crate) fn scan(file: &Arc<dyn DiskFile>, identity: FileIdentity, from: u64, 
     Ok(scan_part(file, identity, from..to, u64::MAX)?.0)
 }
 
-/// Examines about `size_max` bytes at the start of a range. Returns where the next part starts.
+/// Examines about `size_max` bytes at the start of a range. Returns what was found, and the offset at which to
+/// continue.
 pub(crate) fn scan_part(
     file: &Arc<dyn DiskFile>,
     identity: FileIdentity,
@@ -113,7 +115,8 @@ pub(crate) fn scan_part(
                 scan.gaps.push(offset..end.min(to));
                 end.min(to)
             }
-            // A header that fails its checksum identifies no needle, because the flipped bits may be in the key.
+            // If a header fails its checksum, the damage may be in the key. So the key of the damaged needle is
+            // unknown.
             Seen::Nothing => {
                 let next = next_whole(&mut window, identity, offset + ALIGNMENT)?;
                 scan.damaged.push(DamagedRange { offset, length: next - offset, key: None });
@@ -162,7 +165,7 @@ fn next_whole(window: &mut Window, identity: FileIdentity, offset: u64) -> Resul
     Ok(window.end())
 }
 
-/// What is known about the range that is examined for a torn end.
+/// What is known about acknowledged writes in the range that `cut_at` examines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Evidence {
     /// A volume of this datacenter, written in group commits. The volume's index journal proves that everything before

@@ -1,7 +1,10 @@
 //! The interface of this crate: all volumes on a node's disk, both this datacenter's own volumes and mirrors.
 //!
 //! `VolumeSet` looks up a volume and forwards the call to it. Callers decide which volume to write to, which
-//! datacenters mirror a volume, and when a volume is sealed.
+//! datacenters mirror a volume, and when a volume is sealed (closed for appends). A volume stores blobs, which are
+//! called needles. A volume's committed length is the offset up to which appends are durable on all replicas in the
+//! datacenter. A volume with several replicas has one primary, which accepts the appends and forwards them to the other
+//! replicas, the secondaries.
 //!
 //! Invariants: A volume has one appender thread if it accepts appends and is the only replica in its datacenter (role
 //! `Sole`). A volume is in the set only when its files are durable.
@@ -187,9 +190,10 @@ impl VolumeSet {
         self.create_as(header, ReplicaRole::Secondary, Phase::Open)
     }
 
-    /// Starts a local copy of a sealed volume. The copy gets the epoch in `header`. The caller then appends the bytes
-    /// with `fill`, and completes the copy with `seal_at`. Returns the offset from which to fill. If an incomplete
-    /// local replica exists, that offset is its durable end. Blocks on the disk.
+    /// Starts a local copy of a sealed volume. The copy gets its epoch (a counter that increases when a volume is
+    /// sealed) from `header`. The caller then appends the bytes with `fill`, and completes the copy with `seal_at`.
+    /// Returns the offset from which to fill. If an incomplete local replica exists, that offset is its durable end:
+    /// the offset up to which its file is on disk. Blocks on the disk.
     ///
     /// # Errors
     /// As `create`; `StaleEpoch` when the local replica is sealed.
@@ -247,11 +251,11 @@ impl VolumeSet {
         appender.append(&slot.volume, key, cookie, data).await
     }
 
-    /// Returns the bytes `range` of a needle's data, verified.
+    /// Reads and verifies the given `range` of a needle's data.
     ///
     /// # Errors
-    /// `NoSuchNeedle` when the needle is missing or the cookie is wrong; `MaybeDamaged` or `CorruptNeedle` when the
-    /// caller should read another copy; `RangeOutside`; `Disk`.
+    /// `NoSuchNeedle` when the needle is missing or the cookie (the check value in `fid`) is wrong; `MaybeDamaged` or
+    /// `CorruptNeedle` when the caller should read another copy; `RangeOutside`; `Disk`.
     pub async fn read(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
         reader::read(self.slot(fid.volume)?.volume.clone(), fid, range).await
     }
@@ -366,8 +370,9 @@ impl VolumeSet {
     }
 
     /// Ensures that every later append to a volume of this datacenter gets a stamp above `t` (closed-before-watermark).
-    /// A volume's closed timestamp (`VolumeStatus::closed`) reaches `t` when its needles in flight are committed. The
-    /// closed timestamp of a failed volume reaches `t` only when the volume is sealed.
+    /// A volume's closed timestamp (`VolumeStatus::closed`) is the time up to which all of its needles are committed.
+    /// It reaches `t` when the appends that are in progress have been committed. The closed timestamp of a failed
+    /// volume reaches `t` only when the volume is sealed.
     pub fn close_through(&self, t: Timestamp) {
         // Advance the clock first, so that every later stamp is above `t`.
         self.clock.observe(t);
@@ -489,7 +494,8 @@ impl VolumeSet {
     }
 
     /// Finds the space of deleted needles in a sealed volume or a mirror. Each `step` of the returned `HolePunch` gives
-    /// some of this space back to the file system. Reads both journals of the volume.
+    /// some of this space back to the file system. Reads both journals of the volume: the index journal and the delete
+    /// journal.
     ///
     /// # Errors
     /// `Unsealed`, `Failed`, `Disk`.
@@ -498,8 +504,8 @@ impl VolumeSet {
         blocking(move || HolePunch::plan(volume)).await
     }
 
-    /// Deletes the files of a volume. Call it only after the registry has committed the removal of this copy
-    /// (`rows-delete-files`). May be repeated.
+    /// Deletes the files of a volume. Call it only after the removal of this copy has been committed in the
+    /// datacenter's volume registry (`rows-delete-files`). May be repeated.
     ///
     /// # Errors
     /// `Disk`: some files are left.
@@ -523,8 +529,8 @@ impl VolumeSet {
         .await
     }
 
-    /// Records `epoch`, refuses all further appends, waits for those in flight, and returns the durable length. This is
-    /// the first half of a seal (seal-keeps-acknowledged). May be repeated with the same epoch.
+    /// Fences a volume: records `epoch`, refuses all further appends, waits for those in flight, and returns the
+    /// durable length. This is the first half of a seal (seal-keeps-acknowledged). May be repeated with the same epoch.
     ///
     /// # Errors
     /// `StaleEpoch` when `epoch` is not above the volume's epoch; `Disk`.

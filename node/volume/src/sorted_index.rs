@@ -1,4 +1,5 @@
-//! The sorted index: a file that lists the live needles of a volume by key, so that the index takes almost no memory.
+//! The sorted index: a file that lists the live needles (stored blobs that are not deleted) of a volume by key. Lookups
+//! read this file, so the index takes almost no memory.
 //!
 //! ```text
 //! first page, 4096 bytes: file header (kind sorted index), then
@@ -54,7 +55,8 @@ const DAMAGED: &str = "a page fails its checksum";
 
 type Page = [u8; PAGE_SIZE];
 
-/// The journal positions that a sorted index covers. Recovery reads the journals from these positions on.
+/// The positions in the index journal and in the delete journal up to which a sorted index includes their entries.
+/// Recovery reads the journals from these positions on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Covered {
     pub(crate) journal: JournalPoint,
@@ -196,7 +198,7 @@ impl SortedIndex {
         Ok(removed)
     }
 
-    /// Deletes the needles at and after `end`, and returns their count and size.
+    /// Deletes the needles at and after the volume offset `end`, and returns their count and size.
     pub(crate) fn cut(&self, end: u64) -> Result<Total, DiskError> {
         let mut removed = Total::default();
         for number in 0..self.firsts.len() {

@@ -1,9 +1,10 @@
-//! Moves the indexes of sealed volumes and mirrors from memory to sorted files (`sorted_index`).
+//! Moves the indexes of mirrors and of sealed volumes (volumes that are closed for appends) from memory to sorted files
+//! (`sorted_index`). An index lists the needles (records) of one volume.
 //!
-//! A volume uses two names for its sorted file in turn. The new file can therefore be written beside the old file while
-//! the volume stays in use. Deletes that arrive meanwhile are recorded and then applied to the new file. A sorted file
-//! records how much of the volume's index journal and delete journal it covers. After a crash, the node uses a sorted
-//! file that was written completely, and reads only the journal entries that this file does not cover.
+//! The sorted file of a volume alternates between two file names. The new file can therefore be written beside the old
+//! file while the volume stays in use. Deletes that arrive meanwhile are recorded and then applied to the new file. A
+//! sorted file records how much of the volume's index journal and delete journal it covers. After a crash, the node
+//! uses a sorted file that was written completely, and reads only the journal entries that this file does not cover.
 //!
 //! Invariants: a volume that accepts appends is never sorted; no sorted file is written while damaged ranges wait for
 //! repair, because the file must list every needle in the covered part of the volume.
@@ -23,8 +24,8 @@ use crate::volume::Volume;
 use crate::{ReplicaRole, VolumeError, VolumeSet};
 
 impl Volume {
-    /// Whether the volume's index should be sorted now. A mirror that has not grown since the last call counts as
-    /// finished.
+    /// Whether the volume's index should be sorted now. The index of a growing mirror may keep more needles in memory
+    /// before it is sorted. A mirror counts as growing only if it has grown since the last call.
     pub(crate) fn wants_sorting(&self) -> bool {
         let (committed, is_sealed) = {
             let tail = self.tail.lock();

@@ -1,7 +1,8 @@
-//! The state file of a volume. It stores the state that must survive a restart and can't be derived from the needles.
+//! The state file of a volume. It stores the state that must survive a restart and can't be derived from the volume's
+//! blobs (needles).
 //!
 //! The file contains one record (`RecordKind::VolumeState`, version 1). The whole file is written when the volume is
-//! created, fenced or sealed, and at a clean shutdown. See docs/formats/volume.md.
+//! created, fenced or sealed (see `Phase`), and at a clean shutdown. See docs/formats/volume.md.
 
 use std::path::Path;
 
@@ -21,7 +22,7 @@ const VERSION: u8 = 1;
 pub(crate) enum Phase {
     /// Accepts appends.
     Open,
-    /// Accepts no more appends; its sealed length is not decided yet (seal-keeps-acknowledged).
+    /// Accepts no more appends; its final length is not decided yet (seal-keeps-acknowledged).
     Fenced,
     /// The volume has its final length and never grows again.
     Sealed { length: u64 },

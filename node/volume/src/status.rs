@@ -4,7 +4,8 @@ use meridian_types::limits::VOLUME_SIZE_MAX;
 use meridian_types::{Epoch, FileGeneration, NeedleKey, ReplicaCode, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 
-/// The properties of a volume. Only its epoch ever changes.
+/// The properties of a volume. Only its epoch ever changes. The epoch is a counter that increases when the volume is
+/// sealed (permanently closed for appends).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeHeader {
     pub volume: VolumeId,
@@ -21,7 +22,7 @@ pub enum ReplicaRole {
     Sole,
     /// The copy of another datacenter's volume.
     Mirror,
-    /// Orders the appends, and commits what all replicas of the datacenter have.
+    /// Orders the appends, and commits the bytes that all replicas in the datacenter have stored.
     Primary,
     /// Appends the primary's batches.
     Secondary,
@@ -48,7 +49,8 @@ pub struct FenceReport {
 /// An acknowledged append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
-    /// The needle's end in the volume file, in bytes: a copy of at least this length contains the needle.
+    /// The offset in the volume file at which the appended needle (blob) ends: a copy of at least this length contains
+    /// the needle.
     pub end_offset: u64,
     /// The needle's stamp. It is greater than the stamps of all earlier needles in the volume.
     pub stamp: Timestamp,
@@ -81,8 +83,8 @@ pub struct VolumeStatus {
     /// The number of bytes of the file that are durable and acknowledged, including the header. Readers and mirrors get
     /// no bytes beyond this offset (committed-bytes-only).
     pub committed: u64,
-    /// The closed timestamp: if a needle's stamp is at or below this timestamp, the needle lies before the offset
-    /// `committed` (closed-before-watermark). For a mirror, this is the stamp of its last needle.
+    /// Every needle with a stamp at or below this timestamp lies before the offset `committed`, and no later needle
+    /// gets such a stamp (closed-before-watermark). For a mirror, this is the stamp of its last needle.
     pub closed: Timestamp,
     /// The volume ends permanently at `committed`.
     pub sealed: bool,
@@ -105,8 +107,8 @@ pub struct VolumeStatus {
     pub space: VolumeSpace,
     /// Damaged ranges that were found at startup, by a scan or by a read.
     pub damaged: Vec<DamagedRange>,
-    /// The number of damaged entries in the delete journal. The needles that these entries deleted may be readable
-    /// again. The metadata rows of the deleted objects stay deleted.
+    /// The number of damaged entries in the delete journal, the file that records which needles are deleted. The
+    /// needles that these entries deleted may be readable again. The metadata rows of the deleted objects stay deleted.
     pub deletes_damaged: u64,
     /// Why the volume is read-only, if it failed.
     pub failed: Option<String>,

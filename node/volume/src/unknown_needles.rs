@@ -1,6 +1,6 @@
-//! Lists the unknown needles of a volume. The caller passes the needle keys that it knows, and gets all remaining live
-//! needles, each with the first bytes of its data. The listing is used by the sweep, which finds and deletes the
-//! needles that were left behind by failed writes (horizon-before-sweep).
+//! Lists a volume's needles (records) that are unknown to the caller. The caller passes the needle keys that it knows,
+//! and gets all other needles that are live (not deleted), each with the first bytes of its data. The listing is used
+//! by the sweep, which finds and deletes the needles that were left behind by failed writes (horizon-before-sweep).
 //!
 //! Invariants: listing changes nothing; needles are listed in offset order, which is also stamp order; a needle that
 //! fails its checksum is not listed.

@@ -1,7 +1,11 @@
 //! One volume in memory: its files, its index, and its committed length.
 //!
+//! The data file consists of records called needles. Each needle has a stamp, the timestamp of its append. `committed`
+//! is the length of the data file that readers may see. `closed` is the timestamp up to which the volume is complete.
+//!
 //! A volume has one writer, which writes the data file and calls `commit`. The writer is the appender thread for a
-//! volume of this datacenter, and the `mirror` module for a mirror. `fence` and `seal_at` close the volume for appends.
+//! volume of this datacenter, and the `mirror` module for a mirror. Appends are ended in two steps. `fence` starts a
+//! new epoch, in which the volume accepts no appends. `seal_at` then seals the volume: it sets the final length.
 //! Readers change nothing. Locks are held briefly, except that the writer holds `journal` and `lifecycle` during its
 //! I/O.
 //!
@@ -53,7 +57,8 @@ pub(crate) struct Files {
     pub(crate) index: PathBuf,
     /// The two paths of the sorted index. A new sorted index is written to the path that is not in use.
     pub(crate) sorted: [PathBuf; 2],
-    /// Two alternative sets of files for a packed volume (see `packed_file`). Either set may be the current one.
+    /// Two alternative sets of files for a packed volume, whose live needles were moved to a smaller file (see
+    /// `packed_file`). Either set may be the current one.
     pub(crate) packed: [PackedNames; 2],
     pub(crate) deletes: PathBuf,
 }
@@ -89,7 +94,7 @@ pub(crate) struct Tail {
     /// The length that is durable here. It can exceed `committed` only in a replicated volume.
     pub(crate) durable: u64,
     pub(crate) closed: Timestamp,
-    /// The timestamp that `closed` should reach. New appends are stamped above it. A needle in flight (stamped but not
+    /// The timestamp that `closed` should reach. New appends get a later stamp. A needle in flight (stamped but not
     /// committed yet) may still have a stamp at or below it.
     pub(crate) close_wanted: Timestamp,
     /// The greatest committed length that was recorded on disk before the node started. It exceeds `committed` when
@@ -274,8 +279,8 @@ impl Volume {
         VolumeError::Failed { volume: self.id(), reason }
     }
 
-    /// Fails a replica whose disk is full. The replica can't reuse the offsets of the failed write, because other
-    /// replicas may have stored needles at these offsets. The failure is cleared in the next epoch.
+    /// Marks a replica as failed because its disk is full. The replica can't reuse the offsets of the failed write,
+    /// because other replicas may have stored needles at these offsets. The failure is cleared in the next epoch.
     pub(crate) fn fail_without_space(&self, error: &dyn std::fmt::Display) -> VolumeError {
         {
             let mut tail = self.tail.lock();
@@ -345,12 +350,12 @@ impl Volume {
         self.bump();
     }
 
-    /// Call before stamps are assigned. Until `end_flight`, `close_through` does not advance `closed`.
+    /// Call this before needles get their stamps. Until `end_flight`, `close_through` does not advance `closed`.
     pub(crate) fn begin_flight(&self) {
         self.tail.lock().in_flight = true;
     }
 
-    /// Records that all assigned stamps are committed or never will be.
+    /// Records that every needle that was given a stamp is now committed, or never will be.
     pub(crate) fn end_flight(&self) {
         let mut tail = self.tail.lock();
         tail.in_flight = false;
@@ -523,7 +528,7 @@ impl Volume {
     }
 
     /// Records the committed length in the state file, in case the index journal is found damaged at the next start.
-    /// Also cuts off the preallocated zeros.
+    /// Also removes the preallocated zeros at the end of the data file (see the module `ahead`).
     pub(crate) fn settle(&self) -> Result<(), DiskError> {
         let _lifecycle = self.lifecycle.lock();
         let journal = self.journal.lock();

@@ -1,6 +1,7 @@
-//! A client's causal token: for each datacenter, the greatest stamp that a response may have shown to the client.
-//! Clients carry it between regions as an opaque text (`x-meridian-token`, `x-meridian-after`;
-//! session-waits-for-token).
+//! A client's causal token: for each datacenter, the greatest stamp (timestamp of a write) that the client may have
+//! seen in a response. A client receives the token as an opaque text in the header `x-meridian-token`, and sends it to
+//! any datacenter in the header `x-meridian-after`. That request then waits until the writes up to these stamps have
+//! arrived (session-waits-for-token).
 //!
 //! The token is neither a secret nor a permission: a forged token can only delay the request that carries it. The text
 //! is the hex form of a record (kind `CausalToken`), so it has a version and a checksum; see
@@ -70,7 +71,7 @@ impl CausalToken {
         self.merge_planted(Sound, other);
     }
 
-    /// `merge` with planted bugs for the simulation to find.
+    /// Like `merge`, but `plant` can enable a deliberate bug that the simulation must find.
     pub fn merge_planted(&mut self, plant: impl Plant, other: &CausalToken) {
         for (origin, through) in other.iter() {
             let is_known = self.iter().any(|(known, _)| known == origin);

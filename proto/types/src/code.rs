@@ -28,12 +28,12 @@ impl ReplicaCode {
         self.other_datacenters
     }
 
-    /// y: copies in other racks of the owning datacenter.
+    /// y: copies in other racks of the owning datacenter, which is the datacenter that accepted the write.
     pub const fn other_racks(self) -> u8 {
         self.other_racks
     }
 
-    /// z: copies on other nodes of the primary's rack.
+    /// z: copies on other nodes of the rack that has the first copy.
     pub const fn same_rack(self) -> u8 {
         self.same_rack
     }

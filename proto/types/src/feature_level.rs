@@ -2,9 +2,9 @@
 //! releases.
 //!
 //! A release that introduces a new version of a durable format raises [`FeatureLevel::NEWEST`]. That release can always
-//! read the new version, but writes the new version only when all members understand the new level. So nodes can be
-//! upgraded one at a time. An upgraded node can be rolled back as long as at least one node has not been upgraded.
-//! docs/formats/README.md lists the levels.
+//! read the new version, but writes the new version only when all members (the nodes, or for the replication log the
+//! datacenters) understand the new level. So nodes can be upgraded one at a time. An upgraded node can be rolled back
+//! as long as at least one node has not been upgraded. docs/formats/README.md lists the levels.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! A fid names one needle: volume id, needle key and cookie, with the text form `3,01637037d6`.
+//! A fid identifies one needle, which is a record in a volume. It consists of the volume id, the needle's key, and a
+//! cookie (a random number that prevents guessing a fid). Its text form is `3,01637037d6`.
 //!
 //! The text consists of the volume id in decimal, a comma, the key in hex without leading zero bytes, and the cookie as
 //! 8 hex digits. A `/` is accepted instead of the comma, and the REST gateway ignores a file extension after the

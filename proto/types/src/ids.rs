@@ -1,7 +1,7 @@
 //! Identifiers. Each has its own type, so that a volume id can't be passed where a partition is expected.
 //!
-//! Invariants: a `DatacenterId` is in 1..=254; a `VolumeId` contains its datacenter in its low byte and so is never
-//! issued twice (ids-issued-once); text forms are lower-case hex of fixed length.
+//! Invariants: a `DatacenterId` is in 1..=254; a `VolumeId` contains its datacenter in its low byte, so two datacenters
+//! never issue the same id (ids-issued-once); text forms are lower-case hex of fixed length.
 
 use std::fmt;
 use std::str::FromStr;
@@ -76,15 +76,18 @@ number_id!(
     NodeId(u32)
 );
 number_id!(
-    /// A shard of the object index, 0..P; `PartitionId::CATALOG` is the catalog.
+    /// A shard of the object index, numbered from 0. The special value `PartitionId::CATALOG` is the partition that
+    /// stores buckets, users and policies.
     PartitionId(u16)
 );
 number_id!(
-    /// How often a datacenter's log has been restarted after its disks were rolled back (rollback-detected).
+    /// How many times a datacenter has started a new log because its disks were lost or restored from an older copy
+    /// (rollback-detected).
     Incarnation(u32)
 );
 number_id!(
-    /// A volume's epoch: incremented by each seal, so that an old primary is refused (seal-keeps-acknowledged).
+    /// A volume's epoch. It is incremented whenever the volume is sealed (closed for appends), so that the replicas
+    /// refuse appends from an old primary (seal-keeps-acknowledged).
     Epoch(u32)
 );
 number_id!(
@@ -93,7 +96,7 @@ number_id!(
     FileGeneration(u32)
 );
 number_id!(
-    /// The key of a needle in its volume. Nodes lease keys in ranges, and no key is issued twice.
+    /// The key of a needle (a stored blob) in its volume. Nodes lease keys in ranges, and no key is issued twice.
     NeedleKey(u64)
 );
 
@@ -169,7 +172,7 @@ impl fmt::Debug for VolumeId {
     }
 }
 
-/// A needle's cookie: 32 random bits that prevent guessing a fid.
+/// A needle's cookie: 32 random bits that prevent guessing the needle's full id (its fid).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Cookie(pub u32);
 

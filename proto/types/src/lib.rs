@@ -1,8 +1,8 @@
-//! The basic types of Meridian: ids, stamps, fids, replica codes, validated names, limits, and the frame of every small
-//! durable record.
+//! The basic types of Meridian: ids, stamps (which order changes), fids (which identify stored blobs), replica codes,
+//! validated names, limits, and the framing that all small records on disk share.
 //!
 //! This crate does no I/O and uses no clock and no randomness. All input is parsed into these types where it enters the
-//! program; inside, only valid values exist.
+//! program; the rest of the program therefore sees only valid values.
 
 mod causal_token;
 mod code;

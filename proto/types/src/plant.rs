@@ -14,25 +14,29 @@
 pub enum Planted {
     /// Of two writes, the one with the later wall-clock millisecond wins. On a tie, the existing write wins.
     WallClockWins,
-    /// The clock guard issues stamps from the wall clock without checking the clock or the durable bound
-    /// (stamps-below-durable-bound).
+    /// Stamps (the timestamps of writes) are taken from the wall clock, without checking that the clock can be trusted
+    /// or that the stamp is below the upper bound that is stored on disk (stamps-below-durable-bound).
     WallClockStamped,
-    /// Stamps of other datacenters are compared, but not merged into the clock or the partition (stamps-only-rise).
+    /// Stamps of other datacenters are compared, but they advance neither the local clock nor the partition's greatest
+    /// stamp (stamps-only-rise).
     RemoteStampNotMerged,
     /// A local mutation is applied without checking that its stamp is above the stamps of the mutations that were
     /// applied before (stamps-only-rise).
     StampOrderNotChecked,
-    /// Tombstones are dropped as soon as this datacenter's own closed timestamp has passed them, although other members
-    /// may not have them yet (reclaim-after-all-members).
+    /// Tombstones are dropped as soon as they are older than this datacenter's own closed timestamp, although other
+    /// members (datacenters) may not have them yet (reclaim-after-all-members). A closed timestamp is a promise that
+    /// all later entries of a log get greater stamps.
     TombstoneDroppedEarly,
-    /// A cursor advances past a batch before the batch's last row is applied.
+    /// A cursor (the position up to which another datacenter's log has been applied) advances past a batch before the
+    /// batch's last row is applied.
     CursorBeforeRows,
     /// A LIST that continues after a key skips all keys that start with that key.
     ListLosesRange,
-    /// A pull's cursor is compared by its sequence number alone (rollback-detected).
+    /// When a datacenter pulls a log, its cursor is compared with the log by the sequence number alone
+    /// (rollback-detected).
     CursorNotCompared,
-    /// A volume that appears in a report for the first time is left out of the data watermark, instead of counting from
-    /// zero (closed-before-watermark).
+    /// A volume that appears in a report for the first time is left out of the data watermark (the time up to which all
+    /// bytes have arrived), instead of counting as a volume of which no bytes have arrived (closed-before-watermark).
     UnknownVolumeIgnored,
     /// The bytes of a superseded version are reclaimed as soon as all members have the newer version's metadata,
     /// without waiting for its bytes (reclaim-after-all-members).
@@ -40,11 +44,11 @@ pub enum Planted {
     /// The parts of a completed upload are queued for reclaim although the object refers to their chunks
     /// (reclaim-after-all-members).
     CompletedPartsReclaimed,
-    /// A row may refer to a needle even after the sweep for unreferenced needles has passed that needle
-    /// (horizon-before-sweep).
+    /// A new row may refer to a needle (a blob in a volume) even after the sweep for unreferenced needles has passed
+    /// that needle (horizon-before-sweep).
     HorizonIgnored,
-    /// A member that has not reported yet is left out of the minimum instead of counting as zero
-    /// (silent-member-counts-zero).
+    /// A member that has not reported yet is left out of the minimum of all watermarks, instead of counting with a
+    /// watermark of zero (silent-member-counts-zero).
     SilentMemberIgnored,
     /// A file that was replaced is deleted before its replacement is complete (old-mirror-counts).
     ReplacedFileDroppedEarly,
@@ -53,13 +57,13 @@ pub enum Planted {
     /// When a volume is sealed, a replica whose file is missing counts as a replica of length zero
     /// (seal-keeps-acknowledged).
     WipedReplicaBelieved,
-    /// A replica that has recorded a seal's epoch still accepts appends of the previous epoch
-    /// (seal-keeps-acknowledged).
+    /// A seal increments the epoch of a volume. A replica that has recorded the new epoch still accepts appends of the
+    /// previous epoch (seal-keeps-acknowledged).
     FencedReplicaAppends,
     /// A secondary acknowledges a batch before it is synced.
     AcknowledgedBeforeSync,
-    /// A datacenter in the request's token is omitted from the response's token if the response contains no write from
-    /// that datacenter (session-waits-for-token).
+    /// A datacenter in the request's causal token is omitted from the response's token if the response contains no
+    /// write from that datacenter (session-waits-for-token).
     SessionForgetsOrigin,
     /// A bucket that is frozen for its deletion still accepts mutations (freeze-bucket-everywhere).
     WriteFreezeIgnored,
@@ -71,12 +75,13 @@ pub enum Planted {
     /// A node with an unused disk counts towards the majority that confirms a boot. A disk is unused if the node has
     /// never voted with that disk.
     UnusedDiskConfirms,
-    /// The lag of a silent destination is taken from its last report, and does not grow (loss-within-budget).
+    /// The replication lag of a datacenter that has stopped reporting is taken from its last report, and does not grow
+    /// (loss-within-budget).
     OldReportBelieved,
     /// The usage of a bucket still counts the bytes of an object that was overwritten.
     OverwrittenBytesCounted,
-    /// A datacenter is founded again, as if all its disks were lost, although one of its nodes has not responded and
-    /// may still have an intact disk (one-founding-again).
+    /// The raft groups of a datacenter are created anew, as if all its disks were lost, although one of its nodes has
+    /// not responded and may still have an intact disk (one-founding-again).
     SilentDiskTakenForLost,
     /// The data that a datacenter held before its disks were lost is still counted as stored (lost-disks-hold-nothing).
     LostDisksCounted,
@@ -87,13 +92,14 @@ pub enum Planted {
     CopyWithoutTombstones,
     /// The cursors advance before all rows of a full copy are merged.
     CursorBeforeCopiedRows,
-    /// When a tombstone's log entry is truncated, no marker is stored to release the tombstone later
-    /// (trim-the-released).
+    /// When a log is truncated and loses the entry of a tombstone, no marker is stored from which the tombstone could
+    /// later be found and removed (trim-the-released).
     CutTombstonesForgotten,
-    /// A new datacenter starts its full copy before all members count the new datacenter in their watermarks, with the
-    /// value zero (silent-member-counts-zero).
+    /// A new datacenter starts its full copy before all members know of it and count it as having no data yet
+    /// (silent-member-counts-zero).
     CopiedBeforeCounted,
-    /// A relay reports its own closed timestamp for the logs that it passes on (any-member-relays).
+    /// A datacenter that relays the log of another datacenter reports its own closed timestamp for that log
+    /// (any-member-relays).
     RelayClosesLog,
     /// The survivors of a lost datacenter agree on the end of its logs although one survivor has not reported
     /// (one-adopter).
@@ -106,8 +112,8 @@ pub enum Planted {
     EventLogTrimmed,
     /// An import overwrites keys that clients have written or deleted since it began (import-yields).
     ImportOverwritesWrites,
-    /// A partition reports that it has not taken over the chunks of a renamed object, but still accepts them when the
-    /// delayed request arrives (one-owner-after-a-move).
+    /// During a rename, the request to take over the object's chunks is delayed. The partition of the new name reports
+    /// that it has not taken them over, but still accepts the request when it arrives (one-owner-after-a-move).
     LateMoveAccepted,
     /// The bytes of an object that was renamed are reclaimed with its old name (one-owner-after-a-move).
     MovedBytesReclaimed,

@@ -1,6 +1,7 @@
-//! Positions in the replication log (rollback-detected). A position consists of the origin datacenter, the incarnation
-//! of that datacenter, a sequence number, and the hash of the entry. The hash also covers all earlier entries. A cursor
-//! is the position up to which a datacenter has applied a log.
+//! Positions in the replication log (rollback-detected). A position consists of the datacenter that wrote the log (the
+//! origin), the incarnation of that datacenter, a sequence number, and the hash of the entry. The incarnation increases
+//! when the datacenter starts a new log, after its disks were lost or restored from an older copy. The hash also covers
+//! all earlier entries. A cursor is the position up to which a datacenter has applied a log.
 
 use std::fmt;
 
@@ -38,7 +39,7 @@ impl fmt::Debug for Sequence {
 pub struct EntryHash(pub [u8; 16]);
 
 impl EntryHash {
-    /// Before the first entry.
+    /// The initial hash, before the first entry of a log.
     pub const START: EntryHash = EntryHash([0; 16]);
 
     /// Returns the hash of the next entry. `self` is the hash of the previous entry, and `entry` is the next entry in

@@ -1,4 +1,4 @@
-//! The frame of every small durable record: rows, log entries, configuration files of a node.
+//! The common framing of all small durable records, such as rows, log entries and configuration files of a node.
 //!
 //! ```text
 //! kind u8 | version u8 | postcard body | crc32c u32 LE over all before it

@@ -5,9 +5,10 @@
 //! states a node and a protocol version. `Members` requires that the certificate and the `Caller` name the same node
 //! (identity-by-certificate). This module makes no further authorisation checks.
 //!
-//! Both internal ports refuse a certificate that does not name a member. They do so before any route or service sees a
-//! request. `MembersOnly` makes this check at the gRPC port, and `tls::Identity::rustls_server` makes it at the bulk
-//! port. Neither port can be constructed without a `Members` value.
+//! A node has two internal ports: the gRPC port, and the bulk port for object bytes. Both refuse a certificate that
+//! does not name a node of the cluster (a member). They do so before any route or service sees a request. `MembersOnly`
+//! makes this check at the gRPC port, and `tls::Identity::rustls_server` makes it at the bulk port. Neither port can be
+//! constructed without a `Members` value.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};

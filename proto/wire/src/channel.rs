@@ -89,9 +89,9 @@ pub(crate) fn endpoint(address: &str, timings: &LinkTimings) -> Result<Endpoint,
     Ok(endpoint)
 }
 
-/// A raft client that accepts responses of up to `RAFT_MESSAGE_SIZE_MAX`, which is above tonic's default. The size of
-/// requests is checked only by the server, which returns a clear error. With tonic's client-side limit, an oversized
-/// request would look like a broken connection.
+/// A raft client that accepts responses of up to `RAFT_MESSAGE_SIZE_MAX`, which is above tonic's default. With tonic's
+/// client-side limit on requests, an oversized request would look like a broken connection. So the size of requests is
+/// checked only by the server, which returns a clear error.
 pub fn raft_client(channel: Channel) -> RaftClient<Channel> {
     RaftClient::new(channel).max_decoding_message_size(RAFT_MESSAGE_SIZE_MAX)
 }

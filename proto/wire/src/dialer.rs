@@ -1,5 +1,5 @@
-//! Connections to other nodes: over TCP, or over a simulated network in tests. Both gRPC and bulk connections are made
-//! by `Dialer`, so that injected faults affect both.
+//! Connections to other nodes: over TCP, or over a simulated network in tests. `Dialer` makes both the gRPC connections
+//! and the bulk connections, which carry the bytes of volumes. Injected faults therefore affect both kinds.
 //!
 //! For gRPC channels, this module adds TLS and a connect timeout. For other connections, the caller must add both. The
 //! caller uses the same code for TCP and for the simulated network.

@@ -1,7 +1,7 @@
 //! The encoding of the log entries in one partition's batch: an `EntryBlock`, plain or in one zstd frame.
 //!
-//! Layout (docs/formats/wire.md): the block is a protobuf message and not a framing of our own, so that decoding it
-//! yields slices of the received buffer. The count and the size before compression are sent outside the block, so the
+//! Layout (docs/formats/wire.md): the block is a protobuf message, not a custom format. Decoding it yields slices of
+//! the received buffer. The number of entries and the size before compression are sent outside the block, so the
 //! receiver knows how much memory it needs before it allocates any.
 //!
 //! Invariants: no more than the announced size is ever decompressed, and the announced size has a limit.
@@ -12,7 +12,7 @@ use prost::Message;
 use crate::limits::ENTRIES_SIZE_MAX;
 use crate::replication::{EntryBlock, EntryEncoding, PartitionBatch};
 
-/// Smaller blocks are sent uncompressed: the frame's overhead and the CPU time cost more than they save.
+/// Smaller blocks are sent uncompressed: the saving would not justify the overhead of the zstd frame and the CPU time.
 const COMPRESS_SIZE_MIN: usize = 512;
 /// zstd level 1: about 500 MB/s per core. A fast level is enough, because log entries are mostly text and ids, which
 /// compress well.

@@ -8,8 +8,8 @@
 //! - A message of another cluster or of an unknown protocol version is refused (FAILED_PRECONDITION) before any other
 //!   field is read; a field out of range is refused (INVALID_ARGUMENT), never truncated.
 //! - No connection is made or accepted unless both sides present a certificate from the cluster's own certificate
-//!   authority, and no request is served if its certificate does not name a member.
-//! - Every message, window and wait has a named limit, in `limits` or `LinkTimings`.
+//!   authority, and no request is served if its certificate does not name a member of the cluster.
+//! - Every message size, flow-control window and waiting time has a named limit, in `limits` or `LinkTimings`.
 
 mod caller;
 mod channel;

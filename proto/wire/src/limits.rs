@@ -7,10 +7,11 @@ use meridian_types::limits::{LOG_BATCH_SIZE_MAX, MUTATION_SIZE_MAX, PARTITIONS_M
 pub const RAFT_MESSAGE_SIZE_MAX: usize = 32 << 20;
 /// Largest message of the replication service: the batches of many partitions in one response.
 pub const REPLICATION_MESSAGE_SIZE_MAX: usize = 32 << 20;
-/// Maximum size of the entries that a pull may request in one response. A response may exceed this size by one entry,
-/// and still fits into a message.
+/// Maximum size of the entries that a pull (one datacenter's request for the log entries of another) may request in one
+/// response. A response may exceed this size by one entry, and still fits into a message.
 pub const PULL_SIZE_MAX: usize = 16 << 20;
-/// Maximum number of cursors in one pull: one for each partition, and one for the catalog.
+/// Maximum number of cursors (log positions) in one pull: one for each partition, and one for the catalog, which holds
+/// the buckets and users.
 pub const PULL_CURSORS_MAX: usize = PARTITIONS_MAX as usize + 1;
 /// Maximum size of the `EntryBlock` in one partition's batch, before compression. It has room for a full batch, one
 /// further entry, and the framing. An entry is always sent whole, even if it exceeds the size limit of a batch.

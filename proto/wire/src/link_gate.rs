@@ -32,7 +32,7 @@ pub struct LinkGate(Arc<State>);
 struct State {
     /// This node's datacenter, set while the gate is closed.
     closed_for: watch::Sender<Option<DatacenterId>>,
-    /// The same state as a flag, which connections check on each read and write.
+    /// Whether the gate is closed. This flag duplicates `closed_for`, and connections check it on each read and write.
     is_closed: AtomicBool,
 }
 

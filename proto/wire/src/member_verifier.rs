@@ -1,5 +1,5 @@
-//! Checks the client certificates at the bulk port. A certificate must be issued by the cluster's certificate
-//! authority, and must name a member of the cluster.
+//! Checks the client certificates at the bulk port, which nodes use to transfer object bytes. A certificate must be
+//! issued by the cluster's certificate authority, and must name a member of the cluster.
 //!
 //! The check is part of the TLS handshake, so no route of the port can bypass the check.
 

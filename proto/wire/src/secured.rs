@@ -30,7 +30,8 @@ where
 pub struct Secured<S, IO> {
     incoming: Pin<Box<S>>,
     identity: Identity,
-    /// At most one handshake per connection. `incoming` limits the number of connections.
+    /// The handshakes in progress. Their number is limited, because each connection has at most one, and `incoming`
+    /// limits the number of connections.
     handshakes: JoinSet<Option<TlsStream<IO>>>,
 }
 

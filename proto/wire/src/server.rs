@@ -25,7 +25,8 @@ use crate::replication::replication_server::{Replication, ReplicationServer};
 /// The layer that replaces OUT_OF_RANGE, tonic's status for an oversized request, with RESOURCE_EXHAUSTED.
 type Renaming = MapResponseLayer<fn(Response<Body>) -> Response<Body>>;
 
-/// The layers around every service. The first checks that the caller is a member, and the second is `Renaming`.
+/// The layers around every service. The first checks that the caller is a member of the cluster, and the second is
+/// `Renaming`.
 type Layers = Stack<Renaming, Stack<InterceptorLayer<MembersOnly>, NoLayer>>;
 
 /// A gRPC server that serves only callers whose certificate names a member of the cluster. It closes connections that

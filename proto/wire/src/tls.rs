@@ -1,11 +1,12 @@
-//! The identity of a node and the mutual TLS based on it, for gRPC (HTTP/2) and for the bulk port (HTTP/1.1).
+//! The identity of a node and the mutual TLS based on it, for gRPC (HTTP/2) and for the bulk port (HTTP/1.1), over
+//! which nodes exchange the bytes of objects.
 //!
 //! Each side presents a certificate that was issued by the cluster's own certificate authority (CA), and refuses a peer
-//! without such a certificate. A server also requires that the certificate names a member: the authority may also have
-//! issued certificates for other purposes, such as for the client ports. A client requires that the server's
-//! certificate names the intended node, `NODE.DC.meridian`. The address that the client dials is not checked, because
-//! it may belong to a proxy or be changed by network address translation. This module does not issue certificates;
-//! `meridian init` does.
+//! without such a certificate. The CA may also have issued certificates for other purposes, such as for the client
+//! ports. So a server also requires that the certificate names a member of the cluster. A client requires that the
+//! server's certificate names the intended node, `NODE.DC.meridian`. The address that the client dials is not checked,
+//! because it may belong to a proxy or be changed by network address translation. This module does not issue
+//! certificates; `meridian init` does.
 //!
 //! Invariants: aws-lc-rs is the only crypto provider; every server configuration requires a client certificate, and the
 //! configuration of the bulk port also checks that this certificate names a member; a private key is never printed; a
@@ -189,7 +190,7 @@ impl Identity {
 
     /// The client configuration of the bulk port. It uses TLS 1.3 and HTTP/1.1. The caller passes the expected name of
     /// the server (see `server_name`) to the TLS connector. One configuration serves all connections until the identity
-    /// is replaced, so that sessions are resumed.
+    /// is replaced, so that TLS sessions can be resumed.
     pub fn rustls_client(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.loaded().bulk_client)
     }

@@ -1,4 +1,5 @@
-//! Tests of the bulk port's TLS over real loopback sockets, and of loading identities from disk.
+//! Tests of TLS on the bulk port, through which nodes transfer object bytes. They use real loopback sockets. Further
+//! tests load a node's `Identity` (its certificates and its key) from disk.
 
 mod cluster;
 

@@ -18,7 +18,8 @@ fn persist(guard: &mut ClockGuard, now: Timestamp) {
     }
 }
 
-/// Issues a stamp, after persisting a new bound if the guard requests it.
+/// Issues a stamp. No stamp may exceed an upper bound that was persisted in advance, so this function first persists a
+/// new bound if the guard requests one.
 fn stamp(guard: &mut ClockGuard, now: Timestamp) -> Timestamp {
     persist(guard, now);
     guard.next(now).unwrap()
@@ -201,7 +202,7 @@ fn wall_clock_jumps_are_detected_before_stamping() {
     guard.check_wall(wall(0), 1_000).unwrap();
     stamp(&mut guard, wall(0));
     let year_2100 = Timestamp::from_unix_ms(4_102_444_800_000);
-    // Before the next check, the durable bound prevents the stamp.
+    // `check_wall` has not seen the jump yet, but the stamp is refused because it would exceed the durable bound.
     assert!(matches!(guard.next(year_2100), Err(ClockError::WaitForBound { .. })));
     let by_ms = i64::try_from(year_2100.ms_since(wall(10))).unwrap();
     assert_eq!(guard.check_wall(year_2100, 1_010), Err(ClockError::WallClockJumped { by_ms }));

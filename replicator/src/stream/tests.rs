@@ -372,7 +372,7 @@ fn link_failures_do_not_replace_the_reason_of_a_held_stream() {
     assert_eq!(stream.state(), &StreamState::Held { retry_at_ms: 10_001, reason: HoldReason::NeedsFullSync });
 }
 
-/// What the test's shell does with the next effect.
+/// What happens when the test performs the stream's next effect, such as a pull or a proposal.
 #[derive(Debug, Clone, Copy)]
 enum Fate {
     Works,
@@ -451,7 +451,7 @@ proptest! {
             };
             let effects = step(&mut stream, now_ms, event);
             if effects.iter().any(|effect| matches!(effect, Effect::Retry { .. })) {
-                // The stream has returned to its committed cursor, so the shell discards the pull in flight.
+                // The stream has returned to its committed cursor, so the test discards the pull in flight.
                 under_way.retain(|effect| !matches!(effect, Effect::Pull { .. }));
             }
             under_way.extend(effects);

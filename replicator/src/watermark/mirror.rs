@@ -1,4 +1,5 @@
-//! Tracks the source timestamp up to which the mirror of one volume is complete.
+//! Tracks the time up to which the mirror of one volume is complete. This time limits the data watermark: the time up
+//! to which all bytes of the source (the datacenter that owns the volume) are durable here.
 //!
 //! The source reports two values for a volume: a length, `committed`, and a timestamp, `closed`. Everything that is
 //! stamped at or below `closed` lies within that length. A report usually arrives before the bytes that it describes,
@@ -8,7 +9,8 @@
 //!
 //! Invariants: each checkpoint has a greater `committed` and a greater `closed` than the previous checkpoint; dropping
 //! a checkpoint only delays the watermark; `complete_through` never decreases, except that it is reset to zero when the
-//! mirror set or the file generation changes (closed-before-watermark).
+//! mirror is newly assigned to this node, or when the volume's file is replaced by a new *generation*, as in a
+//! compaction (closed-before-watermark).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -125,8 +127,9 @@ impl MirrorProgress {
     }
 
     /// Returns the timestamp up to which all data of the volume is durable here. Returns `None` if the volume does not
-    /// limit the watermark: it is not mirrored here, or no report has named it yet. In the second case,
-    /// `registry_closed` limits the watermark instead.
+    /// limit the watermark: it is not mirrored here, or no report has named it yet. In the second case, the watermark
+    /// is limited by `RegistryReport::registry_closed` instead, the time up to which the source's list of volumes is
+    /// complete.
     pub(super) fn bound(&self) -> Option<Timestamp> {
         if self.mirrored_here != Some(true) {
             return None;

@@ -1,4 +1,5 @@
-//! Tests of `watermark`.
+//! Tests of `watermark`. The data watermark is the time up to which this datacenter has all writes of another
+//! datacenter (the source), including their bytes. A byte range of a mirror is "parked" if it could not be fetched.
 
 use meridian_types::DatacenterId;
 use proptest::prelude::*;
@@ -96,8 +97,8 @@ fn a_mirror_of_a_growing_volume_advances_the_watermark_with_each_report() {
 
 #[test]
 fn new_volumes_limit_the_watermark_until_they_are_reported() {
-    // The source registered volume 2 at time 20 and wrote to it. Until a report names this volume, the closed timestamp
-    // of the source's volume registry limits the watermark.
+    // The source registered volume 2 at time 20 and wrote to it. The source's first report lists only the volumes with
+    // data up to time 20 (`registry_closed`), and does not name volume 2. So the watermark stops at 20.
     let mut watermark = DataWatermark::new(Timestamp::ZERO);
     watermark.set_meta(at(100));
     watermark.report(&report(20, &[open(1, 100, 90)]));

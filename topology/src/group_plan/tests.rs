@@ -1,4 +1,5 @@
-//! Tests of the group planner. Nodes join, leave and are lost, and the planner runs until nothing is left to change.
+//! Tests of the planner that assigns nodes to raft groups. Nodes join, leave and are lost, and the planner runs until
+//! nothing is left to change.
 
 use proptest::prelude::*;
 
@@ -23,7 +24,7 @@ fn groups(plan: &GroupPlan) -> Vec<Vec<NodeId>> {
     std::iter::once(plan.control.clone()).chain(plan.partitions.iter().map(|group| group.replicas.clone())).collect()
 }
 
-/// Whether raft can still change a group.
+/// Whether a majority of a group's replicas is still running, so that raft can change the group's members.
 fn has_majority(replicas: &[NodeId], nodes: &[GroupNode]) -> bool {
     let runs = |node: &NodeId| nodes.iter().any(|known| known.node == *node && known.standing != GroupStanding::Lost);
     replicas.iter().filter(|node| runs(node)).count() * 2 > replicas.len()

@@ -248,7 +248,7 @@ fn datacenters() -> impl Strategy<Value = RepairState> {
     })
 }
 
-/// Random datacenters with volumes of many sizes on the old nodes, and some new, empty nodes.
+/// Random datacenters to which some empty nodes were just added. The other nodes hold volumes of many sizes.
 fn grown_datacenters() -> impl Strategy<Value = RepairState> {
     let codes = prop::sample::select(vec![("000", 1), ("100", 1), ("001", 2), ("002", 3)]);
     let volumes = prop::collection::vec((codes, 1..=SIZE, 0..8usize), 20..80);

@@ -1,4 +1,5 @@
-//! Tests how the cluster map changes when nodes join and leave. The state machine runs on an in-memory store.
+//! Tests how the cluster map (a datacenter's nodes and the members of its raft groups) changes when nodes join and
+//! leave. The state machine runs on an in-memory store.
 
 use std::collections::BTreeSet;
 

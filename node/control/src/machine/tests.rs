@@ -1,4 +1,5 @@
-//! Tests each command against an in-memory store.
+//! Tests each command of the control group's state machine against an in-memory store. The control group is the raft
+//! group that stores a datacenter's nodes and volumes.
 
 use meridian_index::kv::MemoryKv;
 use meridian_types::{Incarnation, PartitionId, RequestId};

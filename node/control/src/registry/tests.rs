@@ -1,5 +1,5 @@
-//! Tests of the registry's incremental update. The tests of the state machine apply every command through the helper
-//! `Follower`, which checks the update after each command.
+//! Tests of the incremental update of `Registry`, a node's in-memory copy of the control group's rows. The tests of the
+//! state machine apply every command through the helper `Follower`, which checks the update after each command.
 
 use meridian_index::Machine;
 use meridian_index::MachineError;

@@ -1,4 +1,5 @@
-//! Tests the commands for copies, replaced files, lost nodes and moved mirrors on an in-memory key-value store.
+//! Tests the repair commands on an in-memory key-value store. These commands copy volumes to other nodes, track the
+//! files that the copies replace, declare nodes lost, and move mirrors.
 
 use meridian_index::kv::MemoryKv;
 use meridian_types::{DatacenterId, RequestId};
@@ -141,7 +142,8 @@ fn a_lost_node_cannot_register_again_and_has_no_files_to_delete() {
     assert_eq!(group.file(1), None);
 }
 
-/// Node 1 holds one growing mirror and one complete mirror. The data watermark (W_data) of datacenter 1 is 50.
+/// Node 1 holds one growing mirror and one complete mirror. The data watermark (W_data) of datacenter 1 is 50: its
+/// writes up to that time have arrived here with their bytes.
 fn with_mirrors() -> Group {
     let mut group = Group::new();
     group.apply(Command::AssignMirrors { volumes: vec![mirror(1), mirror(2)], node: NodeId(1) });

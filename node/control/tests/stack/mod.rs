@@ -162,7 +162,8 @@ impl Stack {
     }
 }
 
-/// Proposes commands to the group without a `Control`, to simulate a node that stopped in the middle of an operation.
+/// Proposes commands directly to the raft group, without a `Control`, to simulate a node that stopped in the middle of
+/// an operation.
 pub async fn propose_raw(directory: &Path, boot_counter: u64, commands: impl IntoIterator<Item = Command>) {
     let (host, _clock, volumes) = open(directory, VolumeOptions::default(), RealDisk::new());
     let machine = Arc::new(ControlMachine { datacenter: datacenter(1) });

@@ -1,8 +1,8 @@
 //! Opens files when they are used, and closes idle ones. This is needed because the number of volumes on a node can
 //! exceed the limit on open files.
 //!
-//! `OnDemandDisk` wraps another disk and causes no additional errors. When a closed file is used, it is reopened by its
-//! path.
+//! `OnDemandDisk` wraps another disk, and returns only the errors of that disk. When a closed file is used, it is
+//! reopened by its path.
 //!
 //! Invariants:
 //! - A file with unsynced writes stays open, because a sync through another descriptor might not report a write

@@ -1,8 +1,8 @@
 //! The machine's file system.
 //!
 //! Invariants: one failed sync or write marks the whole disk as failed. The exception is a write that ran out of space
-//! (see `disk`). The kernel may stop a vectored write early, at a signal or a size limit. This module then writes the
-//! remaining bytes.
+//! (see the module `disk`). The kernel may stop a vectored write early, at a signal or a size limit. This module then
+//! writes the remaining bytes.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};

@@ -1,9 +1,9 @@
 //! Buffers random writes to a large file in small pages. The pages use the memory that was reserved for whole parts.
 //!
-//! Initially, the first write to a part of a file reserves memory for the whole part, because most files are written
-//! sequentially. A program that writes in random places would exhaust the process's memory budget after a few writes.
-//! Each time, the file would have to be committed to the store to free memory. To avoid this, the file keeps its
-//! reservations, and uses them for small pages:
+//! A file is divided into parts of equal size, as for an S3 multipart upload. Initially, the first write to a part
+//! reserves memory for the whole part, because most files are written sequentially. A program that writes in random
+//! places would exhaust the process's memory budget after a few writes. Each time, the file would have to be committed
+//! to the store to free memory. To avoid this, the file keeps its reservations, and uses them for small pages:
 //!
 //! ```text
 //!   reservations   ████████ ████████ ████████ ████████      of one part each

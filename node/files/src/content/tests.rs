@@ -1,5 +1,5 @@
 //! Tests `FileContent` on an in-memory store. The tests compare a file's content with a `Vec<u8>` model, and check the
-//! behaviour when the write budget is exhausted.
+//! behaviour when the write budget (the memory that all files share for buffered writes) is exhausted.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use super::*;
 use crate::attributes::FileKind;
 use crate::testing::{OWNER, Store};
 
-/// The part size. It can be tiny, because the in-memory store has no minimum.
+/// The size of the parts in which a file is buffered and uploaded. It can be tiny, because the in-memory store has no
+/// minimum part size.
 const PART: u64 = 16;
 
 fn attributes() -> FileAttributes {

@@ -150,7 +150,7 @@ async fn slow_tls_handshakes_time_out() {
     server.stop().await;
 }
 
-/// A client that sends its hello and nothing more.
+/// Connects a client that sends its TLS ClientHello and nothing more.
 async fn says_hello(server: &Server) -> TcpStream {
     let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])

@@ -11,7 +11,7 @@ use super::*;
 
 /// The number of source keys in one page.
 const PAGE: usize = 3;
-/// An import must end within this many effects.
+/// An import must end within this many effects. An `Effect` is an action that the job requests, such as a listing.
 const EFFECTS_MAX: usize = 5_000;
 
 fn link() -> ImportLink {
@@ -61,7 +61,8 @@ impl World {
             here: self.here.get(key).cloned().into_iter().collect(),
         };
         let mut keys: Vec<KeyState> = keys.into_iter().filter(is_in_page).map(state).collect();
-        // A page contains at most one local-only key. Further ones are returned in later pages, through `here_next`.
+        // A page contains at most one key that exists locally but not at the source. If there are more such keys,
+        // `here_next` makes the job request them in later pages.
         if let Some(here_after) = here_after {
             keys.retain(|key| key.source.is_empty() && key.key.as_str() > here_after);
         }

@@ -1,4 +1,5 @@
-//! Tests of `reconcile` with arbitrary version histories at the source and here.
+//! Tests of `reconcile` with arbitrary version histories at the source (the store that is imported) and in Meridian
+//! ("here").
 
 use meridian_object::imported_place;
 use proptest::prelude::{Strategy, any, prop_assert, prop_assert_eq, proptest};

@@ -4,8 +4,9 @@
 //!
 //! Each row is merged with the local row, as if its log entry had arrived. An empty partition therefore receives all
 //! rows, and a partition that accepted writes while it was disconnected keeps those writes. Merging a row twice is
-//! harmless. The replication cursors do not move until all rows are merged. Then they move to the log positions that
-//! these rows cover. Log replication continues from there.
+//! harmless. A replication cursor records how far the log of another datacenter has been applied here. The cursors do
+//! not move until all rows are merged. Then each cursor moves to the position up to which the copied rows contain the
+//! writes of its log. Log replication continues from there.
 //!
 //! Invariants:
 //! - A part (one batch of copied rows) is merged completely or not at all, and only after the previous part.
@@ -72,8 +73,8 @@ enum Copied {
 }
 
 impl Copied {
-    /// When the row was last written. Later local writes must get a greater stamp. Returns zero for the kinds of rows
-    /// to which this requirement does not apply.
+    /// When the row was last written. Later local writes must get a greater timestamp. Returns zero for the kinds of
+    /// rows to which this requirement does not apply.
     fn stamped(&self) -> Timestamp {
         match self {
             Self::Version { row, .. } => row.stamp.timestamp,
@@ -100,16 +101,16 @@ impl<P: Plant> Apply<'_, '_, P> {
     ) -> Result<Response, MachineError> {
         let known = copy_row(self.view)?;
         let row = match known {
-            // An unfinished copy continues if the new command gives the same reason. It also continues, with any
-            // reason, if the partition is incomplete. An incomplete partition may be missing rows, and serves no
-            // requests.
+            // An unfinished copy continues if the new command has the same `reason`. The `reason` does not matter if
+            // the partition is incomplete, that is, if it serves no requests because rows may be missing.
             Some(row) if !again && !row.is_done() && (row.reason == reason || row.is_incomplete()) => row,
             Some(row) if row.began >= began => row,
             _ => {
                 let row = CopyRow::new(reason, began);
                 if row.is_incomplete() && self.state.next == Sequence::ZERO.next() {
-                    // Reset the closed timestamp. This datacenter is about to restore the entries of its own log. These
-                    // entries may be older than a timestamp that it has closed since it restarted.
+                    // The closed timestamp is a promise that no later entry of this datacenter's log is stamped at or
+                    // below it. This datacenter is about to restore the entries of its own log, and they may be older
+                    // than a promise that it has made since it restarted. So withdraw the promise.
                     self.state.closed = Timestamp::ZERO;
                 }
                 self.view.put(keys::COPY.to_vec(), row.to_record());
@@ -280,8 +281,9 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     fn merge_copied(&mut self, copied: Copied) -> Result<(), MachineError> {
-        // Raise the greatest known timestamp to the row's own stamp too. The positions of the source's logs are not
-        // enough: the source may itself be merging a copy, and then it has rows that are not in its logs yet.
+        // `adopt` has raised the greatest known timestamp according to the logs of the source datacenter. But the
+        // source may itself be merging a copy, and then it has rows that are not in its logs yet. So take the row's own
+        // timestamp into account too.
         self.state.greatest = self.state.greatest.max(copied.stamped());
         match copied {
             Copied::Version { bucket, key, row } => {
@@ -297,10 +299,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 Ok(())
             }
             Copied::Superseded { place, superseding, row } => {
-                // The row is a superseded version that waits to be reclaimed. Skip it if the superseding write is
-                // stamped at or below the local stable-data time. All datacenters have every write up to that time,
-                // including the bytes. So the version is already in the local reclaim queue, or was already reclaimed
-                // here.
+                // The row is a superseded (overwritten or deleted) version whose space is not reclaimed yet. The
+                // stable-data time is the time up to which all datacenters have every write, including the bytes. If
+                // the superseding write is stamped at or below that time, the version is already in the local reclaim
+                // queue, or was already reclaimed here. In that case, skip the row.
                 let is_due = superseding.timestamp > queries::stable(self.view)?.data;
                 if is_due && self.view.get(&place)?.is_none() {
                     self.view.put(place.to_vec(), row);

@@ -1,7 +1,8 @@
-//! Creates, changes and deletes buckets in the catalog.
+//! Creates, changes and deletes buckets in the catalog, the partition that stores buckets and users.
 //!
-//! Gateways check permissions. The calling code runs the two phases of a bucket deletion (freeze-bucket-everywhere),
-//! and this module performs the last step.
+//! This module does not check permissions; the gateways do that. Before a bucket is deleted, the calling code blocks
+//! the bucket's writes in every datacenter with a write freeze (freeze-bucket-everywhere). This module only performs
+//! the last step of the deletion.
 //!
 //! Invariants: a bucket's id derives from its name and the number of earlier deletions of that name
 //! (bucket-id-from-name); a bucket's row is never removed.
@@ -93,8 +94,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Outcome::BucketUpdated)
     }
 
-    /// Performs an operation that all members agreed on. For that agreement, `attempt` has frozen the bucket in every
-    /// member. The attempt must still hold its write freeze in the catalog. The same raft entry lifts that freeze.
+    /// Performs an operation that all datacenters agreed on. For that agreement, `attempt` has frozen the bucket in
+    /// every datacenter. The attempt must still hold its write freeze in the catalog. The raft entry that performs the
+    /// operation also lifts that freeze.
     pub(super) fn under_write_freeze(
         &mut self,
         stamp: Stamp,

@@ -1,9 +1,9 @@
-//! Applies corrections. A correction replaces a row that was found to be wrong or damaged during a comparison with
-//! another datacenter.
+//! Applies corrections. A correction replaces a row that a comparison with another datacenter has shown to be wrong or
+//! damaged.
 //!
-//! A correction is merged like a log entry, with two exceptions. First, it replaces a stored row that has the same
-//! stamp. The correction and that row describe the same write, so they must be equal. Second, a correction overwrites a
-//! row that can't be decoded.
+//! A correction is merged like a log entry, with two exceptions. First, two rows with the same stamp (write timestamp)
+//! describe the same write and must be equal, so a correction replaces a stored row that has the same stamp. Second, a
+//! correction overwrites a row that can't be decoded.
 //!
 //! Invariants:
 //! - A newer row is never replaced by an older one. If the newer row is damaged, it is rebuilt from the log entry that
@@ -88,7 +88,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
                 if let Merge::Joined(joined) = merge(Sound, Some(&right), &known) {
-                    // Keep the annotations that were added here since the comparison.
+                    // Keep the annotations (values changed after the write, such as tags) that this datacenter has
+                    // added since the comparison.
                     right = *joined;
                 }
                 right.cursors.clone_from(&known.cursors);

@@ -3,8 +3,8 @@
 //! The administrative commands decide when a datacenter joins, leaves or is forgotten. This module does not check the
 //! order of those commands. It refuses only changes that would be invalid in any order.
 //!
-//! Invariant: a change includes the stamp of the row that is to be replaced. The change is refused if the stored row
-//! has a different stamp.
+//! Invariant: a change includes the stamp (the timestamp of the last change) of the row that is to be replaced. The
+//! change is refused if the stored row has a different stamp.
 
 use meridian_types::{Plant, Stamp};
 

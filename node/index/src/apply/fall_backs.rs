@@ -1,8 +1,10 @@
 //! Applies fall-backs. If the bytes of a key's newest version were lost with a datacenter, the key returns to its
-//! newest complete version (`forgotten-leaves-last`).
+//! newest complete version (`forgotten-leaves-last`). That earlier version is taken from the reclaim queue, where
+//! replaced versions wait until their bytes are deleted.
 //!
 //! Invariants:
-//! - A fall-back names the stamp of the lost version. It has no effect if that version has been replaced since.
+//! - A fall-back identifies the lost version by its stamp (timestamp and datacenter id). The fall-back has no effect if
+//!   that version has been replaced since.
 //! - In every datacenter, the write set that restores a version also removes that version from the reclaim queue.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
@@ -29,9 +31,9 @@ impl Operation {
         }
     }
 
-    /// Undoes the rename of an object. This is needed when the renaming datacenter was lost, and the other datacenters
-    /// have received the removal of the old name but not the new name. Changes nothing if the old name has been written
-    /// again since the rename.
+    /// Undoes the rename of an object. This is needed when the datacenter that performed the rename was lost, and the
+    /// other datacenters have received the removal of the old name but not the new name. Changes nothing if the old
+    /// name has been written again since the rename.
     pub fn restore_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
         let lost = end_of_loan(version);
         let to = ReclaimName { superseding: lost, bucket, key: key.clone(), superseded: Superseded::Version(version) };

@@ -57,8 +57,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::PreconditionFailed);
         }
         // The import must not restore the version, so the tombstone has to be kept even after every datacenter has
-        // received it. Only tombstones that have an `Original` are kept that long. A version that a client wrote here
-        // has no `Original`, so its tombstone gets an empty `Original`.
+        // received it. Only tombstones that have an `Original` (the version's id and time at the source) are kept that
+        // long. A version that a client wrote here has no `Original`, so its tombstone gets an empty `Original`.
         let original = existing.original.clone().unwrap_or_default();
         let attributes = existing.body().map(|body| body.attributes_now());
         let now_unix_ms = stamp.timestamp.unix_ms();
@@ -78,8 +78,9 @@ impl<P: Plant> Apply<'_, '_, P> {
 }
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Removes an imported version that no longer exists at the source. Also removes a delete marker that was needed
-    /// only during the import. The outcome is `PreconditionFailed` if a client has changed the row.
+    /// Removes an imported version that no longer exists at the source. Also removes a delete marker from a bucket
+    /// without versioning; such a bucket uses delete markers only during an import. The outcome is `PreconditionFailed`
+    /// if a client has changed the row.
     pub(super) fn withdraw(
         &mut self,
         stamp: Stamp,
@@ -119,9 +120,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !marker || version != VersionId::Null {
             return Ok(Outcome::PreconditionFailed);
         }
-        // The tombstone is built like the row that replaces a lost version: its stamp is directly above the marker's.
-        // So a write that is newer than the marker also wins over the tombstone, even if that write has not arrived
-        // yet.
+        // `replacement` gives the tombstone a stamp directly above the marker's, as it does for a row that replaces a
+        // lost version. So a write that is newer than the marker also wins over the tombstone, even if that write has
+        // not arrived yet.
         let row = replacement(&existing, None);
         let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
         self.append_log(stamp, mutation.encode());

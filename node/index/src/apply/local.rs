@@ -1,11 +1,11 @@
 //! Applies the proposals of this datacenter. A proposal is applied at most once for each request id, and only if its
-//! stamp is above all stamps that were applied before.
+//! stamp (a timestamp and a datacenter id) is greater than all stamps that were applied before.
 //!
 //! Invariants:
 //! - The outcome of an applied proposal is remembered in the same write set as its changes (retry-under-request-id).
-//! - A proposal that is refused before it is applied changes nothing, and its outcome is not remembered. Such a
-//!   proposal has the outcome `Restamp`, `Incomplete` or, if it was sent to the wrong datacenter or raft group,
-//!   `Misdirected`.
+//! - A proposal that is refused before it is applied changes nothing, and its outcome is not remembered. The outcome of
+//!   such a proposal is `Restamp` (its stamp is too low), `Incomplete` (the partition is still being copied from
+//!   another datacenter) or `Misdirected` (it was sent to the wrong datacenter or raft group).
 
 use meridian_types::{Plant, Planted, RequestId, UploadId};
 use serde::{Deserialize, Serialize};
@@ -57,8 +57,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         // stamps-only-rise: a stamp can be too low for three reasons. Proposals may commit in a different order than
         // they were stamped, a new leader's clock may be slow, and a newer remote row may have been merged since the
-        // proposal was stamped. Most operations on uploads write no log entry. Their stamps are still checked, because
-        // these stamps determine the order of the reclaim queue.
+        // proposal was stamped. Most operations on uploads write no entry to the replication log. Their stamps are
+        // still checked, because these stamps determine the order of the reclaim queue, in which rows wait until their
+        // bytes may be deleted.
         let is_late = stamp.timestamp <= self.state.greatest;
         if is_late && !self.plant.has(Planted::StampOrderNotChecked) {
             return Ok(Outcome::Restamp { above: self.state.greatest });

@@ -1,9 +1,10 @@
-//! Removes log entries early, although some member has not applied them yet. If such an entry wrote a tombstone, the
-//! tombstone is tracked separately until every member has it.
+//! Removes entries of the replication logs early, although some member datacenter has not applied them yet. If such an
+//! entry wrote a tombstone, the tombstone is tracked separately until every member has it.
 //!
-//! A tombstone is released (deleted) once every member has it. The module `stable` finds such tombstones with a pass
-//! over the logs. That pass would miss a tombstone without a log entry. There are two such cases: the entry was removed
-//! early, or the tombstone arrived in a copy of the partition. So these tombstones get a marker row, and the pass also
+//! A log entry is *released* once every member has applied it. Its tombstone is then released too, which means that the
+//! tombstone is deleted. The module `stable` finds such tombstones with a pass over the logs. That pass would miss a
+//! tombstone without a log entry. There are two such cases: the entry was removed early, or the tombstone arrived when
+//! the whole partition was copied from another datacenter. So these tombstones get a marker row, and the pass also
 //! processes the markers. A member that still needed the removed entries must copy the partition instead. Because the
 //! tombstones were kept, the copy contains every tombstone that this member has not applied (trim-the-released).
 //!
@@ -33,7 +34,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         } else {
             self.state.cursors.get(origin)
         };
-        // Compare the sequence numbers too, because they continue across incarnations.
+        // A position consists of an incarnation (which increases when the origin starts a new log) and a sequence
+        // number. Compare the sequence numbers separately too, because they continue across incarnations.
         self.remove_entries(origin, |at| at <= through && at.sequence <= through.sequence && at < last)
     }
 

@@ -1,6 +1,6 @@
 //! Applies the steps of a rename that moves no bytes. The module `crate::moves` describes the protocol. The partition
-//! of the old key lends the object's chunks. The partition of the new key takes them, and the loan then ends with the
-//! removal of the old name.
+//! of the old key lends the object's chunks (the stored pieces of its bytes) to the partition of the new key. That
+//! partition takes them. The loan then ends with the removal of the old name.
 //!
 //! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
 //! tombstone whose stamp sorts directly after the stamp of the moved version. So in each datacenter, every later write
@@ -70,8 +70,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
             return Ok(Outcome::LoanDecided(decided.into()));
         }
-        // The horizon is the partition's cutoff for old writes (horizon-before-sweep). An undecided loan that is
-        // stamped at or below the horizon counts as not taken. So its chunks must not be taken now.
+        // The partition refuses writes whose bytes are not newer than a timestamp, its *horizon*
+        // (horizon-before-sweep). An undecided loan that is stamped at or below the horizon counts as not taken. So its
+        // chunks must not be taken now.
         if name.lent.timestamp <= self.horizon {
             return Ok(Outcome::TookTooLong);
         }
@@ -158,7 +159,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             self.stamped(stamp);
             return Ok(Outcome::LoanEnded);
         }
-        // The tombstone's cursors include the version, so the removal does not count as a conflict.
+        // A row's `cursors` record which writes were known when the row was written. Add the moved version to the
+        // tombstone's cursors, so that the removal does not count as a conflict with that version.
         let mut cursors = self.state.cursors.clone();
         cursors.advance(version.datacenter, origin);
         let tombstone = ObjectVersion {
@@ -207,18 +209,19 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// Removes up to `limit` rows of old moves: loan decisions, and the marks that `put_moved` wrote. Returns the
     /// number of rows.
     ///
-    /// A mark (`MovedRow`) records that the chunks of a version have moved to another key. The mark prevents the search
-    /// for unused needles from deleting these chunks. A search that began before the move either has seen the chunks
-    /// under the old key, or finds the mark. A search stops when the horizon has passed its start time, so no search
-    /// needs a mark that is older than the horizon.
+    /// A mark (`MovedRow`) records that the chunks of a version have moved to another key. A background search deletes
+    /// chunks that no row refers to, and the mark prevents it from deleting the moved chunks. A search that began
+    /// before the move either has seen the chunks under the old key, or finds the mark. A search stops when the horizon
+    /// has passed its start time, so no search needs a mark that is older than the horizon.
     ///
     /// Another datacenter may have overwritten the old version before it learned of the rename. That write can put the
-    /// old version into the reclaim queue, under a stamp that is later than the stamp of the mark. Without the mark,
-    /// reclaiming that version would delete the moved chunks. A mark becomes due for removal only when it is no newer
-    /// than `settled`. All writes that were concurrent with the rename have arrived by then, but the old version may
-    /// still be in the queue. So if the queue is not empty, the mark is kept and gets a new timestamp. The new
-    /// timestamp keeps the mark until the rows that are already queued have been reclaimed. A mark gets a new timestamp
-    /// only once.
+    /// old version into the reclaim queue, where versions wait for the deletion of their chunks. The stamp of that
+    /// queue entry can be later than the stamp of the mark. Without the mark, reclaiming that version would delete the
+    /// moved chunks. A mark becomes due for removal only when it is no newer than `settled`, the time up to which every
+    /// datacenter has applied all writes and all writes concurrent with them. The overwrite has arrived by then, but
+    /// the old version may still be in the queue. So if the queue is not empty, the mark is kept and gets a new
+    /// timestamp. The new timestamp keeps the mark until the rows that are already queued have been reclaimed. A mark
+    /// gets a new timestamp only once.
     pub(super) fn forget_moves(&mut self, settled: Timestamp, limit: usize) -> Result<usize, MachineError> {
         let OldMoves { marks_end, decisions_end } = OldMoves::read(self.view, settled)?;
         let marks = queries::collect(self.view, keys::MOVED_AT, &marks_end, limit, |row, _| {
@@ -242,8 +245,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                 continue;
             }
             self.view.delete(place);
-            // Release the old key's tombstone. Usually it was already released through its log entry, but a tombstone
-            // that arrived in a full copy has no log entry.
+            // Allow the old key's tombstone to be removed. Usually this has already happened, when every datacenter had
+            // applied the tombstone's log entry. But a tombstone has no log entry if it arrived in a full copy of
+            // another datacenter's partition.
             self.release_version(tombstone, object_row)?;
         }
         decisions.into_iter().for_each(|row| self.view.delete(row));

@@ -31,7 +31,8 @@ impl New {
 
 /// The state of a key before a mutation.
 pub(super) struct Before {
-    /// The row of the null version, even if it is a tombstone. A new null version supersedes this row.
+    /// The row of the null version (S3's version id `null`), even if it is a tombstone. A new null version supersedes
+    /// this row.
     pub(super) null: Option<ObjectVersion>,
     visible: Option<Visible>,
 }
@@ -174,8 +175,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 }
             }
             // The version is not here, but it may still arrive from another datacenter. So write a tombstone that will
-            // override the version. No tombstone is needed if the version's stamp is later than the stamp of this
-            // delete, or if the bucket has no versions. In both cases no such version can exist.
+            // override the version. But the version can't exist if its stamp is later than the stamp of this delete, or
+            // if the bucket has no versions. No tombstone is needed in these cases.
             None => {
                 let is_possible = match version {
                     VersionId::Null => false,
@@ -234,7 +235,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
         }
         if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = body.attributes.retention {
-            // Record the COMPLIANCE date that was set with the write, so that no merge can shorten it.
+            // Record the end of the COMPLIANCE retention that was set with the write, so that no merge can shorten the
+            // retention.
             let annotations = body.annotations.get_or_insert_default();
             annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
         }

@@ -1,10 +1,12 @@
-//! Removes a row from the reclaim queue once its bytes have been deleted. Removes a log entry once every member has
-//! applied it (the entry is then called released). Also maintains the horizon, a timestamp that is committed in the
-//! partition. New rows must not refer to needles that are older than the horizon. So an older needle can be deleted if
+//! The reclaim queue lists overwritten and deleted data whose bytes wait to be deleted. This module removes a row from
+//! that queue once its bytes have been deleted. It removes a log entry once every datacenter has applied the entry (the
+//! entry is then called released). It also maintains the horizon, a timestamp that is committed in the partition. New
+//! rows must not refer to needles (stored blobs) that are older than the horizon. So an older needle can be deleted if
 //! no existing row refers to it.
 //!
-//! Invariants: nothing newer than the committed stable times is removed (reclaim-after-all-members, trim-the-released);
-//! a log keeps its last entry; one command removes a bounded number of entries; the horizon only rises.
+//! Invariants: nothing is removed that is newer than the committed stable times, up to which every datacenter has all
+//! changes (reclaim-after-all-members, trim-the-released); a log keeps its last entry; one command removes a bounded
+//! number of entries; the horizon only rises.
 
 use meridian_replicator::{Cursor, LogEntry, OriginCursor};
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Timestamp};
@@ -49,9 +51,9 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// Whether any of these new chunks has a stamp at or below the horizon. The needles of such a chunk may have been
-    /// deleted (horizon-before-sweep). A `ChunkRef` may name a run of several needles, but has only one stamp. Checking
-    /// that stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and all stamps of a run lie between the same
-    /// two multiples. So either all needles of a run are at or below the horizon, or none is.
+    /// deleted (horizon-before-sweep). A `ChunkRef` may name several consecutive needles (a run), but has only one
+    /// stamp. Checking that stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and all stamps of a run lie
+    /// between the same two multiples. So either all needles of a run are at or below the horizon, or none is.
     pub(super) fn is_behind_horizon(&self, chunks: &[ChunkRef]) -> bool {
         let has_horizon = self.horizon > Timestamp::ZERO && !self.plant.has(Planted::HorizonIgnored);
         has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)

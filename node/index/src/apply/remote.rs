@@ -2,11 +2,13 @@
 //! all. A batch can also belong to this datacenter's own log. Such a batch restores entries that were lost here, from
 //! the copy in another datacenter.
 //!
-//! A remote mutation is not checked against conditions, write freezes or the catalog, because the datacenter that wrote
-//! the mutation has already committed it (entry-never-skipped).
+//! Each entry contains one change (a mutation). The datacenter that wrote a remote mutation has already committed it.
+//! So the mutation is not checked here against the conditions of the request, against temporary blocks on a bucket's
+//! writes (write freezes), or against the catalog of buckets (entry-never-skipped).
 //!
 //! Invariants:
-//! - The cursor, the stored log entries and the merged rows are written in one write set.
+//! - The cursor (the position up to which the log has been applied), the stored log entries and the merged rows are
+//!   written atomically.
 //! - A batch changes nothing if it does not begin at the cursor, or if one of its entries cannot be applied.
 
 use bytes::Bytes;
@@ -36,8 +38,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             Err(error) if error.is_not_next() => return Ok(RemoteOutcome::Ignored(cursor)),
             Err(error) => return Ok(RemoteOutcome::Rejected { cursor, reason: error.to_string() }),
         };
-        // All entries are decoded before the first is applied: an invalid entry is never skipped, and the stream is
-        // held at that entry (entry-never-skipped).
+        // All entries are decoded before the first is applied: an invalid entry is never skipped, and replication of
+        // this log stops at that entry (entry-never-skipped).
         let mut mutations = Vec::with_capacity(entries.len());
         for (entry, _, _) in &entries {
             match self.remote_mutation(entry) {
@@ -48,7 +50,8 @@ impl<P: Plant> Apply<'_, '_, P> {
                 }
             }
         }
-        // This planted bug saves the cursor before the rows, so that a crash between the two loses a row.
+        // This deliberate bug, which the simulation must find, saves the cursor before the rows, so that a crash
+        // between the two loses a row.
         let rows_lost = usize::from(self.plant.has(Planted::CursorBeforeRows));
         mutations.truncate(mutations.len().saturating_sub(rows_lost));
         for ((entry, hash, encoded), mutation) in entries.into_iter().zip(mutations) {
@@ -169,8 +172,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         match mutation {
             Mutation::Annotated { bucket, key, row } => {
                 let existing = queries::version_row(self.view, bucket, &key, row.version)?;
-                // If the version's stamp is at or below the settled time, every datacenter has applied the write of
-                // this version. A missing row then means that the version was deleted, and that its tombstone was
+                // If the version's stamp is at or below `StableTimes::settled`, every datacenter has applied the write
+                // of this version. A missing row then means that the version was deleted, and that its tombstone was
                 // removed later. Do not restore such a version.
                 if existing.is_none() && row.stamp.timestamp <= queries::stable(self.view)?.settled {
                     return Ok(());

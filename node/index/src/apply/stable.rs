@@ -1,11 +1,14 @@
-//! Deletes (releases) tombstones, and the cursors that rows keep to detect concurrent writes. Both are needed only
-//! until every member has applied the write that created them (reclaim-after-all-members, concurrency-without-clocks).
+//! Releases rows. To release a row means to delete it if it is a tombstone, and otherwise to remove its cursors. The
+//! cursors record how far the writing datacenter had applied the logs of the others, and serve to detect concurrent
+//! writes. Tombstones and cursors are needed only until every datacenter has applied the write that created them
+//! (reclaim-after-all-members, concurrency-without-clocks). The stable times (`StableTimes`) say up to which timestamp
+//! all datacenters have all writes.
 //!
-//! The logs determine which rows are due for release. Log entries are in stamp order, so one pass over each origin's
-//! log finds every row once, and writes need no extra bookkeeping. The rows of superseded versions need no such pass,
-//! because these rows are already sorted by stamp. `queries::reclaimable` reads them up to the stable-data time. Up to
-//! that time, the bytes of all writes have been replicated. This module removes no bytes and no log entries: `reclaim`
-//! does.
+//! The replication logs determine which rows are due for release. Each datacenter that writes (an origin) has its own
+//! log. Log entries are in timestamp order, so one pass over each log finds every row once, and writes need no extra
+//! bookkeeping. The rows of overwritten or deleted versions need no such pass, because these rows are already sorted by
+//! timestamp. `queries::reclaimable` reads them up to `StableTimes::data`. The bytes of all writes up to that time have
+//! been replicated. This module removes no bytes and no log entries: `reclaim` does.
 //!
 //! Invariants: nothing is released above the committed stable times; a row that was changed again is released only by
 //! the entry of its latest change; one command releases a bounded number of rows.
@@ -46,7 +49,8 @@ enum Target {
         version: Stamp,
     },
     /// A tombstone that has the timestamp of the removed version, and is therefore older than its log entry. Such a
-    /// tombstone is written, for example, for a lost version, or for the old key of a renamed object.
+    /// tombstone is written, for example, for a version whose bytes were lost with a datacenter, or for the old key of
+    /// a renamed object.
     Lost {
         bucket: BucketId,
         key: ObjectKey,
@@ -60,8 +64,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// Records the stable times and releases the rows that are stamped up to them. Returns true if more rows may be
     /// due.
     ///
-    /// A partition releases nothing while it merges copied rows. A copied row may be older than a local tombstone, and
-    /// without that tombstone the deleted key would reappear (absence-is-merged).
+    /// A partition releases nothing while it merges rows that it copies from another datacenter. A copied row may be
+    /// older than a local tombstone, and without that tombstone the deleted key would reappear (absence-is-merged).
     pub(super) fn stable(&mut self, times: StableTimes) -> Result<bool, MachineError> {
         let copy = queries::copy_row(self.view)?;
         if copy.is_some_and(|copy| copy.phase == CopyPhase::Rows) {
@@ -154,7 +158,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// A bucket's row is never removed (bucket-id-from-name), but its cursors are.
+    /// Removes the cursors from a bucket's row. The row itself is never removed (bucket-id-from-name).
     fn release_bucket(&mut self, stamp: Stamp, name: &BucketName) -> Result<(), MachineError> {
         if let Some(mut stored) = queries::stored_bucket(self.view, name)?
             && stored.row.updated == stamp

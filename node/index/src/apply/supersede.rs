@@ -1,4 +1,5 @@
-//! Merges rows and keeps the superseded ones.
+//! Merges a new row with the stored row of the same key. One of the two wins, and the other is superseded. A superseded
+//! row waits in the reclaim queue until its bytes may be deleted.
 //!
 //! Invariants:
 //! - The losing row is kept whole in the reclaim queue, under the stamp that superseded it (reclaim-after-all-members).
@@ -68,8 +69,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             self.record_conflict(bucket, key.as_str(), &row)?;
         }
         // The loser is queued under the greater of the two stamps. Usually that is the winner's stamp. But an imported
-        // row can lose to an older write (import-yields), and the stable time may already be past the stamp of that
-        // older write. If the loser were queued under the older stamp, the loser could be reclaimed at once.
+        // row can lose to an older write (import-yields), and every datacenter may already have all writes up to the
+        // stamp of that older write. If the loser were queued under the older stamp, its bytes could then be deleted at
+        // once.
         let superseding = winner.stamp.max(loser.stamp);
         self.queue_version(superseding, &winner.kind, bucket, key, loser);
         Ok(())
@@ -86,8 +88,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         let tombstone = keys::tombstone(&row);
         let is_separate = version.kind == VersionKind::Tombstone && self.view.get(keys::SEPARATE_TOMBSTONES)?.is_some();
         let (to, other) = if is_separate { (tombstone, row) } else { (row, tombstone) };
-        // Find out whether the replaced version is stored under the other key. A tombstone can be under either key; any
-        // other version is always in the normal row.
+        // Find out whether the replaced version is stored under the row key `other`. A tombstone can be under the
+        // normal key or the separate key; any other version is always under the normal key.
         let is_in_other = match replaced.map(|replaced| replaced.kind == VersionKind::Tombstone) {
             None => false,
             Some(true) => self.view.get(&other)?.is_some(),
@@ -124,9 +126,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             // A tombstone that loses to another one is not queued: it has no bytes, and no fall-back needs it.
             return;
         }
-        // If a request was applied twice (retry-under-request-id), both versions have the same chunks, which must not
-        // be deleted while the winner exists. So the loser is queued without its chunks. The loser must still be
-        // queued, because a fall-back finds earlier versions through the loser's row.
+        // If a request was applied twice (retry-under-request-id), both versions refer to the same chunks of data.
+        // These chunks must not be deleted while the winner exists. So the loser is queued without its chunks. The
+        // loser must still be queued, because a fall-back finds earlier versions through the loser's row.
         if let (VersionKind::Object(winner), VersionKind::Object(body)) = (winner, &mut loser.kind)
             && winner.chunks == body.chunks
         {

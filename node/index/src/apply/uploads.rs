@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! - UploadPart, Complete and Abort all check the upload's row, and are applied one at a time.
-//! - The chunks of a part belong to exactly one row: the part, the completed object, or a row of the reclaim queue
-//!   (reclaim-after-all-members).
+//! - The chunks of a part belong to exactly one row: the part, the completed object, or a row of the reclaim queue,
+//!   where chunks wait until they may be deleted (reclaim-after-all-members).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -137,7 +137,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(response)
     }
 
-    /// Aborts an upload. A write freeze does not block this, because an abort adds nothing to the bucket.
+    /// Aborts an upload. An abort adds nothing to the bucket, so it is allowed even while writes to the bucket are
+    /// blocked (a write freeze).
     pub(super) fn abort_upload(
         &mut self,
         stamp: Stamp,

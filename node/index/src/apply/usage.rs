@@ -1,7 +1,7 @@
 //! Maintains the usage counts of buckets (usage-equals-rows).
 //!
-//! Invariants: every change of an object row or of a part goes through this module; the counts are written once for
-//! each command, in its write set.
+//! Invariants: every change of an object row or of an upload's part goes through this module. The counts are written
+//! once for each command, in the same write set as the command's other changes.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,8 +22,8 @@ pub const ROWS_COUNTED_MAX: u32 = 1024;
 /// The counts that a command has read or changed.
 #[derive(Default)]
 pub(super) struct UsageChanges {
-    /// The usage includes only the rows that sort before this row key. `None` until this boundary has been read from
-    /// the store.
+    /// The position that the initial count (`count_usage`) has reached. The usage includes only the rows that sort
+    /// before this row key. `None` until the position has been read from the store.
     below: Option<Vec<u8>>,
     buckets: BTreeMap<BucketId, Usage>,
 }

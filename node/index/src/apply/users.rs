@@ -1,10 +1,10 @@
-//! Creates, changes and deletes users and groups in the catalog.
+//! Creates, changes and deletes users and groups in the catalog (the partition that stores buckets and users).
 //!
 //! This module does not check permissions. The gateways do that before proposing a change.
 //!
 //! Invariants:
 //! - Names and access keys contain no NUL, because they are parts of row keys.
-//! - An access key is refused if this datacenter knows another user who has it.
+//! - An access key is refused if, as far as this datacenter knows, another user already has it.
 //! - Every change of a row increments `USER_CHANGES`. Caches use this counter to detect that they are outdated.
 
 use meridian_types::{Plant, Stamp};
@@ -159,8 +159,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(of_account || queries::group(self.view, name)?.is_some())
     }
 
-    /// Ids and e-mail addresses are unique among all users; within an account, two members of the same `MemberKind`
-    /// must have different names.
+    /// Checks that the id and the e-mail address are unique among all users. For rows that were created with the IAM
+    /// API, also checks that the name is unique among the account's rows of the same `MemberKind`.
     fn check_identity(&self, name: &str, profile: &Profile) -> Refused<()> {
         for user in queries::all_members(self.view)?.iter().filter(|user| user.name != name) {
             let is_beside = user.profile.account == profile.account && user.profile.kind == profile.kind;
@@ -260,7 +260,7 @@ fn set<T>(registers: &mut Registers<T>, stamp: Stamp, name: String, value: Optio
     Ok(())
 }
 
-/// Marks all registers as removed at `stamp`.
+/// Marks all values in `registers` as removed at `stamp`. A register is a value with the stamp of its last change.
 fn cleared<T>(registers: Registers<T>, stamp: Stamp) -> Registers<T> {
     registers.into_keys().map(|name| (name, Register { value: None, changed: stamp })).collect()
 }

@@ -4,14 +4,15 @@
 //! checks.
 //!
 //! Invariants:
-//! - Each attempt to delete a bucket or move its home holds its own freeze. The bucket is frozen until all freezes are
-//!   lifted.
-//! - If a partition receives two homes for a bucket, it keeps the home that the catalog set later. The order of arrival
-//!   does not matter.
+//! - Each attempt to delete a bucket or move its home holds its own freeze. The node that runs the attempt is its
+//!   coordinator. The bucket is frozen until all freezes are lifted.
+//! - If a partition receives two homes for a bucket, it keeps the one that was set later in the catalog, which stores
+//!   the settings of buckets. The order of arrival does not matter.
 //! - One raft entry lifts an attempt's freeze and sets the new home, so no mutation is applied in between.
 //! - A frozen bucket also has a separate marker row, which marks its freeze as *open*. The marker is removed when all
-//!   freezes are lifted or the bucket is known to be deleted. A deleted bucket stays frozen permanently. The search for
-//!   abandoned freezes uses the markers, so that it can skip deleted buckets.
+//!   freezes are lifted or the bucket is known to be deleted. A deleted bucket stays frozen permanently, but has no
+//!   marker. The search for abandoned freezes (those that a coordinator failed to lift) uses the markers, and so skips
+//!   deleted buckets.
 
 use meridian_types::{BucketId, Plant, Planted};
 
@@ -29,8 +30,8 @@ use crate::write_freeze_outcome::held_write_freezes;
 pub const ATTEMPTS_MAX: usize = 64;
 
 impl<P: Plant> Apply<'_, '_, P> {
-    /// Raises or lifts one attempt's write freeze. Returns false if the freeze could not be raised because
-    /// `ATTEMPTS_MAX` other attempts have already frozen the bucket.
+    /// Sets (`raised` is true) or lifts one attempt's write freeze. Returns false if the freeze could not be set
+    /// because `ATTEMPTS_MAX` other attempts have already frozen the bucket.
     pub(super) fn write_freeze(
         &mut self,
         bucket: BucketId,
@@ -65,8 +66,8 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// Merges another datacenter's write freezes and home into the local row. A copied freeze may belong to an attempt
-    /// that has already ended. Such a freeze is treated as abandoned: it is lifted later, once the attempt's
-    /// coordinator has reported the outcome.
+    /// that has already ended. Such a freeze is treated as abandoned: it is lifted later, once the coordinator's
+    /// datacenter has reported the outcome.
     pub(super) fn merge_write_freeze(&mut self, bucket: BucketId, other: &WriteFreezeRow) -> Result<(), MachineError> {
         let mut has_new = false;
         self.change_write_freezes(bucket, |row| {
@@ -127,8 +128,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    /// A one-time migration that marks all held write freezes as open, because older releases wrote no markers. Returns
-    /// the number of buckets that were marked.
+    /// A one-time migration that marks all existing write freezes as open, because older releases wrote no markers.
+    /// Returns the number of buckets that were marked.
     fn mark_held(&mut self) -> Result<u64, MachineError> {
         let held = held_write_freezes(self.view, None, usize::MAX)?;
         for bucket in &held {

@@ -47,8 +47,8 @@ fn a_change_in_flight_is_not_reported_as_a_difference() {
 fn a_missing_row_may_be_a_settled_tombstone_that_was_removed() {
     let settled = at([20, 20], 12);
     assert_eq!(compare((tombstone(11), &settled), (Stored::Nothing, &settled)), Verdict::Equal);
-    // Either the object was deleted between times 9 and 12 and the tombstone is gone, or the row was lost. The two
-    // cases look the same.
+    // Tombstones up to time 12 (the settled time) may have been removed. So either the object was deleted between times
+    // 9 and 12 and the tombstone is gone, or the row was lost. The two cases look the same.
     assert_eq!(compare((object(9, 1), &settled), (Stored::Nothing, &settled)), Verdict::Differs(None));
     // While the tombstone exists, it shows that the object was deleted.
     assert_eq!(compare((object(9, 1), &settled), (tombstone(11), &settled)), winner(tombstone(11)));

@@ -15,7 +15,7 @@ use crate::{BucketSettings, Change, Command, Operation, Outcome, VersionListQuer
 const KEYS: [&str; 5] = ["a", "a/b", "b", "c", "d"];
 const DATACENTERS: u8 = 3;
 
-/// Compares a partition of two datacenters, and repeats the comparison where a change was in transit.
+/// Compares a partition of two datacenters, and then compares again those keys for which a change was in transit.
 fn compare(here: &Group, there: &Group) -> Vec<Difference> {
     let mut comparison = Comparison::new(here.machine, Sound);
     let mut found: Vec<Difference> = Vec::new();
@@ -48,7 +48,8 @@ enum Act {
         from: usize,
         entries: usize,
     },
-    /// Advances the stable times to what all datacenters have applied, so that older tombstones are removed.
+    /// Sets the stable times to the time up to which all datacenters have applied all changes, so that older tombstones
+    /// are removed.
     Settle,
 }
 
@@ -184,7 +185,8 @@ proptest! {
             return Ok(());
         }
         spoil(&mut groups[0], &row, how);
-        // The comparison finds the changed row in both directions, and reports it as wrong in the first datacenter.
+        // Either datacenter finds the changed row when it runs the comparison. The row is reported as wrong in
+        // `groups[0]`.
         let found = compare(&groups[1], &groups[0]);
         prop_assert_eq!(found.len(), 1, "{:?}", found);
         prop_assert!(found[0].row == row && found[0].is_wrong_there && !found[0].is_wrong_here, "{:?}", found);
@@ -245,8 +247,8 @@ fn unreplicated_writes_on_both_sides_are_not_reported_as_differences() {
     assert_eq!(compare(&here, &there), []);
 }
 
-/// The comparison reads a row before it is deleted. The correction arrives after the delete, when the tombstone has
-/// already been removed. The row must not reappear.
+/// The comparison reads a row and produces a correction from it. The row is then deleted. The correction arrives when
+/// the tombstone has already been removed. The row must not reappear.
 #[test]
 fn a_settled_delete_is_not_undone_by_a_late_correction() {
     let (mut here, mut there) = (Group::new(1), Group::new(2));

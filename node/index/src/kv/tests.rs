@@ -1,4 +1,4 @@
-//! Compares the overlay with a map that holds the same rows.
+//! Checks that reads through an `Overlay` return the same results as reads of a plain map with the same rows.
 
 use bytes::Bytes;
 use proptest::prelude::{Strategy, any, prop_assert_eq, prop_oneof, proptest};

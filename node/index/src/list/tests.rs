@@ -27,7 +27,7 @@ enum Kind {
     DeleteMarker,
 }
 
-/// The rows of one key: the null version and the other versions, each with its kind and stamp.
+/// The rows of one key: the null version and the other versions, each with its kind and stamp (timestamp).
 #[derive(Debug, Clone)]
 struct Rows {
     null: Option<(Kind, u64)>,
@@ -91,7 +91,7 @@ fn visible(bucket: &BTreeMap<String, Rows>) -> BTreeMap<String, u64> {
     let current = |rows: &Rows| {
         let versions = rows.versions.iter().map(|(raw, kind)| (*raw, *kind));
         let null = rows.null.map(|(kind, raw)| (raw, kind));
-        // A tombstone hides its own version only.
+        // A tombstone marks one version as deleted. Unlike a delete marker, it does not hide older versions.
         versions.chain(null).filter(|(_, kind)| *kind != Kind::Tombstone).max_by_key(|(raw, _)| *raw)
     };
     let shown = |(text, rows): (&String, &Rows)| match current(rows) {

@@ -28,7 +28,8 @@ fn any_version() -> impl Strategy<Value = ObjectVersion> {
     })
 }
 
-/// The versions of `any_version`, with some annotations. Each annotation is also derived from its stamp.
+/// The versions of `any_version`, with some annotations (later changes of tags, ACL or locks). Each annotation is also
+/// derived from its stamp.
 fn any_annotated() -> impl Strategy<Value = ObjectVersion> {
     (any_version(), proptest::collection::vec((10u64..16, 1u8..4), 0..4)).prop_map(|(mut version, changes)| {
         let VersionKind::Object(body) = &mut version.kind else { return version };
@@ -98,7 +99,7 @@ fn settings_of(updated: Stamp) -> BucketSettings {
     settings
 }
 
-/// The stamp of a change determines which settings it changes, so that the tests merge rows with different settings.
+/// Derives from the stamp `updated` which settings were changed, so that the tests merge rows with different settings.
 fn changes_of(updated: Stamp) -> std::collections::BTreeMap<SettingName, SettingStamp> {
     let raw = updated.timestamp.raw();
     let change = SettingStamp { stamp: updated, origin: place(raw), cursors: seen(&[]) };
@@ -118,8 +119,8 @@ fn join_buckets(existing: StoredBucket, incoming: &StoredBucket) -> StoredBucket
     merged
 }
 
-/// Generates registers. The ranges of names and stamps are small, so that equal names and stamps occur. Each value is
-/// derived from its stamp.
+/// Generates registers: named values, each with the stamp of its last change. The ranges of names and stamps are small,
+/// so that equal names and stamps occur. Each value is derived from its stamp.
 fn any_registers() -> impl Strategy<Value = Registers<u64>> {
     proptest::collection::btree_map("[abc]", 1u64..9, 0..4).prop_map(|names| {
         let register = |raw: u64| Register { value: (!raw.is_multiple_of(3)).then_some(raw), changed: stamp(raw, 1) };

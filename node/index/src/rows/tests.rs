@@ -1,4 +1,4 @@
-//! The durable forms of rows: sizes, golden bytes, damage.
+//! Tests how rows are encoded on disk: their sizes, their exact bytes, and the detection of damage.
 
 use meridian_replicator::{Cursor, StableTimes};
 use meridian_types::{BucketId, BucketName};
@@ -129,7 +129,7 @@ fn simple_objects_take_at_most_150_bytes_besides_their_key() {
     assert!(version.encode().len() <= 150, "{} bytes with a content type", version.encode().len());
 }
 
-/// These bytes are on disk and never change; a new form gets a new version.
+/// These encodings are stored on disk and must never change. A new encoding needs a new version number.
 #[test]
 fn golden_bytes() {
     let golden = [

@@ -121,7 +121,7 @@ fn run(seed: u64) -> u64 {
     for group in &mut groups {
         while group.apply(&Command::CountUsage { rows_max: 3 }) == (Response::Stable { more: true }) {}
         assert_eq!(queries::is_usage_counted(&group.kv), Ok(true));
-        // Removing the tombstones at their stable time must not change the counts.
+        // Tombstones are removed once every datacenter has them. Their removal must not change the counts.
         let at = group.greatest();
         group.apply(&Command::Stable(StableTimes { meta: at, data: at, settled: at }));
         assert_eq!(queries::miscounted(&group.kv), Ok(None), "seed {seed}");

@@ -105,8 +105,8 @@ async fn requests_with_a_refused_stamp_are_stamped_again() {
     let fixture = Fixture::new().await;
     fixture.serving().await;
     fixture.put("before").await.unwrap();
-    // Simulate another leader that has committed a closed timestamp ahead of this node's clock. The partition then
-    // refuses stamps at or below that timestamp.
+    // After a `Close` command, the partition refuses writes that are stamped at or below the command's timestamp.
+    // Simulate another leader that has committed such a command with a timestamp ahead of this node's clock.
     let above = fixture.clock.last().plus_ms(150);
     let closed = fixture.group.propose(Command::Close(above).encode()).await.unwrap();
     assert_eq!(Response::decode(&closed).unwrap(), Response::Closed(above));

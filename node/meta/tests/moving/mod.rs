@@ -175,7 +175,8 @@ async fn partitions_follow_the_nodes_of_the_datacenter_while_clients_write() {
     }
 }
 
-/// One node never gets the new plan, so it keeps its replica although the group has removed the node.
+/// One node never gets the new `GroupPlan`, which assigns the replicas to nodes. So it keeps its replica although the
+/// raft group has removed the node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
     let (directory, addresses) = (tempfile::tempdir().unwrap(), Arc::new(Addresses::default()));

@@ -82,7 +82,7 @@ impl Stack {
         let mut advanced = self.meta.advanced();
         let waited = tokio::time::timeout(TIMEOUT, async {
             while !holds(&self.meta) {
-                // An election applies nothing, so check periodically too.
+                // An election applies no command and so does not signal `advanced`. Check periodically too.
                 let _ = tokio::time::timeout(Duration::from_millis(20), advanced.changed()).await;
             }
         });
@@ -98,7 +98,7 @@ impl Stack {
         self.meta.propose(PARTITION, entropy::request_id(), put(key), Timestamp::ZERO).await
     }
 
-    /// Puts and returns the stamp.
+    /// Writes the object `key` and returns the timestamp (stamp) of the write.
     pub async fn put_stamped(&self, key: &str) -> Stamp {
         stamp_of(self.put(key).await.unwrap())
     }

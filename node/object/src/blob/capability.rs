@@ -1,20 +1,21 @@
-//! Creates and checks cookies and tokens. A cookie proves that this cluster assigned a fid. A token allows its holder
-//! to write that fid.
+//! Creates and checks cookies and tokens. A fid is the id of a blob. It consists of a volume id, a needle key (the
+//! blob's number in the volume) and a cookie. The cookie proves that this cluster assigned the fid. A token allows its
+//! holder to write that fid. Needle keys are assigned in ranges of consecutive keys, called rows here.
 //!
 //! ```text
 //! cookie = first 4 bytes of MAC("cookie", volume, first key, keys in the row)      the same for all fids of a row
 //! token  = "1." expiry in hex seconds "." hex of MAC("token", volume, first key, cookie, expiry)
 //! ```
 //!
-//! Needle keys are assigned in ranges of consecutive keys, called rows here. The length of a row is a power of two. A
-//! client requests `count` fids and gets the first. The others are `FID_1`, `FID_2` and so on, with the same cookie.
-//! Both MACs are HMAC-SHA256 under separate secret keys, which are derived from the cluster key.
+//! The length of a row is a power of two. A client requests `count` fids and gets the first. The others are `FID_1`,
+//! `FID_2` and so on, with the same cookie. Both MACs are HMAC-SHA256 under separate secret keys, which are derived
+//! from the cluster key.
 //!
 //! New cookies use the current version of the cluster key. Clients store fids for ever, so cookies of older versions
-//! stay valid, even after the version is retired. A token is valid for some minutes, even if its key version is
-//! replaced meanwhile. Neither a cookie nor a token names its key version. So if a node is missing a key version, a fid
-//! that was assigned under that version looks like a forged fid. A node that may be missing a version therefore does
-//! not reject a fid that fails verification. It reports `Unavailable` instead.
+//! stay valid, even after the version is retired (no longer used for anything else). A token is valid for some minutes,
+//! even if its key version is replaced meanwhile. Neither a cookie nor a token names its key version. So if a node is
+//! missing a key version, a fid that was assigned under that version looks like a forged fid. A node that may be
+//! missing a version therefore does not reject a fid that fails verification. It reports `Unavailable` instead.
 //!
 //! Invariants: reading and writing both need a valid cookie, and the cookie can't be computed without the cluster key.
 //! A fid beyond the end of its row is invalid. MACs are compared in constant time.
@@ -76,7 +77,7 @@ pub(crate) struct Capabilities {
 
 /// The keys that derive from all versions of the cluster key.
 struct Derived {
-    /// The first element is the version in use.
+    /// The first element belongs to the current version.
     versions: Vec<VersionKeys>,
     /// The keys of retired versions, which are used only for cookies.
     retired_cookies: Vec<Deriver>,

@@ -1,7 +1,8 @@
 //! Deletes a blob durably in the datacenter that owns its volume. Datacenters that mirror the volume fetch the delete
 //! within about a second. A disconnected datacenter fetches the delete when it reconnects.
 //!
-//! Invariant: success means that every replica in the owning datacenter has the blob in its delete journal.
+//! Invariant: success means that every replica in the owning datacenter has recorded the blob in the volume's delete
+//! journal, the file that lists deleted needles. A needle is a record in a volume; each blob is one needle.
 
 use super::{BlobAddress, BlobError};
 use crate::{Objects, RemoteError};
@@ -44,7 +45,8 @@ impl Objects {
     }
 
     /// Repeats the delete of a blob that was not found. An earlier delete may have missed a replica in this datacenter,
-    /// and that replica would still serve the blob. A needle that is not a blob is never deleted.
+    /// and that replica would still serve the blob. If the address refers to a needle that is not a blob, such as a
+    /// part of an object's data, nothing is deleted.
     async fn delete_remains(&self, address: BlobAddress, error: &BlobError) {
         if let (BlobError::NotFound, Ok(fid)) = (error, self.assigned(address))
             && fid.volume.datacenter() == self.datacenter()

@@ -1,4 +1,5 @@
-//! The header ("head") that precedes a blob's data inside its needle. See docs/formats/blob.md.
+//! The header ("head") that precedes a blob's data inside its needle (its record in a volume file). See
+//! docs/formats/blob.md.
 //!
 //! ```text
 //!    0  magic     "Mb"

@@ -1,4 +1,5 @@
-//! Errors of blob operations.
+//! Errors of blob operations. A blob is identified by a fid, which consists of a volume id, a key and a cookie. Clients
+//! request fids from `/dir/assign`.
 
 use meridian_control::{ControlError, Refusal, TTLS_MAX};
 use meridian_types::DatacenterId;
@@ -11,7 +12,7 @@ pub enum BlobError {
     /// client can't distinguish these cases.
     #[error("there is no such blob")]
     NotFound,
-    /// This cluster never assigned the fid, or its `_N` suffix is beyond the assigned range.
+    /// This cluster never assigned the fid, or the offset N in the form `FID_N` is beyond the assigned range of fids.
     #[error("this fid was not assigned: request one from /dir/assign")]
     NotAssigned,
     #[error(

@@ -1,5 +1,6 @@
-//! Reads a blob. The first read returns the blob's header (the "head") and the start of the data. It uses the copy on
-//! this node if possible. The rest is streamed.
+//! Reads a blob. A blob is stored as one record of a volume (a needle), and is addressed by the needle's id (its fid).
+//! The first read returns the blob's header (the "head") and the start of the data. That read uses the copy on this
+//! node if possible. The rest of the data is streamed.
 //!
 //! Invariants: all data is verified. If a fid belongs to another datacenter, that datacenter is queried before the blob
 //! is reported as not found. An expired blob is reported as not found. The bytes of the first read count towards the

@@ -30,9 +30,9 @@ pub struct VolumeLocations {
     pub nodes: Vec<NodeId>,
     /// The size of the file. This and the next two fields are 0 if this node has no copy of the volume.
     pub file_bytes: u64,
-    /// The number of live needles.
+    /// The number of needles (stored blobs) that are not deleted.
     pub needles: u64,
-    /// The size of the live needles.
+    /// The total size of these needles.
     pub bytes: u64,
 }
 

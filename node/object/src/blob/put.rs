@@ -1,5 +1,6 @@
-//! Writes a blob. A blob is stored as one needle, which consists of a head and the body. The head contains the blob's
-//! name, content type and other metadata. The needle is appended to the volume that the blob's id (fid) names.
+//! Writes a blob. A blob is stored as one needle (a record in a volume), which consists of a head and the body. The
+//! head contains the blob's name, content type and other metadata. The needle is appended to the volume that the blob's
+//! id (fid) names.
 //!
 //! Invariants: nothing is appended before the whole body has arrived and its digest matches. A write fails if its fid
 //! already stores different bytes. Repeating a write with the same bytes succeeds.
@@ -95,8 +96,8 @@ impl Objects {
         let outcome = BlobOutcome { size: (bytes.len() - head_size) as u64, etag: etag(checksum) };
         let appended = self.append(fid, bytes, permit, outcome).await;
         if head.expires_unix_ms > 0 && self.inner.control.volume_expiry(fid.volume).is_none() {
-            // The blob expires but its volume does not. Mark the volume, so that it is searched for unused needles.
-            // That search deletes the blob once the blob has expired.
+            // The blob expires but its volume does not. Mark the volume, so that the background search for unused
+            // needles examines it. That search deletes the blob once the blob has expired.
             self.inner.replicas.write_is_unknown(fid.volume);
         }
         appended

@@ -2,9 +2,9 @@
 //! of each key are sorted newest first. The walk decides about a version once it has seen the adjacent versions, even
 //! if those are on another page.
 //!
-//! Invariants: the result depends only on the versions and the clock passed in. A delete marker without older versions
-//! is removed only when every datacenter has all earlier writes. Otherwise an older version that is still in transit
-//! would become visible.
+//! Invariants: the result depends only on the versions and the clock passed in. A delete marker may seem to have no
+//! older versions while one is still in transit from another datacenter. Removing the marker would make that version
+//! visible. So such a marker is removed only when every datacenter has all earlier writes.
 
 use meridian_index::VersionId;
 use meridian_types::{DatacenterId, Stamp, Timestamp};
@@ -16,7 +16,8 @@ use super::{LifecycleRule, at, due_unix_ms};
 pub(crate) struct Clock {
     pub now_unix_ms: u64,
     pub day_ms: u64,
-    /// If another datacenter wrote a version, this datacenter waits this long after the due time before removing it.
+    /// If another datacenter wrote a version, this datacenter removes the version only after it has been expired for
+    /// this long.
     pub grace_ms: u64,
     pub own: DatacenterId,
     /// All datacenters have every write stamped at or below this time.

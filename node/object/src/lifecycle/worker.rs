@@ -1,10 +1,11 @@
 //! The background task that applies lifecycle rules in this datacenter. In each partition that this node leads, it
-//! reads the rows of every bucket with rules, page by page.
+//! reads the rows of every bucket with rules, page by page. One scan of all these rows is a round.
 //!
-//! Each decision becomes an ordinary mutation, conditional on the version that was read. The mutation fails if the key
-//! was written again, the version is locked or the bucket was deleted. So a stale decision destroys no data. The task
-//! reads `PAGE_ROWS` rows at a time, runs at most `ACTIONS_IN_FLIGHT_MAX` mutations at a time, and pauses after each
-//! page. A round that is interrupted by a change of leader starts over at the next interval.
+//! Each decision to delete a version becomes an ordinary mutation (a change of the object index), conditional on the
+//! version that was read. The mutation fails if the key was written again, the version is locked or the bucket was
+//! deleted. So a stale decision destroys no data. The task reads `PAGE_ROWS` rows at a time, runs at most
+//! `ACTIONS_IN_FLIGHT_MAX` mutations at a time, and pauses after each page. A round that is interrupted by a change of
+//! leader starts over at the next interval.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,9 +38,9 @@ const PAGE_PAUSE: Duration = Duration::from_millis(20);
 const ROUNDS_IN_DAY: u32 = 24;
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// The minimum grace period. When a version from another datacenter becomes due for removal, this datacenter waits for
-/// the grace period. This lets the datacenter that wrote the version remove it first. The grace period is normally one
-/// day. The minimum matters only in tests, which use shorter days.
+/// The minimum grace period. When a version from another datacenter becomes due for removal, this datacenter waits
+/// until the grace period has passed. This lets the datacenter that wrote the version remove it first. The grace period
+/// is normally one day. The minimum matters only in tests, which use shorter days.
 const GRACE_MIN: Duration = Duration::from_secs(60);
 
 /// Parses the lifecycle document of a bucket; disabled rules are omitted.

@@ -84,8 +84,8 @@ fn versions_of_both_stores_are_merged_in_order() {
     let expected = [("a", 9, true), ("a", 7, false), ("a", 5, false), ("b", 1, true), ("c", 1, true)];
     assert_eq!(seen(&merged), expected.map(|(key, at, is_latest)| (key.to_owned(), at, is_latest)));
     assert!(merged.truncated && merged.next_key.as_deref() == Some("c"));
-    // The old store's page is empty, because all its versions are already stored here. The page still covers the keys
-    // up to `b`, so the next page begins after all versions of `b`.
+    // The old store's page is empty, because all its versions are already stored here. That page still covers the keys
+    // up to `b`, so the next merged page begins after all versions of `b`.
     let here = versions(vec![version("a", 5), version("b", 7), version("b", 6), version("c", 1)], true);
     let there = VersionsPage { next_key: Some("b".to_owned()), ..versions(Vec::new(), true) };
     let merged = merge_version_pages(here, there, 10, None);

@@ -1,5 +1,5 @@
-//! Tests blobs on real volumes: what is stored, which fids are accepted, what does not count as a blob, and the memory
-//! in use.
+//! Tests blobs on real volumes: what is stored, which fids are accepted, what does not count as a blob, and how much
+//! memory is used. A blob is a byte string that clients address by an id, called a fid, instead of by name.
 
 use std::sync::atomic::Ordering;
 

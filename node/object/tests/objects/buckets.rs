@@ -70,8 +70,8 @@ async fn a_failed_bucket_deletion_ends_all_its_write_freezes() {
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("kept").await;
     let id = stack.objects.head_bucket(&name).await.unwrap().id;
-    // Another datacenter keeps reporting that the bucket is not empty, although no log entries are pending here. That
-    // datacenter is treated as lagging, so the deletion times out.
+    // Another datacenter keeps reporting that the bucket is not empty, although this datacenter has no log entries of
+    // that datacenter left to apply. The deletion assumes that the other datacenter lags, waits for it, and times out.
     *stack.elsewhere.reports.lock() = vec![elsewhere(true), elsewhere(false)];
     let outcome = stack.objects.delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");

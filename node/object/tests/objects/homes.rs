@@ -15,8 +15,9 @@ fn there() -> DatacenterId {
     DatacenterId::new(2).unwrap()
 }
 
-/// The write freeze report of the other datacenter. If `has_all` is set, the report says that the other datacenter has
-/// applied all local logs. Otherwise it says that nothing was applied.
+/// While a home moves, every datacenter refuses writes to the bucket (a write freeze) and reports which log entries it
+/// has applied. This function returns the report of the other datacenter. If `has_all` is set, the report says that the
+/// other datacenter has applied all logs of the local datacenter. Otherwise it says that nothing was applied.
 fn report(has_all: bool) -> WriteFreezeReport {
     let ends = (0..PARTITIONS).map(PartitionId).chain([PartitionId::CATALOG]);
     let end = |partition| WriteFreezePosition {
@@ -127,7 +128,8 @@ async fn a_bucket_with_a_home_is_created_only_if_the_home_can_be_set() {
     *stack.elsewhere.unreachable.lock() = false;
     *stack.elsewhere.reports.lock() = vec![report(true)];
     // The datacenters agree on the home in a background task, not in the task of the request. The request's causal
-    // token must still include the stamps that the background task commits.
+    // token, which records the newest changes that the client has seen, must still cover the changes that the
+    // background task commits.
     let trace = RequestTrace::new(Ack::Local);
     let created = stack.objects.traced(&trace).create_bucket(&name, settings(), "owner").await;
     let bucket = created.unwrap().bucket;

@@ -1,5 +1,5 @@
 //! Buckets that are being imported: imported objects, concurrent changes by clients, and reads of objects that are
-//! still in the old store.
+//! still in the old store (the S3 store that is the source of the import).
 
 use std::ops::Range;
 use std::sync::Arc;

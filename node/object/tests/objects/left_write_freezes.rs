@@ -1,6 +1,6 @@
-//! Tests write freezes whose coordinator failed. A write freeze blocks a bucket's writes during an attempt to delete
-//! the bucket or to move its home. A frozen partition lifts its own freeze, but only after it has learned that the
-//! attempt can no longer commit (freeze-bucket-everywhere).
+//! A write freeze blocks a bucket's writes during an attempt to delete the bucket or to move its home. These tests
+//! cover freezes that remain because the node that coordinated the attempt has failed. A frozen partition lifts its own
+//! freeze, but only after it has learned that the attempt can no longer commit (freeze-bucket-everywhere).
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

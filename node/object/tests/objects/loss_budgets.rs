@@ -1,5 +1,6 @@
-//! Tests writes to a bucket with a loss budget. The lag of the other datacenters determines whether a write is
-//! acknowledged at once, delayed or refused (loss-within-budget).
+//! Tests writes to a bucket with a loss budget, which limits the time span of writes that may be lost with a
+//! datacenter. The lag of the other datacenters determines whether a write is acknowledged at once, delayed or refused
+//! (loss-within-budget).
 
 use meridian_object::{
     Ack, BudgetEvent, DocumentKind, LossBudget, ObjectError, RequestTrace, SettingChange, WhenUnreachable,

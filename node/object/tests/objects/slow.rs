@@ -1,5 +1,6 @@
-//! Tests that a slow client holds only a small piece of transfer memory. Other clients must still get memory for their
-//! chunks, and slowly uploaded data must be stored correctly.
+//! Tests that a slow client holds only a small part of the transfer memory (the buffers that all requests share). Other
+//! clients must still get memory for their chunks (the pieces in which objects are stored), and slowly uploaded data
+//! must be stored correctly.
 
 use std::time::{Duration, Instant};
 

@@ -186,7 +186,7 @@ fn iam_users_need_an_allowing_policy_and_root_users_do_not() {
     assert!(!put(&worker(vec![allow.clone(), deny.clone()]), &case));
     assert!(!put(&UserCaller { policies: vec![deny], ..account("own") }, &case), "an account ignored a deny");
     // The bucket policy alone is sufficient for a user of the same account. A user of another account also needs an
-    // allow from its own policies.
+    // `Allow` statement in its own policies.
     let policy = Some(bucket_policy("Allow", json!("*"), "s3:PutObject"));
     let open = Case { policy, ..Case::default() };
     assert!(put(&worker(vec![]), &open));

@@ -1,7 +1,8 @@
 //! Queries a group's committed membership, and deletes the local replica when this node is no longer a member.
 //!
 //! Invariants: the replica is stopped first. Its rows are then deleted only if the leader confirms with a quorum that
-//! this node is not a member. Two rows are kept, so that the node can vote safely if it rejoins.
+//! this node is not a member. The node's vote and the group's commit index remain stored, so that the node can vote
+//! safely if it rejoins.
 
 use std::sync::Arc;
 
@@ -35,8 +36,9 @@ impl RaftHost {
     }
 
     /// Stops this node's replica of a group and deletes the replica. Call this function after `has_left` has returned
-    /// true. `members` are the group's target members. After the stop, the leader must confirm again that this node is
-    /// not a member. If it does not, the rows are kept and the result is false; the caller should then retry.
+    /// true. `members` are the nodes that the group should consist of. After the stop, the leader must confirm again
+    /// that this node is not a member. If it does not, the rows are kept and the result is false; the caller should
+    /// then retry.
     ///
     /// # Errors
     /// `Running` while the group is being started, `Stopped`, `Store`.
@@ -72,8 +74,8 @@ impl RaftHost {
         (!known.members.has(self.config.local.node)).then_some(known.committed)
     }
 
-    /// Whether the group has committed a membership without this node. `members` are the group's target members; they
-    /// are queried to find the leader. The result is also false if the leader does not respond.
+    /// Whether the group has committed a membership without this node. `members` are the nodes that the group should
+    /// consist of; they are queried to find the leader. The result is also false if the leader does not respond.
     pub async fn has_left(&self, group: GroupId, members: &GroupMembers) -> bool {
         self.committed_without_this_node(group, members).await.is_some()
     }

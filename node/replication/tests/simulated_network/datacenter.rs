@@ -1,5 +1,5 @@
 //! A test datacenter with one node. It runs the production code of the object operations and of all layers below them,
-//! on a real disk. Its two ports are on the simulated network.
+//! on a real disk. Its two ports, one for gRPC and one for the bytes of volumes (bulk), are on the simulated network.
 
 use std::collections::BTreeSet;
 use std::path::Path;

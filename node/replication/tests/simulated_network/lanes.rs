@@ -1,11 +1,11 @@
 //! Three datacenters write the same keys while links are cut, silent, slow and flapping. The production replication
-//! code carries log entries by gRPC and bytes by HTTP/1.1, until all datacenters are equal.
+//! code carries log entries by gRPC and bytes by HTTP/1.1, until all datacenters have the same data.
 //!
-//! The test checks that each datacenter acknowledges every write at once, whatever the links do (C8). The winning write
-//! of a key is the acknowledged write with the greatest stamp. After the links are repaired, every datacenter must show
-//! the winning write of each key (C2, C3) and have a local copy of the winning bytes. All datacenters must also list
-//! the same conflicts. docs/rules.md defines C2, C3 and C8. The same seed gives the same plan, the same responses and
-//! the same winning writes.
+//! The test checks that each datacenter acknowledges every write at once, whatever the links do (check C8 in
+//! docs/rules.md). The winning write of a key is the acknowledged write with the greatest stamp (timestamp). After the
+//! links are repaired, every datacenter must show the winning write of each key (checks C2 and C3) and have a local
+//! copy of its bytes. All datacenters must also list the same conflicts. The same seed gives the same plan of writes
+//! and faults, the same responses and the same winning writes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

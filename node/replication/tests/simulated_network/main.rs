@@ -1,5 +1,6 @@
-//! Tests the calls between datacenters over a simulated network in virtual time. The tests use the production services,
-//! channels, bulk port and lanes, with their TLS, deadlines and keep-alives (docs/adr/0095).
+//! Tests the calls between datacenters over a simulated network in virtual time. The tests use the production code for
+//! the gRPC services and channels, for the HTTP port that serves object data, and for the replication of logs and
+//! bytes. This includes TLS, deadlines and keep-alives (docs/adr/0095).
 //!
 //! Only the network causes failures; the data is stored on a real disk, in a temporary folder.
 

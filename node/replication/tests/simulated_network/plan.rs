@@ -52,7 +52,8 @@ impl Fault {
         matches!(self, Self::Flapping(..))
     }
 
-    /// Whether the link is silent long enough for both the metadata lane and the blob lane to detect the fault.
+    /// Whether the link is silent long enough for both replication lanes to detect the fault. One lane carries
+    /// metadata, and the other carries the bytes of volumes.
     pub fn silences(self) -> bool {
         matches!(self, Self::Cut(..) | Self::CutOneWay(..) | Self::Isolated(_))
     }

@@ -15,7 +15,7 @@ use meridian_types::Fid;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NamedBlob {
     pub(super) address: BlobAddress,
-    /// The file name that follows the fid (`name.jpg`), or the extension of the fid with its dot (`.jpg`). This field
+    /// What follows the fid: a file name (`name.jpg`), or an extension with its dot (`.jpg`). This field
     /// does not select the blob. It determines only the media type and the file name in the response.
     pub(super) name: Option<String>,
 }

@@ -1,8 +1,7 @@
-//! Assignment of fids, lookup of volumes, and creation of volumes in advance.
+//! Assignment of fids (blob ids), lookup of volumes, and creation of volumes in advance.
 //!
-//! Invariants: a node assigns fids (blob ids) only in volumes of which it is the primary; if the requested replica code
-//! or location is not available, the request is refused with the reason. It is never served with another code or
-//! location.
+//! Invariants: a node assigns fids only in volumes of which it is the primary; if the requested replica code or
+//! location is not available, the request is refused with the reason. It is never served with another code or location.
 
 use axum::body::Body;
 use axum::extract::{Request, State};

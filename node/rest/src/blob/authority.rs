@@ -1,4 +1,4 @@
-//! Decides which requests may assign fids, and which may write and delete blobs.
+//! Decides which requests may assign fids (blob ids), and which may write and delete blobs.
 //!
 //! ```text
 //! rest.blob_auth = "token"   /dir/assign, /vol/grow: need SigV4 (service `meridian`) by an administrator

@@ -1,4 +1,5 @@
-//! The most frequent requests: assigning a fid, and writing or reading one blob. These requests bypass the router.
+//! The most frequent requests: assigning a fid (blob id), and writing or reading one blob. These requests bypass the
+//! router.
 //!
 //! Invariant: this module calls the same handlers as the router.
 

@@ -1,7 +1,8 @@
 //! The endpoints that report the status of nodes, volumes and the cluster. This module also refuses the operations that
 //! are not implemented.
 //!
-//! The responses use the same field names as other fid-based blob stores, because their clients expect these names.
+//! The responses use the same field names as other stores that address blobs by an id (a fid), because the clients of
+//! those stores expect these names.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Listings of buckets and directories, as pages of JSON.
 //!
 //! Invariants: entries are in the byte order of their names; `lastFileName` of one page is where the next one starts,
-//! without gaps or duplicates; a page reads a bounded number of keys, so a pattern with few matches gives short pages.
+//! without gaps or duplicates; a page reads a bounded number of keys, so a name pattern with few matches gives short
+//! pages.
 
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;

@@ -111,8 +111,8 @@ async fn transfer_directory(
         let transfers = keys.into_iter().map(|key| async move {
             let name = key.as_str()[from.prefix.len()..].to_owned();
             let source = FileName { bucket: from.bucket.clone(), key };
-            // For the marker object of the source directory, `name` is empty. `target` is then the marker object of the
-            // target directory.
+            // A directory may have a marker: an object whose key is exactly the directory's prefix. For this object,
+            // `name` is empty, and `target` is the marker of the target directory.
             let target = to.file(&name).map_err(|reason| invalid("path", reason))?;
             transfer_file(objects, &source, target, is_move).await
         });

@@ -1,7 +1,8 @@
 //! Sessions and remote acknowledgement for the file API, as in the S3 gateway. A response carries a token in
-//! `x-meridian-token`. A client can send this token back in `x-meridian-after`. The request then waits until this
-//! datacenter has the writes that the token covers (session-waits-for-token). With `x-meridian-ack`, a write waits
-//! until other datacenters have it (remote-ack-needs-bytes).
+//! `x-meridian-token`. The token covers the writes that the client has made or seen. A client can send this token back
+//! in `x-meridian-after`. The request then waits until this datacenter has the writes that the token covers
+//! (session-waits-for-token). With `x-meridian-ack`, a write waits until other datacenters have it
+//! (remote-ack-needs-bytes).
 //!
 //! Invariants: only a request with a valid signature waits for the writes that its token covers; only a successful
 //! write waits for other datacenters.

@@ -1,4 +1,4 @@
-//! Writes a file. A write can replace the file, append to the file, or copy or move another file to the same path.
+//! Writes a file. A write can replace the file, append to the file, or copy or move another file to this file's path.
 //!
 //! Invariants: a write creates one version of one object atomically, as in S3; an append reads the file and writes it
 //! again, and fails if the file changes between these two steps.

@@ -73,9 +73,9 @@ impl DavFiles {
     }
 
     /// Prepares a MOVE or a COPY. The library normally deletes the destination before the transfer. This must be
-    /// prevented in two cases. The first case is a source that is a file, because a file must replace the destination
-    /// atomically. The second case is a repeated MOVE of a directory after an interruption, because the destination
-    /// then holds the only copies of the files that were already moved.
+    /// prevented in two cases. First, if the source is a file, it must replace the destination atomically. Second, if
+    /// an interrupted MOVE of a directory is repeated, the destination holds the only copies of the files that were
+    /// already moved.
     ///
     /// # Errors
     /// `IsRemote` if the destination is in another bucket. The client then copies the files itself.
@@ -113,7 +113,7 @@ impl DavFiles {
     fn file(&self, path: &DavPath) -> FsResult<(FileTree, String)> {
         match self.place(path)? {
             Place::In { tree, path } if !path.is_empty() => Ok((tree, path)),
-            Place::In { .. } | Place::Root => Err(FsError::Forbidden), // only S3 can create and delete buckets
+            Place::In { .. } | Place::Root => Err(FsError::Forbidden), // WebDAV can't create or delete buckets
         }
     }
 

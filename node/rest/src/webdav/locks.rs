@@ -44,7 +44,7 @@ impl SharedLocks {
         Self { locks: MemLs::new(), ends: Arc::default() }
     }
 
-    /// Removes the expired locks, and returns the others.
+    /// Removes the expired locks, and returns the remaining locks.
     fn valid(&self) -> &MemLs {
         let mut ends = self.ends.lock();
         let now = Instant::now();

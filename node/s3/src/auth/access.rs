@@ -19,7 +19,7 @@ use crate::protocol::xml_body::{UnreadDocument, XmlPermit};
 /// Authorises the requests of one gateway.
 pub(crate) enum Access {
     Guarded(Guard),
-    /// Allows every signed request. Used by tests that run without a catalog.
+    /// Allows every signed request. Used by tests that run without stored users, buckets and policies.
     #[cfg(test)]
     Signed,
 }

@@ -1,9 +1,9 @@
 //! Reports whether a user may perform an action, and which statements of which policies apply. Administrators use this
 //! to find the reason for a refusal.
 //!
-//! `Guard` makes the decision, as if the request had arrived over TLS and without headers. `Guard` does not record its
-//! reasons, because that would slow down every request. Instead, all policies are searched afterwards for statements
-//! that apply.
+//! The decision is made by `Guard`, which also authorises real requests. It decides as if the request had arrived over
+//! TLS and without headers. `Guard` does not record its reasons, because that would slow down every request. Instead,
+//! all policies are searched afterwards for statements that apply.
 
 use http::{HeaderMap, Uri};
 use meridian_http_listener::TlsVersion;

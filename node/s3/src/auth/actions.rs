@@ -1,5 +1,5 @@
-//! Maps each operation to its policy action. An ACL permission or ownership can also allow an operation, so the mapping
-//! includes the permission or ownership that is needed.
+//! Maps each operation to its policy action. An operation can also be allowed by an ACL, or because the caller owns the
+//! bucket or object. So the mapping also says which ACL permission is needed, or what the caller must own.
 //!
 //! Source: <https://docs.aws.amazon.com/service-authorization/latest/reference/list_amazons3.html>
 

@@ -56,8 +56,8 @@ pub(crate) struct Verified {
 }
 
 impl Verified {
-    /// Adds the headers in the query of a presigned URL to the request. If the request's body consists of signed
-    /// chunks, returns the verifier for these chunks.
+    /// Adds to the request the headers that a presigned URL carries in its query. If the request's body consists of
+    /// signed chunks, returns the verifier for these chunks.
     ///
     /// # Errors
     /// Those of `take_query_headers`.

@@ -1,4 +1,5 @@
-//! The `CredentialsProvider` that a node's gateway uses. It reads the users from the catalog.
+//! The `CredentialsProvider` that a node's gateway uses. It reads the users from the catalog, the partition that stores
+//! buckets, users, keys and policies.
 
 use async_trait::async_trait;
 use meridian_object::{KeyHolder, Objects, SessionError, SessionHolder};

@@ -16,7 +16,7 @@ pub(crate) const BUCKET_CREATION: &str = "CreateBucketConfiguration";
 /// Returns the additional actions that a write needs because of its headers. The access check (`auth::guard`) requires
 /// these actions only from users that belong to an account, because the policies of such users list actions one by one.
 /// The actions are not required from anonymous callers, or from the account itself, which corresponds to the root user
-/// in AWS. In a bucket's ACL, the write permission covers all of these actions.
+/// in AWS. If a bucket's ACL grants the write permission, it also grants all of these actions.
 pub(crate) fn rules_of_headers(operation: Operation, headers: &HeaderMap) -> Vec<Rule> {
     if !matches!(
         operation,

@@ -95,8 +95,8 @@ pub(crate) fn owner(principal: &Principal) -> dto::Owner {
     dto::Owner { id: Some(principal.owner().to_owned()), display_name: Some(principal.identity.display_name.clone()) }
 }
 
-/// Returns the catalog row of a bucket. `Guard` has already checked the request's permissions, and has read a bucket
-/// row to do so. That row is reused if it is for the same bucket. `expected_owner` is the owner that the client
+/// Returns the row that describes a bucket. `Guard` has already checked the request's permissions, and has read a
+/// bucket row to do so. That row is reused if it is for the same bucket. `expected_owner` is the owner that the client
 /// requires, if any.
 ///
 /// # Errors

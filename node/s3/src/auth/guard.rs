@@ -203,7 +203,7 @@ impl Guard {
         let row = row.map_err(|failure| object_error(failure, Some(context)))?;
         let access = self.bucket_access(&row)?;
         if access.policy.is_some() {
-            return Ok(()); // a policy may have conditions on the keys or tags in the document
+            return Ok(()); // a policy may have conditions on the object keys or tags in the body
         }
         if request.operation != Operation::DeleteObjects {
             return self.check(request, path, context).await.map(|_| ());
@@ -282,8 +282,8 @@ impl Guard {
     ) -> S3Result<()> {
         let (arn, decrypts) = (format!("{}/{key}", bucket_arn(row)), decrypts(request));
         let is_allowed = self.may_use_object(caller, rule, row, (key, version), keys, access, decrypts).await?;
-        // Skip the KMS checks if the caller is an account and has no policies. Such a caller may use all KMS keys of
-        // the account.
+        // A caller that is the account itself (not one of its users) and has no policies may use all KMS keys of the
+        // account. Skip the KMS checks for such a caller.
         let uses_keys = !caller.user().is_some_and(|user| user.is_account() && !has_policies(user));
         let begun = match continues_upload(request.operation) && (!is_allowed || uses_keys) {
             true => self.begun(request, row, key).boxed().await,
@@ -633,7 +633,7 @@ fn is_charged(request: PolicyRequest<'_>, caller: Caller<'_>, row: &BucketRow) -
 }
 
 /// Adds the condition key `s3:VersionId` for a version that is named in a copy source or a DeleteObjects body. Without
-/// this call, the key is set only for a version that is named in the query string.
+/// this call, `s3:VersionId` is set only for a version that is named in the query string.
 fn with_version(keys: &Context, version: Option<&str>) -> Context {
     let mut keys = keys.clone();
     if let Some(version) = version {

@@ -1,4 +1,5 @@
-//! The owner of an access key: a user, or a session. A session's token names its user.
+//! The owner of an access key: a user, or a session (temporary credentials from STS). A session's token identifies the
+//! user or role for which the session acts.
 
 use meridian_object::{ObjectError, SessionError, SourceKey};
 use meridian_sigv4::SecretKey;
@@ -9,7 +10,7 @@ use crate::protocol::errors::{SLOW_DOWN_S, error, unavailable};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
 
-/// The holder of an access key. For a session, only the secret key is known at first; the principal is known after the
+/// The owner of an access key. For a session, only the secret key is known at first; the principal is known after the
 /// session token has been read.
 pub(crate) enum KeyHolder {
     User(Principal),
@@ -35,8 +36,8 @@ impl KeyHolder {
         }
     }
 
-    /// Returns the owner of the access key. Call this only after the signature has been verified. `token` is the
-    /// session token of the request.
+    /// Returns the principal that the access key authenticates. Call this only after the signature has been verified.
+    /// `token` is the session token of the request.
     ///
     /// # Errors
     /// `InvalidAccessKeyId`, `InvalidToken`, `ExpiredToken`.

@@ -1,7 +1,7 @@
 //! Validates the actions and condition keys of policies. A bucket policy may name only S3 actions, and each action
 //! needs a matching resource (bucket or object) in its statement. Unknown S3 condition keys are refused, because a
 //! condition with a misspelt key would match either every request or none. The policies of users, groups and roles may
-//! name actions that Meridian does not know. These policies are still refused if they contain a misspelt S3 action.
+//! name actions that Meridian does not know, unless the name looks like a misspelt S3 action.
 //!
 //! Policies are checked only when they are uploaded. Policies that are already stored stay in force.
 //!

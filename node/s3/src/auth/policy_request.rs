@@ -125,9 +125,9 @@ impl<'a> PolicyRequest<'a> {
             context.add("aws:username", identity.name.clone());
         }
         for (key, value) in &identity.tags {
-            // A session stores its issue time in the tag `aws:TokenIssueTime`. Unlike other tags, it does not get the
-            // prefix `aws:PrincipalTag/` in its condition key. Clients can't forge this tag, because they can't set
-            // tags that begin with `aws:`.
+            // A session stores its issue time in the tag `aws:TokenIssueTime`. The condition key of this tag is its
+            // plain name; all other tags get the prefix `aws:PrincipalTag/`. Clients can't forge this tag, because they
+            // can't set tags that begin with `aws:`.
             let name = if key == TOKEN_ISSUE_TIME { key.clone() } else { format!("aws:PrincipalTag/{key}") };
             context.add(&name, value.clone());
         }

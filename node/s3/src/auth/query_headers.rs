@@ -25,8 +25,8 @@ const SIGNING: [&str; 7] = [
 /// Prefix of checksum parameters. These parameters are ignored, as in S3. A URL is signed before the body exists, so
 /// some libraries put the checksum of an empty body into the URL.
 const CHECKSUMS: &str = "x-amz-checksum-";
-/// Headers that change the effect of a request but do not begin with `x-amz-`. `Expires` is not among them, because in
-/// a URL it is the expiry of a version 2 signature.
+/// Headers that change the effect of a request but do not begin with `x-amz-`. `Expires` is not among them, because a
+/// query parameter of that name gives the expiry time of a URL that is signed with Signature Version 2.
 const OTHERS: [&str; 11] = [
     "cache-control",
     "content-disposition",

@@ -1,8 +1,8 @@
 //! Server access logs. Each request to a bucket that has logging enabled produces one line. The lines are written as
 //! objects into the configured target bucket.
 //!
-//! Lines are buffered in memory per source bucket. They are written at every `interval`, and also when a bucket's
-//! buffer grows large or the gateway stops serving. The target bucket is looked up at the time of the write.
+//! Lines are buffered in memory, separately for each logged bucket. They are written at a fixed interval, and also when
+//! a bucket's buffer grows large or the gateway stops serving. The target bucket is looked up at the time of the write.
 //! `access_log_lines` formats the lines.
 //!
 //! Invariants: No request waits until its line is written. The buffered lines take at most `LINES_SIZE_MAX` bytes;

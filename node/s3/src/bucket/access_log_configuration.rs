@@ -69,7 +69,8 @@ impl Gateway {
             return Err(error_with_status("AccessControlListNotSupported", StatusCode::BAD_REQUEST, text));
         }
         object_key(&key_of_log(&enabled, row, "region", 0, "0123456789abcdef"))?;
-        // Store the resolved grants, so that a grantee named by e-mail address is later shown with its account id.
+        // Look up the account of each grantee before the grants are stored, so that a grantee named by e-mail address
+        // is later shown with its account id.
         if let Some(acl) = log_acl(&self.objects, &enabled, &target.owner)? {
             // Skip the first grant, which is the owner's.
             let grants_of_others = grants(&self.objects, &acl).into_iter().skip(1);

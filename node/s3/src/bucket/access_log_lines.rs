@@ -102,7 +102,8 @@ fn before(row: &BucketRow, head: &LoggedHead, context: &RequestContext, response
     .join(" ")
 }
 
-/// The fields at the start of a line. A request has several lines if it deletes a batch of keys.
+/// The fields at the start of a line. A request that deletes a batch of keys has several lines, which all start with
+/// these fields.
 fn sender(row: &BucketRow, context: &RequestContext, response: &LoggedResponse<'_>) -> String {
     let received = response.now_unix_ms.saturating_sub(u64::try_from(response.latency.as_millis()).unwrap_or(0));
     let peer = context.peer.map_or_else(|| "-".to_owned(), |peer| peer.to_canonical().to_string());

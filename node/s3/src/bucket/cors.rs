@@ -1,7 +1,7 @@
 //! Cross-origin requests from browsers (CORS). This module finds the bucket's rule that applies to a request, responds
 //! to preflight requests, and builds the CORS headers of other responses.
 //!
-//! Invariants: a preflight needs no signature, and its response contains only what the rules allow.
+//! Invariants: a preflight needs no signature, and its response grants only the access that the bucket's rules allow.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/cors.html>
 

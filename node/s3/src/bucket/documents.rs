@@ -1,6 +1,6 @@
 //! The documents of a bucket's configuration: CORS, tagging, lifecycle, encryption, replication, request payment (see
-//! `auth::requester_pays`), website and accelerate. Website and accelerate are stored but have no effect. Every
-//! document except the encryption configuration is stored in S3's XML format.
+//! `auth::requester_pays`), website and accelerate. The website and accelerate documents are stored but have no effect.
+//! Every document except the encryption configuration is stored in S3's XML format.
 //!
 //! Invariants: a document is stored only if S3 would accept it; a read of an absent document returns the same default
 //! or error as in S3.

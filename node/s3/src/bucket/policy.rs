@@ -106,7 +106,7 @@ impl Gateway {
         let S3Request { input, extensions, .. } = request;
         let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let requested = input.public_access_block_configuration;
-        let set = |switch: Option<bool>| Some(switch == Some(true)); // absent switches are off, and are returned as off
+        let set = |switch: Option<bool>| Some(switch == Some(true)); // an omitted switch is stored and returned as off
         let block = dto::PublicAccessBlockConfiguration {
             block_public_acls: set(requested.block_public_acls),
             block_public_policy: set(requested.block_public_policy),

@@ -1,6 +1,6 @@
 //! One IAM or STS call, with its caller and parameters, and the helpers that several actions share. The helpers find
 //! members, check permissions, and handle names, paths and tags. A member is a user, group, role or managed policy of
-//! an account. Each member is one row in the catalog.
+//! an account. Each member is one row in the catalog, the partition that stores buckets and users.
 
 use meridian_object::{MemberKind, Objects, Profile, SourceKey, UserChange, UserRow, policy_arn};
 use meridian_policy::{Context, UserCaller, decide_own};

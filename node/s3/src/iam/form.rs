@@ -1,4 +1,5 @@
-//! A posted form: `Action=CreateUser&Version=2010-05-08&UserName=ann&Tags.member.1.Key=a`.
+//! The form that an IAM or STS client posts, such as
+//! `Action=CreateUser&Version=2010-05-08&UserName=ann&Tags.member.1.Key=a`.
 //!
 //! Invariants: field names are unique; a form has at most `FIELDS_MAX` fields.
 

@@ -1,4 +1,5 @@
-//! STS: the identity of the caller, and temporary credentials.
+//! The STS actions, which return the identity of the caller or issue temporary credentials. A set of temporary
+//! credentials is called a session.
 //!
 //! Invariants: no session can renew itself. GetSessionToken must be signed with a long-lived access key. Every session
 //! derives from a long-lived access key, and is valid only while that key is active.
@@ -14,7 +15,7 @@ use super::response::{IamError, element, time};
 use crate::auth::policy_request::TOKEN_ISSUE_TIME;
 use crate::protocol::principal::Principal;
 
-/// Session durations, in seconds (STS).
+/// Session durations in seconds, as in AWS STS.
 const SESSION_S_MIN: u32 = 900;
 const ASSUMED_S_DEFAULT: u32 = 3600;
 /// The maximum duration of a role session that is requested by another role session (role chaining).
@@ -23,16 +24,16 @@ const OWN_S_DEFAULT: u32 = 12 * 3600;
 const OWN_S_MAX: u32 = 36 * 3600;
 /// The longest duration of a session of an account's root user.
 const ROOT_S_MAX: u32 = 3600;
-/// Longest session policy, in characters (STS).
+/// The maximum size of a session policy in characters, as in AWS STS.
 const POLICY_SIZE_MAX: usize = 2048;
 const SESSION_NAME_LENGTH_MAX: usize = 64;
-/// The maximum number of managed policies that may restrict one session (STS).
+/// The maximum number of managed policies that may restrict one session, as in AWS STS.
 const POLICY_ARNS_MAX: usize = 10;
 /// The maximum total size of a session's policies, in bytes. They are stored in the session token.
 const PACKED_SIZE_MAX: usize = 4096;
 
 impl Call<'_> {
-    /// This action needs no permission (STS).
+    /// As in AWS STS, this action needs no permission.
     pub fn caller_identity(&self) -> String {
         let identity = &self.principal.identity;
         [element("Arn", &identity.arn()), element("UserId", &identity.id), element("Account", &identity.account)]

@@ -98,14 +98,14 @@ impl Call<'_> {
         self.change(&row, UserChange::Delete).await.map(|()| String::new())
     }
 
-    /// Returns an empty list for a kind of user resource that Meridian does not have. Tools request these lists before
-    /// they delete a user.
+    /// Responds with an empty list if a request lists a kind of user resource that Meridian does not implement. Tools
+    /// request these lists before they delete a user.
     pub async fn none_of_user(&self, action: &str, list: &str) -> Result<String, IamError> {
         self.named_or_self(&format!("iam:{action}")).await?;
         Ok(format!("<{list}/>{}", element("IsTruncated", "false")))
     }
 
-    /// Returns an empty list for a kind of account resource that Meridian does not have.
+    /// Responds with an empty list if a request lists a kind of account resource that Meridian does not implement.
     pub fn none_of_account(&self, action: &str, list: &str) -> Result<String, IamError> {
         self.may(&format!("iam:{action}"), "*")?;
         Ok(format!("<{list}/>{}", element("IsTruncated", "false")))

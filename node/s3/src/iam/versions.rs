@@ -1,16 +1,16 @@
 //! Versions of a managed policy. A policy has up to five versions, and its default version is in force.
 //!
-//! The versions are stored in the policy's own catalog row, in the map `UserRow::policies`. (Users, groups and roles
-//! keep their inline policies in that map.) The entries of the map are called registers. A managed policy uses the
-//! following registers:
+//! Each managed policy has its own row in the catalog, which stores the cluster's buckets, users and policies. The
+//! versions are stored in that row, in the map `UserRow::policies`. (Users, groups and roles keep their inline policies
+//! in that map.) The entries of the map are called registers. A managed policy uses the following registers:
 //!
 //! ```text
 //! default   "3 7"           the number of the default version, and the highest number assigned so far
 //! 0 … 4     "7 {…}"         a version's number and its text; deleting the version frees the register
 //! ```
 //!
-//! Invariants: the document in the row's profile is in force, and equals the document of the default version. A row
-//! without such registers has one version, `v1`. No version number is used twice.
+//! Invariants: the document that is in force is `UserRow::profile.document`, and it equals the document of the default
+//! version. A row without the registers above has one version, `v1`. No version number is used twice.
 //!
 //! Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/access_policies_managed-versioning.html>
 
@@ -24,7 +24,7 @@ use super::inline::{check_size, checked_document, no_such_policy};
 use super::page::page;
 use super::response::{IamError, element, encoded_document, time};
 
-/// Most versions of one policy (IAM).
+/// The maximum number of versions of one policy, as in AWS IAM.
 const VERSIONS_MAX: usize = 5;
 const DEFAULT: &str = "default";
 

@@ -25,7 +25,7 @@ impl Gateway {
         mut attributes: Attributes,
     ) -> S3Result<Attributes> {
         check_future(attributes.retention, self.objects.now_unix_ms())?;
-        // If the header were ignored, the client would assume that the lock is set.
+        // Event holds are not supported. If their header were ignored, the client would assume that the hold is set.
         if let Some(name) = headers.keys().find(|name| name.as_str().starts_with("x-amz-object-lock-event-hold")) {
             return Err(header_not_implemented(name.as_str()));
         }

@@ -83,7 +83,7 @@ impl Gateway {
     }
 
     /// Converts `x-amz-copy-source` to a `CopySource`. Checks that the source bucket exists and has the expected owner.
-    /// The access check (the guard) has already checked the permission to read the source.
+    /// The permission to read the source has already been checked by `Guard`.
     pub(crate) async fn copy_source(
         &self,
         extensions: &Extensions,

@@ -151,7 +151,8 @@ fn parse(object: dto::ObjectIdentifier, bypass_governance: bool) -> (Named, S3Re
     (Named { key: object.key, version: object.version_id }, item)
 }
 
-/// Requires a digest, because a list of keys that was corrupted in transit would delete the wrong keys.
+/// Checks that a DeleteObjects request has a digest of its body. Without a digest, a list of keys that was corrupted in
+/// transit would delete the wrong objects.
 ///
 /// # Errors
 /// `InvalidRequest` without a digest of the body.
@@ -163,7 +164,7 @@ fn check_digest_given(headers: &HeaderMap) -> S3Result<()> {
 }
 
 /// Whether a delete requires that the object exists. As in S3, this is the case if the delete names no version and its
-/// condition has an ETag or `*`. A condition on only the size or the time does not require the object.
+/// condition has an ETag or `*`. If the condition has only a size or a time, the object need not exist.
 fn wants_object(item: &DeleteItem) -> bool {
     item.version.is_none() && matches!(&item.condition, Condition::Matches(wanted) if wanted.etag.is_some())
 }

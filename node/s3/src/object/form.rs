@@ -1,7 +1,7 @@
 //! Uploads from an HTML form in a browser (PostObject). This module parses the form, checks its policy and signature,
 //! and stores its file in the same way as a PUT.
 //!
-//! Forms bypass the s3s library. It supports them, but would hold the whole file in memory.
+//! The s3s library supports forms, but would hold the whole file in memory. So forms bypass that library.
 //!
 //! Invariants: policy, signature and permissions are checked before any byte of the file is stored; a file that is
 //! larger or smaller than the policy allows is not stored; a form field has the same meaning as the corresponding

@@ -261,8 +261,8 @@ impl Gateway {
     }
 }
 
-/// The `x-amz-expiration` header. It is omitted if the request names a version, because the read then does not know
-/// whether that version is current.
+/// The `x-amz-expiration` header. It is omitted if the request names a version, because such a read does not determine
+/// whether that version is the current one.
 fn expiration(extensions: &Extensions, version_named: bool, info: &ObjectInfo) -> Option<String> {
     let bucket = context_of(extensions).and_then(|context| context.bucket()).filter(|_| !version_named);
     expiration_header(bucket.map(Arc::as_ref), info)

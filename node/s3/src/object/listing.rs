@@ -134,9 +134,9 @@ impl Gateway {
     }
 }
 
-/// Builds the listing that `METADATA_HEADER` requests. It has only the elements that the file layer (mounts) reads,
-/// plus the POSIX attributes of each object. The attribute values are URL-encoded, because they may contain any bytes
-/// that a header allows.
+/// Builds the listing that `METADATA_HEADER` requests. It has only the elements that a mount of the bucket needs, plus
+/// the POSIX attributes of each object. The attribute values are URL-encoded, because they may contain any bytes that a
+/// header allows.
 fn with_metadata(encoding: Encoding, page: &ListPage) -> Document {
     Document::new("ListBucketResult", |xml| {
         xml.value("IsTruncated", page.truncated);

@@ -2,7 +2,7 @@
 //! a version.
 //!
 //! This module does not decide whether a lock allows a version to be changed or removed. That is decided when the
-//! change is applied.
+//! partition applies the change.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html>
 
@@ -87,8 +87,8 @@ impl Gateway {
         check_lockable(&row)?;
         let document = context_of(&extensions).and_then(|context| context.xml());
         if document.is_some_and(|xml| String::from_utf8_lossy(xml).contains("EventHold")) {
-            // s3s ignores the `EventHold` element while parsing. The request would then look like an empty retention,
-            // which removes the version's retention.
+            // The `s3s` crate ignores the `EventHold` element while parsing. The request would then look like an empty
+            // retention, which removes the version's retention.
             return Err(not_implemented("An event hold"));
         }
         let retention = input.retention.ok_or_else(malformed_xml)?;

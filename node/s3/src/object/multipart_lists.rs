@@ -41,9 +41,9 @@ impl Gateway {
             xml.part("Owner", &owner);
             xml.text("StorageClass", storage_class(&page.attributes));
             xml.value("PartNumberMarker", marker);
-            // Like S3, send the next marker with the last page too. Unlike S3, omit the marker from an empty page. S3
-            // sends the marker 0 in that case. Some libraries check only the marker, and 0 would make them restart the
-            // listing from the first part.
+            // Like S3, send the next marker with the last page too. For an empty page, S3 sends the marker 0. Some
+            // libraries check only the marker, and 0 would make them restart the listing from the first part. So,
+            // unlike S3, omit the marker from an empty page.
             if let Some(last) = page.parts.last() {
                 xml.value("NextPartNumberMarker", last.number);
             }

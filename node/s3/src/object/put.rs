@@ -73,7 +73,7 @@ impl Gateway {
         if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.bucket())) {
             let text = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with \
                         Object Lock parameters";
-            // The digest detects corruption in transit. It is required because a locked object can't be replaced later.
+            // A locked object can't be replaced later, so a digest is required to detect corruption in transit.
             return Err(invalid_request(text));
         }
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;

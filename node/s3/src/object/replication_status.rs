@@ -3,9 +3,9 @@
 //! objects whose status is shown.
 //!
 //! Invariants: COMPLETED means that every datacenter has the object's metadata, and that the bytes are wherever the
-//! replica code requires a copy. This is the case if the object is not newer than the time that `DurableEverywhere`
-//! returns (stable-data). An object that was written in another datacenter is a REPLICA. If a bucket keeps no copies in
-//! other datacenters, its objects have no status.
+//! replica code requires a copy. This is the case if the object was written at or before the time that
+//! `DurableEverywhere` returns. An object that was written in another datacenter is a REPLICA. If a bucket keeps no
+//! copies in other datacenters, its objects have no status.
 
 use meridian_object::{BucketRow, DocumentKind, ObjectInfo, Objects};
 use s3s::dto;

@@ -1,9 +1,9 @@
 //! The checksums that clients send with bodies, in headers or trailers. A checksum is verified while the body is read.
 //! It is then stored with the object and returned in responses.
 //!
-//! s3s supports only half of the algorithms and does not compute checksums, so checksums are parsed and formatted here.
-//! Values on the wire are base64. A composite checksum is computed from the checksums of an object's parts. Its value
-//! ends in `-N`, where N is the number of parts.
+//! The library s3s, which parses S3 requests, supports only half of the algorithms and does not compute checksums, so
+//! checksums are parsed and formatted here. Values on the wire are base64. A composite checksum is computed from the
+//! checksums of an object's parts. Its value ends in `-N`, where N is the number of parts.
 //!
 //! Invariants: a trailer that was announced but not sent is an error. Nothing is committed before the checksum has been
 //! compared (`BodyFinish`).
@@ -48,7 +48,7 @@ const NO_CLAIMS: [&str; 3] = ["algorithm", "mode", "type"];
 
 const SEVERAL: &str = "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.";
 
-/// The algorithm for uploads without a checksum (S3).
+/// The algorithm for uploads without a checksum, as in S3.
 pub(crate) const ALGORITHM_DEFAULT: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
 /// The header that names the checksum algorithm of the client's SDK.
 pub(crate) const SDK_ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
@@ -91,7 +91,7 @@ pub(crate) fn named(text: &str) -> S3Result<ChecksumAlgorithm> {
 /// selects whether the object's checksum is computed from all its bytes or from the checksums of its parts.
 ///
 /// # Errors
-/// `InvalidRequest` for a checksum type without an algorithm, or a type that the algorithm does not support (S3).
+/// `InvalidRequest` for a checksum type without an algorithm, or a type that the algorithm does not support, as in S3.
 pub(crate) fn upload_checksum(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option<UploadChecksum>> {
     let (algorithm, kind) = (algorithm.map(named).transpose()?, kind.map(is_composite).transpose()?);
     let Some(algorithm) = algorithm else {
@@ -173,7 +173,7 @@ pub(crate) fn add_headers(headers: &mut HeaderMap, checksums: Texts) {
     }
 }
 
-/// Writes an element for each checksum into a document.
+/// Writes an element for each checksum into an XML document.
 pub(crate) fn write_elements(xml: &mut Xml, checksums: &[Checksum], parts: usize) {
     for checksum in checksums {
         xml.text(&format!("Checksum{}", name(checksum.algorithm)), &text(checksum, parts));

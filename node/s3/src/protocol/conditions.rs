@@ -1,7 +1,7 @@
 //! Converts conditional headers and range headers to the types of `meridian-object`.
 //!
-//! A read ignores a range or date that can't be parsed, as in S3 and RFC 9110 §13.1.3 and §14.2. s3s would refuse such
-//! a request, so these headers are parsed here.
+//! A read ignores a range or date that can't be parsed, as in S3 and RFC 9110 §13.1.3 and §14.2. The library s3s would
+//! refuse such a request, so these headers are parsed here.
 
 use http::header::RANGE;
 use http::{HeaderMap, HeaderName};

@@ -1,7 +1,8 @@
 //! The state of one request, from the arrival of its headers to its access-log line. The state is stored in the
 //! request's extensions, and the library s3s passes the extensions to the operation.
 //!
-//! Invariants: each field is set once, by the stage that determines it; the first fault of a body is kept.
+//! Invariants: each field is set once, by the stage that determines it; if reading the body fails several times, only
+//! the first failure is kept.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -94,8 +95,8 @@ pub(crate) struct RequestContext {
     charged: AtomicBool,
     /// Notified when a potentially slow operation has begun.
     working: Notify,
-    /// Set if the client has seen writes that have not arrived here yet, according to its causal token. The value is
-    /// the datacenter that accepted those writes.
+    /// Set if the request's causal token (a record of the writes that the client has seen) covers writes that have not
+    /// arrived here yet. The value is the datacenter that accepted those writes.
     behind: OnceLock<DatacenterId>,
     /// The error of the operation. It is stored here, because s3s would keep only its code and message.
     failure: Mutex<Option<S3Error>>,

@@ -6,7 +6,7 @@ use s3s::S3Error;
 /// Longest value in an error, in bytes. Object keys always fit, but a long header value is truncated.
 const VALUE_LENGTH_MAX: usize = 1024;
 
-/// Elements of an error's document, after its message. They are stored as the error's source.
+/// Elements of an error's document, after its message. They are stored in the `source` of the `S3Error`.
 #[derive(Debug, thiserror::Error)]
 #[error("{0:?}")]
 struct Details(Vec<(&'static str, String)>);

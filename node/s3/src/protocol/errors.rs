@@ -18,7 +18,8 @@ pub(crate) fn error(code: S3ErrorCode, message: impl Into<String>) -> S3Error {
     S3Error::with_message(code, message.into())
 }
 
-/// An error with an explicit HTTP status. Use it if s3s does not know the code, or would send another status for it.
+/// An error with an explicit HTTP status. Use this function if the `s3s` crate does not know the code, or would send
+/// another status for it.
 pub(crate) fn error_with_status(code: &'static str, status: StatusCode, message: impl Into<String>) -> S3Error {
     let mut error = error(S3ErrorCode::Custom(code.into()), message);
     error.set_status_code(status);

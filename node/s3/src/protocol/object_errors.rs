@@ -24,7 +24,7 @@ const NOT_ACKNOWLEDGED_S: u32 = 5;
 /// `Retry-After` of a write to a bucket whose home is another datacenter.
 const HOME_ELSEWHERE_S: u32 = 2;
 
-/// `Retry-After` while a bucket is being deleted or moved, which usually takes a second.
+/// `Retry-After` while a bucket is being deleted or its home is being moved, which usually takes a second.
 const BUCKET_FENCED_S: u32 = 2;
 
 /// `Retry-After` of a read when this datacenter is behind the client's session: the client has already seen writes that
@@ -36,8 +36,8 @@ const SESSION_BEHIND_S: u32 = 2;
 pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext>) -> S3Error {
     use S3ErrorCode as Code;
     match failure {
-        // Name the missing bucket or key explicitly. It may belong to the source of a copy, and then it does not appear
-        // in the request's path.
+        // The missing bucket or key may be the source of a copy, which does not appear in the request's path. So the
+        // error names the bucket or key explicitly.
         ObjectError::NoSuchBucket(name) => {
             let error = error(Code::NoSuchBucket, "The specified bucket does not exist");
             with_details(error, [("BucketName", name.as_str())])

@@ -1,7 +1,9 @@
 //! The operations of S3, and the routing of a request to its operation by method and sub-resource.
 //!
-//! If a resource does not support the method, S3 returns 405, even to an unauthenticated sender. s3s would ignore the
-//! sub-resource instead: `PUT /bucket?location` would create the bucket, and `DELETE /bucket?acl` would delete it.
+//! A sub-resource is a query parameter such as `?acl`. If a resource or sub-resource does not support the method, S3
+//! returns 405, even to an unauthenticated sender. The s3s library, which Meridian uses to parse S3 requests, would
+//! ignore the sub-resource instead: `PUT /bucket?location` would create the bucket, and `DELETE /bucket?acl` would
+//! delete it.
 //!
 //! Invariants: routing does not depend on whether a bucket or key exists. After authorisation, s3s parses and routes
 //! the request again. The test `routes_agree_with_s3s` checks that s3s selects the same operation as the tables in this

@@ -70,7 +70,7 @@ impl Sse {
     /// arrives over plain HTTP and the configuration does not allow this.
     pub fn requested_encryption(self, headers: &HeaderMap) -> S3Result<RequestedEncryption> {
         if !headers.keys().any(|name| name.as_str().starts_with(SSE.as_str())) {
-            // No encryption is requested, because all headers that are read below have this prefix.
+            // All encryption headers that are read below start with this prefix, so the request has none of them.
             return Ok(RequestedEncryption::BucketDefault);
         }
         let customer = self.customer_key(headers)?;

@@ -1,6 +1,6 @@
-//! Writes the XML documents that s3s can't write. These are documents that contain newer checksum algorithms,
-//! interleave versions with delete markers, need S3's namespace, or contain control characters. An operation attaches a
-//! `Document` to its response, and `codec` sends the document as the body.
+//! Writes the XML documents that s3s, the library for the S3 protocol, can't write. These are documents that name
+//! checksum algorithms unknown to s3s, interleave versions with delete markers, need S3's namespace, or contain control
+//! characters. An operation attaches a `Document` to its response, and `codec` sends the document as the body.
 //!
 //! Invariants: the client's XML parser reads every text back unchanged. Control characters are written as character
 //! references, because a parser would turn a carriage return into a line feed.

@@ -1,10 +1,10 @@
 //! Reads small request bodies: the XML documents of DeleteObjects, CompleteMultipartUpload and the bucket settings.
-//! Each body is read completely, within a shared memory budget, before s3s sees it. Left to itself, s3s would read a
-//! body without a time limit, accept a DTD, and respond 500 to a wrong hash.
+//! Each body is read completely, within a shared memory budget, before it is passed to s3s, the library that parses S3
+//! requests. Left to itself, s3s would read a body without a time limit, accept a DTD, and respond 500 to a wrong hash.
 //!
-//! Invariants: every buffered byte is counted. Bodies of authenticated requests count against the budget, and other
-//! bodies against the separate limit for unauthenticated requests. A body is passed on only if every digest in the
-//! request is correct.
+//! Invariants: every buffered byte is counted. Bodies of authenticated requests count against the shared budget, and
+//! other bodies against the separate limit for unauthenticated requests. A body is passed on only if every digest in
+//! the request is correct.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use crate::protocol::object_errors::fault_error;
 
 /// The number of bytes that one semaphore permit of the memory budget represents.
 const BUDGET_UNIT_BYTES: usize = 1024;
-/// How long a request waits for memory before its response is `SlowDown`.
+/// How long a request waits for memory before it fails with `SlowDown`.
 const BUDGET_WAIT: Duration = Duration::from_secs(5);
 
 /// The SHA-256 hash of an empty body.

@@ -2,7 +2,7 @@
 //! supported form, and must cover everything that can change the request's meaning. The encoding and the announced
 //! length of the body are checked too.
 //!
-//! `authentication` verifies the signature itself.
+//! The signature is verified later, by the module `authentication`.
 //!
 //! Invariants: no response depends on whether a bucket, key or access key exists.
 
@@ -81,9 +81,9 @@ impl Admission {
         }
     }
 
-    /// Prepares the body of a request for reading. The head must have been admitted, and the signature verified. An
-    /// upload is returned as a stream. An XML document is returned unread, and is read during authorisation. `chunks`
-    /// verifies the chunks of a signed body.
+    /// Prepares the body of a request for reading. The request must have passed `admit_head`, and its signature must
+    /// have been verified. An upload is returned as a stream. An XML document is returned unread, and is read during
+    /// authorisation. `chunks` verifies the chunks of a signed body.
     ///
     /// # Errors
     /// The error response.
@@ -142,8 +142,9 @@ impl Admission {
         Ok(Body::from(stream))
     }
 
-    /// Checks the head of a request and returns its operation. An ordinary signature in the `Authorization` header is
-    /// parsed here and returned too, so that `authentication` does not parse it again.
+    /// Checks the head of a request and returns its operation. If the `Authorization` header has a signature of the
+    /// usual form (see `ordinary_claim`), the parsed signature is returned too, so that `authentication` does not parse
+    /// it again.
     ///
     /// # Errors
     /// The error response.
@@ -156,8 +157,8 @@ impl Admission {
     }
 
     /// Reads the body of an IAM, STS or S3 Control request. The body is needed to verify the signature, so it is read
-    /// before the sender is authenticated. Memory in the shared XML budget is reserved only once the body is complete,
-    /// so that slow clients can't occupy the budget.
+    /// before the sender is authenticated. All requests share a memory budget for XML bodies. This body counts against
+    /// that budget only once it is complete, so that slow clients can't occupy the budget.
     ///
     /// # Errors
     /// The error response.

@@ -1,4 +1,5 @@
-//! The configuration of a gateway: its limits with their defaults, and its connections to other parts.
+//! The configuration of the S3 gateway: its limits with their defaults, and the other components of the node that it
+//! uses.
 
 use std::sync::Arc;
 use std::time::Duration;

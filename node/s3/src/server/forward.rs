@@ -5,10 +5,10 @@
 //! - reads by a client that has seen writes that have not arrived here yet (session-waits-for-token);
 //! - all requests, while this datacenter is still copying the metadata of the others.
 //!
-//! This datacenter only authenticates the sender. It refuses a request with an invalid signature. It also refuses an
-//! anonymous request, unless the local copy of the bucket's ACLs and policies allows the request. The S3 gateway of the
-//! other datacenter decides everything else. That gateway receives the request through `ForwardedRequests`, not through
-//! its S3 port.
+//! Before it forwards a request, this datacenter checks only the sender. It refuses a request with an invalid
+//! signature. It also refuses an anonymous request, unless the local copy of the bucket's ACLs and policies allows the
+//! request. The S3 gateway of the other datacenter decides everything else. That gateway receives the request through
+//! `ForwardedRequests`, not through its S3 port.
 //!
 //! After forwarding a write, this datacenter delays the response for a limited time, until the write has been
 //! replicated back and applied here. The client can then read its own write here (read-your-write-anywhere).
@@ -65,7 +65,8 @@ pub trait Forward: Send + Sync + 'static {
         client: Option<Peer>,
     ) -> Result<Response<ForwardBody>, RemoteError>;
 
-    /// Waits, for a limited time, until this datacenter has applied the entries of `origin` that `written` identifies.
+    /// Waits, for a limited time, until this datacenter has applied a write that it forwarded to `origin`. `written`
+    /// identifies the log entries of that write.
     async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces);
 }
 
@@ -184,8 +185,9 @@ pub(crate) async fn forwarded(
         unavailable(text, RETRY_AFTER_S)
     })?;
     let (mut head, body) = response.into_parts();
-    // The other datacenter sends `Connection` only if it has not read the whole request body. Remove the header,
-    // because this node decides whether the client's connection stays open.
+    // This node decides whether the client's connection stays open, so remove the `Connection` header. The other
+    // datacenter sends that header only if it has not read the whole request body. So if the header is absent, the body
+    // has been read to its end.
     if head.headers.remove(CONNECTION).is_none() {
         context.set_body_ended();
     }
@@ -197,7 +199,8 @@ pub(crate) async fn forwarded(
             body
         }
         // `WRITTEN_HEADER` is missing if the other datacenter began its response before it knew the result, or if it
-        // runs an older release. In that case, wait at the end of the response body instead.
+        // runs an older release. In that case, start sending the response, and delay the end of its body until the
+        // write is applied here.
         None => {
             let forward = Arc::clone(forward);
             let applied = async move { forward.await_written(to, WrittenPlaces::Many).await };

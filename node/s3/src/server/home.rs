@@ -3,10 +3,11 @@
 //!
 //! A write is recognised by its method: every change of a bucket, its objects or its configuration is a PUT, POST or
 //! DELETE. Three kinds of writes are not forwarded to the home. Browser forms and requests that create a bucket are
-//! handled in the local datacenter. Requests about an existing upload have their own rule (upload-has-one-datacenter).
+//! handled in the local datacenter. Requests about an existing upload go to the datacenter where the upload was begun
+//! (upload-has-one-datacenter).
 //!
-//! Invariants: a request from another datacenter is never forwarded again. This node's catalog only decides where a
-//! request goes. The index partition that applies the write decides whether it is accepted.
+//! Invariants: a request from another datacenter is never forwarded again. This node's copy of the bucket settings only
+//! decides where a request goes. The index partition that applies the write decides whether it is accepted.
 
 use http::{Method, Request};
 use meridian_object::Objects;

@@ -64,7 +64,7 @@ impl Responder {
     }
 }
 
-/// Waits for the response until its operation has run for `interval`.
+/// Waits for the response, but only until the operation has run for `interval`.
 ///
 /// # Errors
 /// Returns the pending response if it is not ready by then.

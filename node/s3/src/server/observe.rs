@@ -10,7 +10,7 @@ pub trait RequestObserver: Send + Sync + 'static {
 
 #[derive(Debug, Clone)]
 pub struct RequestReport<'a> {
-    /// S3's name of the operation; `"-"` if the request was not routed.
+    /// S3's name of the operation; `"-"` if the request was not matched to an operation.
     pub operation: &'a str,
     /// HTTP status of the response.
     pub status: u16,

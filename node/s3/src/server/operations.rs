@@ -1,5 +1,5 @@
-//! The supported operations, by their names in s3s. Each one is implemented by a method of `Gateway` in `object` or
-//! `bucket`. s3s responds to all other operations with 501 NotImplemented.
+//! The supported operations, by their names in the s3s library. Each one is implemented by a method of `Gateway` in
+//! `object` or `bucket`. s3s responds to all other operations with 501 NotImplemented.
 
 use async_trait::async_trait;
 use s3s::dto;

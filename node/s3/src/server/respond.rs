@@ -71,12 +71,13 @@ pub(crate) struct Responder {
     pub access: Access,
     pub codec: Codec,
     pub ids: RequestIds,
-    /// The slots for requests whose sender is not authenticated yet.
+    /// Limits the number of concurrent requests whose sender is not authenticated yet. Each such request holds one
+    /// slot.
     pub unauthenticated: Arc<Places>,
     /// If copying an object or completing an upload takes longer than this, the response head is sent early.
     pub keep_alive_interval: Duration,
     pub observer: Option<Arc<dyn RequestObserver>>,
-    /// Whether the listener writes a line for each request.
+    /// Whether the HTTP listener writes an access log line for each request.
     pub has_access_log: bool,
     /// Forwards requests that must be handled by another datacenter.
     pub forward: Option<Arc<dyn Forward>>,
@@ -131,7 +132,8 @@ impl Responder {
         let trace = RequestTrace::below(requested.as_ref().map_or(Ack::Local, AckTurn::ack), span.parent());
         let trace = if request.extensions().get::<Forwarded>().is_some() { trace.with_places() } else { trace };
         context.set_trace(trace.clone());
-        // A write that waits for other datacenters needs a slot. `_turn` holds that slot until the response is ready.
+        // Only a limited number of writes may wait for other datacenters at a time. `_turn` holds this write's slot
+        // until the response is ready.
         let (outcome, _turn) = match requested {
             Ok(turn) => (self.run_or_catch(request, context).await, Some(turn)),
             Err(refusal) => (Err(refusal), None),
@@ -144,8 +146,9 @@ impl Responder {
         };
         let is_forwarded = outcome.as_ref().is_ok_and(|it| it.extensions().get::<Forwarded>().is_some());
         let mut response = outcome.unwrap_or_else(|failure| error_response(&failure, &method, uri.path(), context));
-        // The response to a forwarded request already has the ids, the bucket headers and the causal token. These
-        // headers are kept, because they contain the request id that the other datacenter has logged.
+        // If this request was forwarded to another datacenter, the response from there already has the ids, the bucket
+        // headers and the causal token. These headers are kept, because they contain the request id that the other
+        // datacenter has logged.
         if !is_forwarded {
             add_ids(response.headers_mut(), context);
             if let Some(objects) = self.objects() {
@@ -246,8 +249,8 @@ impl Responder {
         self.store.as_ref().map(|store| &store.gateway.objects)
     }
 
-    /// Like `run`, for a request whose sender can't be identified from its head. The request holds a slot, and may be
-    /// evicted in favour of newer requests.
+    /// Like `run`, for a request whose sender can't be identified from its head. The request holds a slot of
+    /// `unauthenticated`, and may be cancelled to free that slot for a newer request.
     async fn run_unauthenticated(
         &self,
         request: Request<RequestBody>,
@@ -393,7 +396,8 @@ impl Responder {
     }
 
     /// Refuses requests that must not be forwarded to another datacenter: those with an invalid signature, and
-    /// anonymous ones that are not allowed. Such requests must not occupy the slots for forwarding.
+    /// anonymous ones that are not allowed. Such requests must not count towards the limit on concurrently forwarded
+    /// requests.
     async fn check_sender(&self, parts: &Parts, context: &Arc<RequestContext>) -> S3Result<()> {
         let (operation, claim) = self.admission.admit_head(parts, context.target.resource())?;
         let mut head = parts.clone();
@@ -424,9 +428,9 @@ impl Responder {
         forwarded(forward, to, Why::Session, bodiless(parts), context).await.ok()
     }
 
-    /// Builds the note that the listener receives with the response. The note holds the slot that counts this request
-    /// against the concurrency limit of the access key. If there is an access log, the note also contains the fields of
-    /// the log line.
+    /// Builds the `AccessNote` that the HTTP listener receives with the response. The note holds the slot that counts
+    /// this request against the concurrency limit of the access key. If there is an access log, the note also contains
+    /// the fields of the log line.
     pub(crate) fn note_of(&self, context: &RequestContext, response: &mut Response<Body>) -> AccessNote {
         let error_code = response.extensions_mut().remove::<ErrorCode>().map(|ErrorCode(code)| code);
         let place = context.place();

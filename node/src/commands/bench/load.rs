@@ -144,8 +144,8 @@ impl Load {
         connections.call(Request::from_parts(parts, body)).await
     }
 
-    /// Requests a new fid. Returns the URL of the fid. If the server sent a token that authorises the write, that token
-    /// is returned too.
+    /// Requests a fid (file id) for a new blob. Returns the URL of that blob. If the server sent a token that
+    /// authorises the write, that token is returned too.
     async fn assign(&self, connections: &mut Connections) -> Result<(String, Option<http::HeaderValue>)> {
         let rest = self.endpoints.rest.as_ref().context("the target has no REST endpoint")?;
         let request = Request::get(format!("{rest}/dir/assign")).body(Content::default())?;

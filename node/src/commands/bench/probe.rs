@@ -9,9 +9,9 @@ use serde::Serialize;
 
 const SYNCS: usize = 200;
 const LARGE_BYTES: usize = 4 << 20;
-/// The probe writes as many bytes as the `large-put` workload does by default, so that both grow the page cache by the
-/// same amount. This keeps their results comparable. The host of a virtual machine may allocate memory on demand, and
-/// growing the page cache is then the largest cost of a write.
+/// If the host of a virtual machine allocates memory on demand, growing the page cache is the largest cost of a write.
+/// To keep their results comparable, the probe and the `large-put` workload must grow the page cache by the same
+/// amount. So the probe writes as many bytes as that workload does by default.
 const LARGE_WRITES: usize = 64;
 
 #[derive(Debug, Clone, Copy, Serialize)]

@@ -14,7 +14,7 @@ use crate::cli::BenchArgs;
 use crate::commands::short_bytes;
 use crate::output::table;
 
-/// The result of one workload at one target. Field names are part of the API.
+/// The result of one workload at one target (a measured server). Field names are part of the API.
 #[derive(Debug, Clone, Serialize)]
 pub struct Row {
     pub target: &'static str,
@@ -63,7 +63,7 @@ pub struct Skipped {
     pub reason: String,
 }
 
-/// The disk usage of a server that was started for the run.
+/// The disk usage of a server that the benchmark itself has started.
 #[derive(Debug, Clone, Serialize)]
 pub struct Storage {
     #[serde(flatten)]

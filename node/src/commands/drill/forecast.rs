@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of bucket names in one sentence.
 const NAMES_MAX: usize = 20;
 
-/// Field names are part of the API.
+/// The prediction for a drill that cuts off one datacenter. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Forecast {
     /// When the forecast was made, in milliseconds since the Unix epoch.
@@ -21,8 +21,8 @@ pub struct Forecast {
     pub is_degraded: bool,
     /// An upper bound on the number of acknowledged writes that have no complete copy in another datacenter.
     pub writes_without_copy: u64,
-    /// The number of bytes that are stored only in the drill's datacenter, because their replica code requires no
-    /// remote copy.
+    /// The number of bytes that are stored only in the datacenter that is cut off, because their replica code requires
+    /// no remote copy.
     pub unmirrored_bytes: u64,
     /// Buckets whose home is the datacenter that is cut off. All other datacenters refuse writes to these buckets
     /// during the drill.

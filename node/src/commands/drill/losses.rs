@@ -15,7 +15,7 @@ const LISTED_MAX: usize = 100_000;
 /// The combined data of all surviving datacenters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Saved {
-    /// The last applied sequence of each partition.
+    /// For each partition, the sequence number of the last applied log entry.
     applied: BTreeMap<u16, u64>,
     /// The longest copy of each volume, in bytes.
     volumes: BTreeMap<u32, u64>,
@@ -64,7 +64,7 @@ pub struct Losses {
     /// The number of distinct keys in `listed`.
     pub objects: u64,
     pub bytes: u64,
-    /// When the oldest and the newest write were acknowledged, in milliseconds since the Unix epoch.
+    /// When the oldest and the newest lost write were acknowledged, in milliseconds since the Unix epoch.
     pub oldest_ms: Option<u64>,
     pub newest_ms: Option<u64>,
     /// The lost writes, in the order of their partitions. At most 100,000 are listed.

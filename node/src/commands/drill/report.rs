@@ -1,4 +1,5 @@
-//! The report of a drill: JSON with stable field names, and Markdown for readers.
+//! The report of a drill: JSON with stable field names, and Markdown for people. A drill disconnects one datacenter by
+//! closing its replication links for a while. The other datacenters are called the survivors.
 //!
 //! Invariant: every number in the Markdown report is also in the JSON report.
 
@@ -38,7 +39,7 @@ pub struct DrillResult {
     /// When the links were closed, by the clock of the disconnected datacenter. Only writes that were acknowledged
     /// before this time count as losses.
     pub cut_at_ms: u64,
-    /// When the links were opened, by the same clock.
+    /// When the links were opened again, by the same clock.
     pub healed_at_ms: u64,
     /// The drill was ended early.
     pub is_interrupted: bool,

@@ -181,7 +181,7 @@ async fn left_out(source: &Source, bucket: &str) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for (setting, mark, what) in LEFT_OUT {
         match source.text("", setting).await {
-            // Even an empty configuration can match twice: in the start and end tags of its outer element.
+            // Even an empty configuration can contain `mark` twice: in the start and end tags of its outer element.
             Ok(text) if text.matches(mark).count() > 2 || (mark == "<Rule>" && text.contains(mark)) => {
                 found.push(format!("{bucket}: {what}"));
             }

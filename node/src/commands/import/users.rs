@@ -17,7 +17,7 @@ use super::super::user::show;
 use crate::cli::ConnectionArgs;
 use crate::client::AdminClient;
 
-/// What was created, or what would be created if this were not a dry run.
+/// What was created. In a dry run, what a real run would create.
 #[derive(Debug, Default, Serialize)]
 struct UsersReport {
     users: Vec<String>,
@@ -87,9 +87,8 @@ impl Creation<'_> {
         };
         let created: Result<Created> = self.client.send(Method::POST, "/admin/v1/users", Some(&request)).await;
         if !self.keep_existing(&format!("user {}", user.name), created)? {
-            // The user exists. Continue only if the existing user has the first access key of the exported user. That
-            // key shows that an earlier import created the user. Otherwise the two are different users with the same
-            // name.
+            // The user exists. If it has the first access key of the exported user, an earlier import created it, so
+            // continue. Otherwise it is a different user with the same name, and is left unchanged.
             let known: Vec<KeyInfo> = self.client.get(&format!("{path}/keys")).await.unwrap_or_default();
             if !known.iter().any(|known| first.is_some_and(|first| first.access_key == known.access_key)) {
                 return Ok(());

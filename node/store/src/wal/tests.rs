@@ -69,7 +69,7 @@ fn last_log(path: &Path) -> PathBuf {
     log_files(path).unwrap().into_iter().rfind(|file| fs::metadata(file).unwrap().len() > 0).unwrap()
 }
 
-/// Opens a copy of the store whose last log is `log`.
+/// Opens a copy of the store in which the contents of the last log file are replaced by `log`.
 fn open_with_log(path: &Path, scratch: &Path, log: &[u8]) -> Result<u32, StoreError> {
     let copied = tempfile::tempdir_in(scratch).unwrap();
     copy(path, copied.path());

@@ -1,9 +1,12 @@
-//! The primary of a volume: decides which batches are sent, and what is committed.
+//! The primary is the replica of a volume that orders the appends and sends them in batches to the other replicas, the
+//! secondaries. This state machine decides which batches are sent, and what is committed. The code around it, called
+//! the shell, performs the I/O.
 //!
 //! A session is one run of the primary's process (see `Session`). The primary first starts its session on each
 //! secondary. The volume accepts appends only if the files of the primary and of all secondaries end at the same
 //! offset. Everything before that offset is then on all replicas, and is therefore committed. If the files end at
-//! different offsets, a batch was in flight when the previous session ended, and the volume has to be sealed.
+//! different offsets, a batch was in flight when the previous session ended, and the volume has to be sealed
+//! (permanently closed for appends). Sealing begins with a fence, which makes each replica refuse further appends.
 //!
 //! Invariants:
 //! - `committed` never exceeds the durable length of the primary or of any secondary. It is always the end offset of a
@@ -41,7 +44,7 @@ pub enum Event {
     LocalFailed { reason: String },
     /// Send the committed length to secondaries that do not have it yet.
     NotifyDue,
-    /// The volume is being sealed: its new epoch is durable on the primary, and no write is in progress.
+    /// The volume is being sealed: the fence is durable on the primary, and no write is in progress.
     Fenced,
 }
 

@@ -1,9 +1,12 @@
-//! Decides the final length of a volume that is being sealed (seal-keeps-acknowledged).
+//! Decides the final length of a volume that is being sealed (seal-keeps-acknowledged). A sealed volume accepts no more
+//! appends.
 //!
-//! A seal gives the volume a new epoch and sends a fence request to every replica. The replica makes the new epoch
-//! durable, so that it refuses appends of older epochs, and only then reports its length (`Report`). When all replicas
-//! have responded or timed out, the final length is the smallest length that a complete replica has reported. The
-//! caller then makes the decision durable in the registry, and only then truncates the replicas to that length.
+//! A seal increments the volume's epoch, a counter that every append carries. It sends the new epoch to every replica
+//! in a fence request. The replica makes the new epoch durable, so that it refuses appends of older epochs, and only
+//! then reports its length (`Report`). When all replicas have responded or timed out, the final length is the smallest
+//! length that a complete replica has reported. A replica is complete if it has all committed bytes. The caller first
+//! makes the decision durable in the registry (the datacenter's list of volumes), and only then truncates the replicas
+//! to that length.
 //!
 //! Invariants:
 //! - Only a report of the seal's own epoch counts; a replica without its file, or with an unfinished copy, does not
@@ -43,7 +46,7 @@ pub struct Decision {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no complete replica of it has responded: {}", .reasons.join("; "))]
 pub struct Undecided {
-    /// Replicas that are fenced, and have fewer bytes than were committed.
+    /// Replicas that have recorded the new epoch, and have fewer bytes than were committed.
     pub short: Vec<NodeId>,
     pub reasons: Vec<String>,
 }

@@ -1,4 +1,8 @@
-//! A secondary of a volume: writes the primary's batches at the offsets that the primary names, and nothing else.
+//! A secondary replica of a volume. The primary replica sends it batches of appended bytes, each with an offset. The
+//! secondary writes these batches at their offsets, and writes nothing else. This module performs no I/O. The calling
+//! code (the *shell*) carries out the effects that the state machine returns. A *session* identifies one process of the
+//! primary. The volume's *epoch* increases when the volume is sealed (closed for appends). A secondary that has stored
+//! the new epoch is *fenced*.
 //!
 //! Several batches may be in flight on several connections, so they can arrive in any order: a batch for a later offset
 //! is held until those before it are durable. There is one write at a time. Success always means that the batch and all
@@ -82,7 +86,8 @@ pub enum Event {
 pub enum Effect {
     /// Write and sync the bytes of this request's batch.
     Write { request: Request },
-    /// Respond with the durable end. The shell drops the batch's bytes.
+    /// Respond to the request. On success, `outcome` is an offset up to which the replica is durable. The shell drops
+    /// the batch's bytes.
     Respond { request: Request, outcome: Result<u64, Refused> },
     /// Make the bytes up to `to` readable.
     Commit { to: u64 },

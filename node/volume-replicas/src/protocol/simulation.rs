@@ -1,6 +1,7 @@
-//! Simulates the primary, secondary and sealing state machines (the cores) with crashes, partitions, reordered messages
-//! and a wiped disk. It checks two properties. A byte is never lost after it was acknowledged or read. In the end, the
-//! replicas are byte-identical.
+//! Simulates the state machines (the cores) of a volume's primary replica, of its secondary replicas, and of sealing,
+//! which closes the volume for appends. The simulation injects crashes, network partitions, reordered messages and a
+//! wiped disk. It checks two properties. First, a byte is never lost after it was acknowledged or read. Second, at the
+//! end of a run the replicas are byte-identical.
 //!
 //! Each simulated byte is a unique number. At a crash, a disk keeps its synced bytes, and randomly keeps or loses the
 //! write in progress. The replica's committed length may also decrease at a crash. Messages are delivered in any order,
@@ -34,7 +35,7 @@ struct File {
     epoch: Epoch,
     fenced: bool,
     data: Vec<u64>,
-    /// The committed length that the index journal would show.
+    /// The committed length, as a real replica would record it in the volume's index file.
     committed: u64,
     sealed: bool,
 }
@@ -126,7 +127,8 @@ impl World {
         node.life += 1;
         let Some(file) = &node.file else { return };
         if file.fenced || file.sealed {
-            // A fenced or sealed replica needs no core, because calls are served from its file.
+            // A replica is fenced when a seal has begun, and then refuses appends. A fenced or sealed replica needs no
+            // core, because calls are served from its file.
             return;
         }
         let (durable, committed) = (file.data.len() as u64, file.committed);

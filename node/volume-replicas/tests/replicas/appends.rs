@@ -71,8 +71,8 @@ async fn a_primary_knows_the_outcome_of_its_own_writes_until_it_restarts() {
     assert_eq!(unknown(&cluster), [volume(1)], "outcomes from before a restart must be unknown");
 }
 
-/// After a write, a secondary may need 100 ms to learn that the needle is committed. A delete that arrives earlier must
-/// still delete the needle on that secondary.
+/// After a write, a secondary may need 100 ms to learn that the written blob (needle) is committed. A delete that
+/// arrives earlier must still delete the needle on that secondary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_right_after_its_write_reaches_every_replica() {
     let mut cluster = Cluster::start(2).await;
@@ -236,7 +236,8 @@ async fn unknown_callers_and_other_epochs_are_rejected() {
     let refused = elsewhere.append(volume(1), NeedleKey(2), COOKIE, content(2, 10)).await.unwrap_err();
     assert!(said(refused).contains("the call is from another cluster"));
 
-    // Raise the epoch in the registry only, so that calls name a newer epoch than the files have.
+    // Raise the volume's epoch in the volume registry, but not in the replicas' files. Calls then carry a newer epoch
+    // than the files have.
     cluster.begin_seal(1);
     let refused = cluster.append(S, 1, 2, 10).await.unwrap_err();
     assert!(refused.take_another());

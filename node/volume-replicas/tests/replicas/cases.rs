@@ -1,5 +1,5 @@
 //! Each test causes one kind of failure. It then checks that the replicas are byte-identical and no acknowledged needle
-//! is missing.
+//! (stored record) is missing. Node `P` is the primary, and the nodes `S` and `T` are the secondaries.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ async fn filled(mut cluster: Cluster) -> Cluster {
 }
 
 /// The final steps that the failure tests share. Appends to another volume, seals the failed volume, lets all nodes
-/// reconcile, and compares all replicas.
+/// reconcile their replicas with the volume registry, and compares all replicas.
 async fn end_well(mut cluster: Cluster, leader: meridian_types::NodeId) {
     let at = *cluster.nodes.keys().next().unwrap();
     if cluster.nodes.len() == 3 {
@@ -90,8 +90,9 @@ async fn secondary_killed_during_an_append() {
 /// primary does not know whether the other replicas have them. If `is_everywhere` is true, all replicas have the
 /// needles. Otherwise the needles are removed from node `T`.
 ///
-/// Then calls `close_through` on the primary with the current time, and returns that timestamp. The primary can't close
-/// this timestamp while the outcome of these needles is unknown.
+/// Then calls `close_through` on the primary with the current time, and returns that timestamp. Closing a timestamp
+/// promises that no further append will be committed at or below it. The primary can't make this promise while the
+/// outcome of the needles in flight is unknown.
 async fn with_something_in_flight(cluster: &mut Cluster, is_everywhere: bool) -> meridian_types::Timestamp {
     cluster.nodes[&T].disk.stall(".data");
     let lost = appending(cluster.replicas(P), 50, 9000);
@@ -164,8 +165,8 @@ async fn a_restarted_primary_fails_a_volume_whose_replicas_differ() {
 async fn node_killed_during_a_seal() {
     let mut cluster = started().await;
     let epoch = cluster.begin_seal(1);
-    // The first leader fences all replicas and decides the sealed length. It dies before it reports the decision. One
-    // secondary dies too.
+    // The first leader of the seal fences all replicas, so that they refuse appends, and decides the sealed length. The
+    // leader dies before it reports the decision. One secondary dies too.
     let decision = cluster.replicas(P).seal(volume(1), epoch, 0).await.unwrap();
     assert_eq!(decision.complete, [P, S, T]);
     cluster.kill(P).await;

@@ -1,5 +1,6 @@
 //! A test cluster: the nodes of one datacenter, all running in this process. Each node has its own directory,
-//! fault-injecting disk, port and `Replicas`. An in-memory volume registry stands in for the control group.
+//! fault-injecting disk, port and `Replicas`. In production, a raft group (the control group) stores the volume
+//! registry. Here the registry is in memory.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -71,7 +72,7 @@ struct Registry {
     volumes: BTreeMap<VolumeId, Placement>,
     nodes: BTreeMap<NodeId, SocketAddr>,
     failed: BTreeMap<VolumeId, Vec<String>>,
-    /// The nodes that are not needed to place a new volume. See `can_do_without`.
+    /// The nodes without which a new volume can still be placed. See `can_do_without`.
     spared: Vec<NodeId>,
 }
 
@@ -300,7 +301,8 @@ impl Cluster {
         placement.epoch
     }
 
-    /// Seals a volume from the node `leader`, as the leader of the control group would. Returns the length.
+    /// Seals a volume (closes it for appends). The node `leader` acts as the leader of the control group. Returns the
+    /// final length of the volume.
     pub async fn seal(&self, leader: NodeId, counter: u32) -> Result<u64, ReplicaError> {
         let epoch = self.begin_seal(counter);
         let decision = self.replicas(leader).seal(volume(counter), epoch, 0).await?;

@@ -1,5 +1,6 @@
-//! A bulk port for tests: mutual TLS and HTTP/1.1, with every request passed to the replicas. While the port is cut (a
-//! simulated network partition), it accepts connections and never responds.
+//! A test version of the bulk port, over which nodes exchange the bytes of volumes. It serves HTTP/1.1 with mutual TLS,
+//! and passes every request to a `PeerHandler`. While the port is cut (a simulated network partition), it accepts
+//! connections and never responds.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Tests that a check finds every kind of damage, that the damage can be repaired from another copy, and that repaired
-//! damage does not reappear after a restart.
+//! Tests that a check (scrub) of a volume finds every kind of damage, that the damage can be repaired from another
+//! copy, and that repaired damage does not reappear after a restart.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use super::*;
 use crate::{VolumeHeader, damaged_parts};
 
 const GENERATION: FileGeneration = FileGeneration(0);
-// The size of one needle in the file, in bytes, if the needle has 100 bytes of data.
+// The size of one needle (blob) in the volume's file, in bytes, if the needle has 100 bytes of data.
 const SPAN: usize = 136;
 const NEEDLES: u64 = 50;
 const DELETED: u64 = 7;
@@ -64,7 +64,7 @@ async fn check(set: &VolumeSet) -> (u64, u64) {
     }
 }
 
-/// Repairs what is damaged with the bytes of another copy.
+/// Uses the bytes of another copy to repair the damaged ranges.
 async fn repair_from(set: &VolumeSet, other: &[u8]) {
     for range in damaged_parts(&set.state(id()).unwrap().damaged) {
         let bytes = Bytes::copy_from_slice(&other[range.start as usize..range.end as usize]);

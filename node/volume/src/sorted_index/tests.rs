@@ -93,8 +93,8 @@ fn an_unfinished_file_is_never_used() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// In each round, needles are added, the file is rewritten, and needles are deleted. Lookups in the file must
-    /// return the same results as lookups in a map.
+    /// In each round, needles (stored blobs) are added, the file is rewritten, and needles are deleted. Lookups in the
+    /// file must return the same results as lookups in a map.
     #[test]
     fn the_sorted_index_matches_an_index_in_memory(
         rounds in prop::collection::vec(
@@ -110,7 +110,7 @@ proptest! {
             expected.extend(more.iter().map(|(key, place)| (key.0, *place)));
             let new = write(&disk, PATHS[round % 2], index.as_ref(), more);
             prop_assert_eq!(new.total(), Total::of(expected.values().copied()));
-            // Some deletes name a needle that is not here, or one at another offset.
+            // Some deletes name a needle that is not in the index, or give the wrong offset for a needle.
             let deletes: Vec<Delete> = deleted
                 .iter()
                 .map(|key| (NeedleKey(*key), expected.get(key).map_or(64, |place| place.offset() + (key % 3 / 2) * 8)))

@@ -35,7 +35,7 @@ async fn needles_of_all_sizes_are_readable_on_real_files_after_a_restart() {
     let before = set.states();
     drop(set);
 
-    // First with the index journal, then without it.
+    // Open the volume twice: first with its index file, and then after that file was deleted.
     for _ in 0..2 {
         let set = VolumeSet::open(directory.path(), disk.clone(), clock.clone()).unwrap();
         assert_eq!(set.states(), before);

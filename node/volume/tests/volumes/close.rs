@@ -1,4 +1,5 @@
-//! Closed timestamps of volumes (closed-before-watermark).
+//! Tests the closed timestamp of a volume: the time up to which all appends are committed. Every later append gets a
+//! greater timestamp (closed-before-watermark).
 
 use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
 

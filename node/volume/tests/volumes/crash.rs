@@ -1,4 +1,5 @@
-//! Repeated power cuts at random moments: every acknowledged needle can be read, and nothing is reported as damaged.
+//! Repeated power cuts at random moments: every acknowledged needle (stored blob) can be read, and nothing is reported
+//! as damaged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -119,7 +120,7 @@ async fn acknowledged_needles_survive_any_power_cut() {
             if random.below(8) == 0 {
                 disk.remove(&path(1, "index")).unwrap(); // the journal is lost too
                 disk.sync_directory(std::path::Path::new(crate::setup::DIRECTORY)).unwrap();
-                let set = open(&disk, &clock); // a torn commit may count as damage, but nothing is lost
+                let set = open(&disk, &clock); // a torn write may be reported as damage, but nothing is lost
                 for (key, length) in &responded.lengths {
                     if !responded.deleted.contains(key) && !responded.uncertain.contains(key) {
                         assert_reads(&set, 1, *key, *length).await;

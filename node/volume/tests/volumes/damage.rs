@@ -1,4 +1,5 @@
-//! Corrupted bytes are never served, are always listed as damage, and cause no loss of other needles.
+//! Corrupted bytes in a needle (a record in a volume) are never served, are always listed as damage, and cause no loss
+//! of other needles.
 
 use std::sync::Arc;
 
@@ -72,10 +73,10 @@ async fn an_index_rebuild_lists_damage_and_keeps_all_other_needles() {
             if rebuild {
                 disk.remove(&path(1, "index")).unwrap();
             } else {
-                disk.corrupt(&path(1, "index"), |bytes| bytes[64 + 60] ^= 1); // the second block
+                disk.corrupt(&path(1, "index"), |bytes| bytes[64 + 60] ^= 1); // the second block of the index journal
             }
             for _ in 0..2 {
-                // The second start reads the journal that the first start has rebuilt.
+                // The second start reads the index journal that the first start has rebuilt.
                 let set = open(&disk, &clock);
                 let status = set.state(volume(1)).unwrap();
                 assert_eq!((status.committed, status.failed), (committed, None));

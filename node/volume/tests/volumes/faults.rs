@@ -98,7 +98,8 @@ async fn a_full_disk_rejects_the_append_and_keeps_the_volume_intact() {
         assert_eq!(inner.content(&path(1, "data")).unwrap().len(), 64 + 136);
         append(&set, 1, 2, 100).await.unwrap(); // there is space again
         disk.plan(Fault::NoSpace { bytes }, ".index", 0);
-        // The append succeeds, because a missing journal entry only slows down the next start of the node.
+        // The append succeeds, because an entry that is missing from `.index` only slows down the next start of the
+        // node.
         append(&set, 1, 3, 100).await.unwrap();
         append(&set, 1, 4, 100).await.unwrap();
         disk.plan(Fault::NoSpace { bytes }, ".deletes", 0);

@@ -1,5 +1,6 @@
-//! A volume and its mirror compute the same fingerprints (sums) over their live needles. There is one sum for each
-//! range of offsets. If one copy misses a delete, the sums differ only for the range that contains the deleted needle.
+//! A volume and its mirror compute the same fingerprints (sums) over their live needles (the blobs that are not
+//! deleted). There is one sum for each range of offsets. If one copy misses a delete, the sums differ only for the
+//! range that contains the deleted needle.
 
 use meridian_env::disk::SimulatedDisk;
 use meridian_types::NeedleKey;

@@ -36,7 +36,7 @@ async fn mirrors_are_identical_whatever_the_transfer_boundaries() {
         let mut have = mirror.state(volume(1)).unwrap().committed;
         let mut size_max = 1000;
         while have < end {
-            // Sometimes start early, to resend bytes that the mirror already has.
+            // Sometimes start at an earlier offset, to resend bytes that the mirror already has.
             let from = have.saturating_sub(random.below(3) * random.below(5000));
             let size = 1 + random.below(size_max) as usize;
             let bytes = source.read_raw(volume(1), GENERATION, from, size).await.unwrap();

@@ -6,7 +6,8 @@ use meridian_volume::{VolumeSet, VolumeStatus};
 
 use crate::setup::{append, clock, fid, header, open, volume};
 
-/// `deletes` has a pair for each volume with deletes: the counter within the volume id, and the number of deletes.
+/// `deletes` has a pair for each volume with deletes: the number from which `volume` builds the volume's id, and the
+/// number of deletes.
 #[track_caller]
 fn assert_lists(set: &VolumeSet, deletes: &[(u32, u64)]) {
     let states = set.states();

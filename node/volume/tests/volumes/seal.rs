@@ -1,4 +1,5 @@
-//! Fencing and sealing (seal-keeps-acknowledged, committed-bytes-only).
+//! Tests fencing and sealing (seal-keeps-acknowledged, committed-bytes-only). Fencing gives a volume a higher epoch
+//! number and stops its appends. Sealing then fixes its final length.
 
 use std::path::Path;
 

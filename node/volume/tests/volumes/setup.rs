@@ -13,8 +13,8 @@ pub const DIRECTORY: &str = "/volumes";
 pub const COOKIE: Cookie = Cookie(0x00c0_ffee);
 pub const GENERATION: FileGeneration = FileGeneration(0);
 
-/// A hybrid clock that stores its upper bound on a simulated disk of its own, so that disk faults injected by a test do
-/// not affect the clock.
+/// A hybrid clock, which stores an upper bound for its timestamps on disk. It gets a simulated disk of its own, so that
+/// disk faults injected by a test do not affect the clock.
 pub fn clock() -> Arc<HybridClock> {
     let config = ClockConfig { skew_ms_max: 500 };
     HybridClock::open_on(&*SimulatedDisk::new(), Path::new("/clock.bound"), Arc::new(SystemClock::new()), config)

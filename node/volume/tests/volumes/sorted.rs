@@ -1,5 +1,6 @@
-//! The on-disk index of sealed volumes and mirrors: it needs little memory, costs one extra read, and never returns a
-//! wrong result.
+//! Tests the sorted index, which is the on-disk index of mirrors and of sealed volumes (volumes that are closed for
+//! appends). It finds the needles (records) of a volume. It needs little memory, costs one extra read per lookup, and
+//! never returns a wrong result.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,8 +45,8 @@ async fn startup_reads_no_index_entries_and_a_lookup_reads_one_index_page() {
     fill(&open(&disk, &clock), 5000, 8).await;
     drop(open(&disk, &clock)); // opening a sealed volume sorts its index
     for _ in 0..2 {
-        // Startup reads the header of the index journal, and the first page and the directory of the sorted index.
-        // A GET reads one more page of the sorted index. Any further read fails.
+        // Startup reads the header of the index journal, and two parts of the sorted index: its first page and its
+        // directory of pages. A GET reads one more page of the sorted index. Any further read fails.
         disk.plan(Fault::Read, ".index", 1);
         disk.plan(Fault::Read, ".sorted-a", 3);
         let set = open(&disk, &clock);

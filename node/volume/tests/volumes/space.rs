@@ -1,5 +1,7 @@
-//! Tests that the space of deleted needles is freed. Deleted needles must be gone and live needles must stay readable,
-//! whatever the order of deletes, seals, hole punches, copies and power cuts.
+//! Tests that the space of deleted needles (the blobs in a volume) is freed. Deleted needles must be gone and live
+//! needles must stay readable, whatever the order of deletes, seals, hole punches, copies and power cuts. Consecutive
+//! deleted needles whose space was freed form a *gap* in the volume file. A gap begins with a header that contains its
+//! end offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,7 @@ async fn punch(set: &VolumeSet, counter: u32) -> Result<u64, VolumeError> {
     Ok(total)
 }
 
-/// Packs the live needles.
+/// Packs the volume: copies its live needles into a new, smaller file.
 async fn pack(set: &VolumeSet, counter: u32) -> Result<(), VolumeError> {
     let mut packing = set.pack(volume(counter)).await?;
     while let Some((next, _)) = packing.step(100_000).await? {
@@ -310,7 +312,7 @@ async fn a_damaged_needle_of_a_packed_volume_is_repaired() {
     }
     pack(&mirror, 1).await.unwrap();
     assert_eq!(disk.content(&path(1, "data")).unwrap().len(), 64);
-    disk.corrupt(&path(1, "places-a1"), |bytes| bytes[4096 + 20] ^= 1); // the table has a second copy
+    disk.corrupt(&path(1, "places-a1"), |bytes| bytes[4096 + 20] ^= 1); // the table of offsets has two copies
     disk.corrupt(&path(1, "packed-a"), |bytes| bytes[64 + 3 * 3032 + 99] ^= 1); // the fourth live needle
     assert!(matches!(mirror.read(fid(1, 7), 0..3000).await, Err(VolumeError::CorruptNeedle { .. })));
     let damaged = mirror.state(volume(1)).unwrap().damaged;

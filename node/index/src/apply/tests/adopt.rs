@@ -129,7 +129,8 @@ fn after_a_long_disconnection_rows_are_merged_and_deleted_objects_do_not_reappea
     cut(&mut a, 1, heads.0);
     cut(&mut b, 2, heads.1);
     assert_eq!(a.rows_of(b'l').len(), 1, "the last entry must stay");
-    // `b` does not have the delete yet, so the stable time is still before the delete, and `a` keeps the tombstone.
+    // A tombstone is removed only when every datacenter has the delete. `b` does not have it yet, so `a` keeps the
+    // tombstone.
     let through = a.cursor(2).applied_through;
     settle(&mut a, through);
     assert_eq!((a.rows_of(b'T').len(), queries::state(&a.kv).unwrap().tombstones), (1, 1));
@@ -183,7 +184,7 @@ fn a_tombstone_stays_while_an_older_view_is_merged() {
     let view = a.clone();
     start(&mut c, CopyReason::AwayTooLong);
     merge_part(&mut c, &view, 1);
-    // The log grows in the meantime, and all members have the delete.
+    // During the copy, an object is deleted, and the delete reaches all datacenters through the log.
     a.propose(delete("c"));
     c.pull(&a);
     settle(&mut c, Timestamp::MAX);

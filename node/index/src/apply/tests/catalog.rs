@@ -1,4 +1,4 @@
-//! Tests of buckets and users in the catalog.
+//! Tests of the catalog, the partition that stores buckets and users.
 
 use meridian_types::{BucketId, BucketName};
 

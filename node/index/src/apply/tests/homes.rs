@@ -93,7 +93,7 @@ fn conditional_writes_at_the_new_home_see_writes_of_the_old_home() {
     assert!(matches!(a.propose(put_if("k", 1, Condition::Absent)), Outcome::Stored { .. }));
     write_freeze(&mut a, attempt(1, 2), true);
     write_freeze(&mut b, attempt(1, 2), true);
-    // A real move waits until the new home has all writes of the old home.
+    // In production, a move waits until the new home has all writes of the old home.
     b.pull(&a);
     for group in [&mut a, &mut b] {
         settle(group, attempt(1, 2), home(7, 1, Some(2)));

@@ -33,7 +33,8 @@ fn listed(group: &Group) -> Vec<Option<u64>> {
     page.versions.iter().map(|version| version.row.body().map(|body| body.size - 1000)).collect()
 }
 
-/// A group whose clock is advanced to a realistic time, later than every stamp that `imported_place` returns.
+/// A partition whose clock is advanced to a realistic time. This time is later than the stamps by which imported
+/// versions are sorted (see `imported_place`).
 fn group(datacenter: u8) -> Group {
     let mut group = Group::new(datacenter);
     group.apply(&Command::Close(time(1 << 60)));
@@ -123,9 +124,9 @@ fn release_all(group: &mut Group) {
 #[test]
 fn a_write_in_another_datacenter_wins_over_a_later_removal_by_an_import() {
     let removals: [fn(&mut Group); 2] = [
-        // The source no longer has the object.
+        // An imported object. The import removes it when the source store no longer has the object.
         |group| assert!(matches!(group.propose(import(VersionMode::Null, 1, MODIFIED_MS)), Outcome::Stored { .. })),
-        // The import has ended, so the delete marker is no longer needed.
+        // A delete marker. The import removes it when the import has ended and the marker is no longer needed.
         |group| assert!(matches!(group.propose(delete_in(SUSPENDED, "a")), Outcome::Deleted { .. })),
     ];
     for prepare in removals {

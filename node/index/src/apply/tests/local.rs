@@ -1,4 +1,5 @@
-//! Tests of local puts and deletes: stamps, retries, conditions, write freezes, closed timestamps and the log.
+//! Tests of local puts and deletes: stamps, retries, conditions, write freezes and the log. Also tests the closed
+//! timestamp, at or below which no new write may be stamped.
 
 use meridian_replicator::LogEntry;
 use meridian_types::{BucketId, EntryHash, Incarnation, RequestId, Sequence, Stamp, TraceContext};

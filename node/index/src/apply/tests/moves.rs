@@ -1,4 +1,7 @@
-//! Renames between two partitions.
+//! Tests renames between two partitions. The protocol is described in `crate::moves`.
+//!
+//! The partition of the old key *lends* the object's chunks, and the partition of the new key *takes* them. The old
+//! partition then ends the loan and writes a *mark*: a row which records that the chunks now belong to another key.
 
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, PartitionId, Stamp, Timestamp};
@@ -208,7 +211,8 @@ fn a_loan_can_end_while_its_bucket_is_frozen() {
     }
 }
 
-/// A put is applied twice, because the outcome of its first attempt was no longer remembered.
+/// A retried put is applied twice if the partition no longer remembers the outcome of the first attempt. Both versions
+/// then refer to the same chunks.
 #[test]
 fn reclaiming_a_repeated_write_keeps_the_chunks_of_a_renamed_object() {
     for is_moved_first in [true, false] {

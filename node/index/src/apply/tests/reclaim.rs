@@ -1,5 +1,6 @@
-//! Tests that log entries and rows of the reclaim queue are removed once every member has them. Also tests where
-//! tombstones are stored.
+//! Tests that log entries and rows of the reclaim queue are removed once every datacenter has the corresponding
+//! changes. The reclaim queue holds overwritten and deleted versions until their bytes may be deleted. This module also
+//! tests where tombstones are stored.
 
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Sequence};
@@ -78,7 +79,7 @@ fn chunks_of_a_repeated_put_are_queued_only_when_the_second_attempt_is_overwritt
     assert_eq!(rows.iter().map(queries::Reclaimable::chunks).collect::<Vec<_>>(), [&[][..], &body(1).chunks]);
 }
 
-/// The same request stores a part twice. Another request may upload the same part number in between.
+/// A request that stores a part is applied twice. Another request may upload the same part number in between.
 #[test]
 fn chunks_of_a_repeated_part_are_live_after_its_upload_is_completed() {
     for (mode, numbers) in [
@@ -193,8 +194,8 @@ fn new_tombstones_are_stored_separately_from_objects() {
     assert_eq!(group.rows_of(b'o').len(), 1);
 }
 
-/// horizon-before-sweep: unreferenced needles older than the horizon are deleted, so a new row must not refer to a
-/// needle of that age.
+/// The horizon is a timestamp that a partition commits. Unreferenced needles (stored chunks) that are older than the
+/// horizon are deleted, so a new row must not refer to a needle of that age (horizon-before-sweep).
 #[test]
 fn new_rows_cannot_refer_to_needles_older_than_the_horizon() {
     let mut group = Group::new(1);

@@ -1,4 +1,6 @@
-//! Tests of applying batches from the logs of other datacenters.
+//! Tests of applying batches from the replication logs of other datacenters. A cursor is the position up to which such
+//! a log has been applied. A closed timestamp is a datacenter's promise that its later writes get greater timestamps.
+//! The incarnation of a log increases when its datacenter starts a new log after losing entries.
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, Cursor, CursorVector, LogEntry};

@@ -1,5 +1,6 @@
-//! Tests what is released when the stable times advance, and what is kept. Releasing a row deletes data that is no
-//! longer needed: a tombstone, or the cursors that the row keeps to detect concurrent writes.
+//! Tests which data is deleted when the stable times advance, and which is kept. The stable times are the times up to
+//! which every datacenter has all writes. When they pass a row, the row is released: data that is no longer needed is
+//! deleted. That data is a tombstone, or the log positions (cursors) that the row keeps to detect concurrent writes.
 
 use bytes::Bytes;
 use meridian_replicator::StableTimes;

@@ -112,7 +112,8 @@ fn the_largest_object_fits_in_a_row_and_a_log_entry() {
     for number in numbers.clone() {
         let size = size.min(left);
         left -= size;
-        // Each part has two runs of chunks, as if its first volume had filled up.
+        // Each part has two runs of chunks (a run is a series of consecutive chunks in one volume), as if the part's
+        // first volume had filled up.
         let (first, rest) = (5, (size - 5 * whole).div_ceil(whole) - 1);
         let chunks = vec![
             ChunkRef { whole_before: first - 1, ..chunk(u64::from(number) << 40, whole as u32) },

@@ -1,7 +1,7 @@
-//! Tests of write freezes (freeze-bucket-everywhere). Some changes need a frozen bucket, such as deleting the bucket or
-//! moving its home. Each try to make such a change is called an attempt, and the datacenter that runs the attempt is
-//! its coordinator. The tests cover concurrent attempts that freeze the same bucket. They also cover how the outcome of
-//! an attempt is found after the coordinator is gone.
+//! Tests of write freezes (freeze-bucket-everywhere). A write freeze makes a bucket refuse writes. A bucket must be
+//! frozen before it is deleted or its home is moved. Each execution of such a change is called an attempt, and the
+//! datacenter that runs the attempt is its coordinator. The tests cover concurrent attempts that freeze the same
+//! bucket. They also cover how the outcome of an attempt is found after the coordinator is gone.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -124,7 +124,8 @@ fn a_deleted_bucket_is_reported_as_deleted_even_if_its_successor_arrives_first()
 fn a_change_under_a_write_freeze_applies_only_to_the_frozen_bucket() {
     let mut catalog = Group::catalog(1);
     write_freeze(&mut catalog, id(0), attempt(1, 1), true);
-    // While the members were being frozen, another datacenter created and deleted a bucket of this name.
+    // While the attempt was freezing the bucket in all datacenters, another datacenter created and deleted a bucket of
+    // this name.
     catalog.propose(create());
     catalog.propose(delete(id(0)));
     assert_eq!(catalog.propose(under(id(0), attempt(1, 1), create())), Outcome::Frozen);
@@ -197,14 +198,15 @@ fn write_freezes_of_deleted_buckets_remain_and_are_skipped_by_listings() {
     assert_eq!(look(&group), (0, 1));
     assert!(deleted.iter().all(|bucket| queries::is_frozen(&group.kv, *bucket).unwrap()), "the freezes must remain");
 
-    // The write freezes of deleted buckets are permanent, and no longer count as open. So finding the only open freeze
-    // takes three reads: the count of open freezes, one key in the index of open freezes, and the freeze's row.
+    // The write freezes of deleted buckets are permanent. They no longer count as open, that is, as waiting for the
+    // outcome of an attempt. So finding the only open freeze takes three reads: the count of open freezes, one key in
+    // the index of open freezes, and the freeze's row.
     write_freeze(&mut group, BUCKET, attempt(2, 1), true);
     assert_eq!(look(&group), (1, 3));
     assert_eq!(group.propose(put("k", 1)), Outcome::Frozen);
     write_freeze(&mut group, BUCKET, attempt(2, 1), false);
     assert_eq!(look(&group), (0, 1));
-    // A member that has not applied the deletion yet tries to delete the bucket again, and gives up. The first
+    // A datacenter that has not applied the deletion yet tries to delete the bucket again, and gives up. The first
     // attempt's write freeze stays.
     write_freeze(&mut group, deleted[0], attempt(2, 1), true);
     assert_eq!(look(&group).0, 1);

@@ -189,8 +189,9 @@ pub struct Elsewhere {
     pub later_reports: Mutex<Option<Vec<WriteFreezeReport>>>,
     /// The calls of `write_freeze`, in order. Each has the bucket, and whether the step was `Raise`.
     pub write_freezes: Mutex<Vec<(BucketId, bool)>>,
-    /// The outcome that the other datacenter reports for the write freezes that it coordinated. With `None`, the query
-    /// fails as if that datacenter were unreachable.
+    /// A write freeze blocks the writes to a bucket while the bucket is deleted or its home moves. This is the outcome
+    /// that the other datacenter reports for the write freezes that it coordinated. With `None`, the query fails as if
+    /// that datacenter were unreachable.
     pub outcome: Mutex<Option<WriteFreezeOutcome>>,
     /// How often the outcome was requested.
     pub outcomes_queried: AtomicUsize,

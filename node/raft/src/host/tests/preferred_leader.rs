@@ -1,5 +1,5 @@
 //! Tests that leadership moves away from a node that stops, and that leadership returns to the group's preferred
-//! leader. The tests also call the preferred leader the first voter, or the home.
+//! leader. In the names of helpers and variables, "home" means the preferred leader.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn a_stopping_node_transfers_leadership_without_an_election_timeout() {
     cluster.stop().await;
 }
 
-/// Starts three nodes. Node 3 is the preferred leader (the home). Node 3 was down and has just caught up, so another
+/// Starts three nodes. Node 3 is the preferred leader. Node 3 was down and has just caught up, so another
 /// node leads. Returns the cluster and that leader.
 async fn led_away_from_home() -> (Cluster, u32) {
     let at_home = || GroupMembers::new(members(1..=3), NodeId(3));
@@ -48,7 +48,7 @@ async fn a_stopping_node_transfers_leadership_to_the_preferred_leader() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
     host.hand_over().await;
-    // The home gets the leadership at once, although the other voter has the smaller id.
+    // The preferred leader gets the leadership at once, although the other voter has the smaller id.
     assert_eq!(leadership.borrow().leader, Some(NodeId(3)));
     cluster.propose(Bytes::from_static(b"after")).await;
     cluster.stop().await;
@@ -58,7 +58,7 @@ async fn a_stopping_node_transfers_leadership_to_the_preferred_leader() {
 async fn leadership_goes_to_another_voter_if_the_preferred_leader_is_unreachable() {
     let (cluster, leader) = led_away_from_home().await;
     let (host, leadership) = (cluster.nodes[&leader].host.clone(), cluster.group(leader).leadership());
-    // Make the home unreachable. It has responded recently, so it is still tried first.
+    // Make the preferred leader unreachable. It has responded recently, so it is still tried first.
     cluster.addresses.0.lock().remove(&NodeId(3));
     let begun = std::time::Instant::now();
     host.hand_over().await;
@@ -82,7 +82,7 @@ async fn leadership_returns_to_the_preferred_leader_once_it_has_caught_up() {
     let back = cluster.group(1);
     timeout(TIMEOUT + Duration::from_secs(10), serving(&back)).await.unwrap();
     assert_eq!(journal(&back.view()).len(), 51);
-    // The leadership does not move again once the home has it.
+    // The leadership does not move again once the preferred leader has it.
     let term = back.leadership().borrow().term;
     for command in commands(50..100) {
         cluster.propose(command).await;

@@ -13,7 +13,8 @@ fn skipping(view: &dyn KvRead, reverse: bool) -> Rows {
         if !rows.len().is_multiple_of(7) {
             return Step::Next;
         }
-        // A remote view fetches rows in batches. Some skips are long enough to go past the current batch.
+        // A node without a replica fetches rows from the leader in batches. Some skips are long enough to go past the
+        // current batch.
         let count = u64::from_be_bytes(key[b"entry/".len()..].try_into().unwrap());
         let step = 1 + count % 90;
         Step::Seek(journal_row(if reverse { count.saturating_sub(step) } else { count + step }))
@@ -123,7 +124,7 @@ async fn a_single_node_group_reads_all_acknowledged_writes_and_refuses_reads_aft
     for round in 0..3u64 {
         let (host, group) = alone(directory.path()).await;
         let route = host.route(GROUP, members([1]).into(), Some(group.clone()));
-        // As soon as the node serves, reads also see the writes of the previous run.
+        // As soon as the node serves reads, they also return the writes from before the restart.
         assert_eq!(count_in(&route.read(TIMEOUT).await.unwrap()), round * 200);
         let writers = (0..4).map(|writer| {
             let (group, route) = (group.clone(), route.clone());

@@ -1,5 +1,5 @@
-//! Condition keys of writes. They describe the request's preconditions, its Object Lock settings, and whether it
-//! creates an object. CreateBucket also has a condition key for the requested region.
+//! The condition keys that a policy can test for a write. They describe the request's preconditions, its Object Lock
+//! settings, and whether it creates an object. CreateBucket also has a condition key for the requested region.
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes-enforce.html>,
 //! <https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock-managing.html>

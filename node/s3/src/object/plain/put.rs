@@ -1,4 +1,4 @@
-//! The fast path for an ordinary PUT. It bypasses s3s and calls `on_put_object` directly.
+//! The fast path for an ordinary PUT. It bypasses the library s3s and calls `on_put_object` directly.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ use crate::protocol::errors::internal_error;
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 
-/// Whether a PUT can take the fast path. Besides the common headers, the request may have only a length, a content type
-/// and a checksum. Also, the bucket's configuration must not affect the request.
+/// Whether a PUT can take the fast path. Besides the headers that every client sends, the request may have only a
+/// length, a content type and a checksum. Also, the bucket's configuration must not affect the request.
 pub(crate) fn is_plain_put(parts: &Parts, context: &RequestContext) -> bool {
     let is_known = |name: &str| {
         matches!(name, "content-length" | "content-type" | SDK_ALGORITHM)
