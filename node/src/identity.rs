@@ -64,7 +64,7 @@ pub enum IdentityError {
     )]
     Partitions { found: u16, wanted: u16 },
     #[error(
-        "datacenter.node: this datacenter was made of {found}, but now lists {wanted}; restore the original nodes \
+        "datacenter.node: this datacenter was created with {found}, but now lists {wanted}; restore the original nodes \
          and racks, because their data can't be moved yet"
     )]
     Nodes { found: String, wanted: String },

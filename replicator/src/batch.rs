@@ -68,7 +68,7 @@ pub enum BatchError {
     Gap { origin: DatacenterId, expected: Sequence, found: Sequence },
     #[error("entry {sequence} of origin {origin} carries a stamp of origin {found}")]
     WrongStampOrigin { origin: DatacenterId, sequence: Sequence, found: DatacenterId },
-    #[error("entry {sequence} of origin {origin} goes back to incarnation {found} from {before}")]
+    #[error("entry {sequence} of origin {origin} has incarnation {found}, below the previous incarnation {before}")]
     IncarnationBack { origin: DatacenterId, sequence: Sequence, before: Incarnation, found: Incarnation },
     #[error("entry {sequence} of origin {origin} is stamped {found}, not above {applied_through}")]
     StampNotAbove { origin: DatacenterId, sequence: Sequence, applied_through: Timestamp, found: Timestamp },

@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_with_another_cause_than_speed_does_not_delay_writes() {
+    fn lag_that_is_not_caused_by_slowness_does_not_delay_writes() {
         let mut pressure = kept_up();
         hear(&mut pressure, 100, 20_000, |_| None);
         assert!(!slows(&pressure));

@@ -111,7 +111,7 @@ def test_invalid_page_sizes_are_refused(raw, filled, form, value):
     assert (response.status, response.code) == (400, "InvalidArgument")
 
 
-def test_an_empty_page_size_is_the_default(raw, filled):
+def test_an_empty_page_size_is_accepted_or_refused_with_400(raw, filled):
     assert raw("GET", f"/{filled(*KEYS)}?max-keys=").status in (200, 400)
 
 

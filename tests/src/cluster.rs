@@ -262,7 +262,7 @@ impl Cluster {
         if self.options.nodes == 1 {
             return self.datacenters();
         }
-        let text = |value: &Value| value.as_str().expect("ready files hold texts").to_owned();
+        let text = |value: &Value| value.as_str().expect("this field of the ready file is a string").to_owned();
         let entries = self.ready["datacenters"].as_array().expect("a ready file lists datacenters");
         let nodes = entries.iter().flat_map(|dc| dc["nodes"].as_array().expect("a datacenter lists nodes"));
         nodes.map(|node| text(&node["name"])).collect()
@@ -290,7 +290,7 @@ impl Cluster {
     /// An S3 client for a node, or for a datacenter's first node.
     pub fn s3(&self, name: &str) -> S3 {
         let (datacenter, entry) = self.entry(name);
-        let text = |value: &Value| value.as_str().expect("ready files hold texts").to_owned();
+        let text = |value: &Value| value.as_str().expect("this field of the ready file is a string").to_owned();
         let (access_key, secret_key) = (text(&self.ready["access_key"]), text(&self.ready["secret_key"]));
         S3::trusting(self.ca_pem(), &text(&entry["s3"]), datacenter, &access_key, &secret_key)
     }
@@ -318,7 +318,7 @@ impl Cluster {
 
     /// The REST endpoint of a node, or of a datacenter's first node.
     pub fn rest(&self, name: &str) -> String {
-        self.entry(name).1["rest"].as_str().expect("ready files hold texts").to_owned()
+        self.entry(name).1["rest"].as_str().expect("this field of the ready file is a string").to_owned()
     }
 
     /// Starts or restarts a process. `name` is one of the names that `nodes` returns, or "dev".

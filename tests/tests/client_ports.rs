@@ -532,7 +532,7 @@ async fn unauthenticated_clients_do_not_block_administrators_or_signed_clients()
     let claiming = post("/").header("content-type", FORM_TYPE).header("content-length", 256 << 10);
     let claims = flood(s3, 3, claiming.header("authorization", claim).header("x-amz-date", "20260101T000000Z")).await?;
     let are_read = async || counted(&cluster, evicted).await.is_ok_and(|n| n > before + 300);
-    wait_until("the claims being read", DEADLINE, are_read).await?;
+    wait_until("the forged IAM requests being read", DEADLINE, are_read).await?;
     all_are_served(&cluster, "claims").await?;
     drop((forms, claims));
 

@@ -305,7 +305,7 @@ async fn it_returns_without_writes(cluster: &mut Cluster) -> Result<()> {
             Err(_) => false,
         }
     };
-    wait_until("dc-a saying that it was given up", DEADLINE, refused).await?;
+    wait_until("dc-a reporting that it has been forgotten", DEADLINE, refused).await?;
     println!("dc-a says: {}", refusal.map_err(anyhow::Error::msg)?);
     let listed = cluster.s3("dc-b").list(BUCKET, "late").await?;
     ensure!(listed.is_empty(), "{listed:?}");

@@ -113,7 +113,7 @@ async fn users_survive_a_restart_and_secrets_are_encrypted_on_disk() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_user_may_command_shows_why_a_request_is_allowed_or_denied() -> Result<()> {
+async fn the_may_command_shows_why_a_request_is_allowed_or_denied() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     for name in ["ann", "bob"] {
         let keys = ["--access-key", &format!("{name}-key"), "--secret-key", &format!("{name}-secret")];

@@ -113,7 +113,7 @@ async fn a_failed_volume_is_replaced_at_once_and_sealed_at_its_length() {
 }
 
 #[tokio::test]
-async fn no_volume_is_created_on_a_full_disk_even_if_free_space_was_last_reported() {
+async fn no_volume_is_created_on_a_full_disk_even_if_the_last_report_showed_free_space() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path(), 1).await;
     stack.disk.set_free(Some(DISK_RESERVE_BYTES - 1));

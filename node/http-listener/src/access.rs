@@ -205,7 +205,7 @@ impl Writer {
 }
 
 /// Prepares a record for writing: sets its time, redacts secrets and truncates long fields.
-#[allow(clippy::disallowed_methods, reason = "the time of a log line decides nothing")]
+#[allow(clippy::disallowed_methods, reason = "the time is only written to the log and affects no decision")]
 fn fit(mut record: AccessRecord) -> AccessRecord {
     record.time = jiff::Timestamp::now().to_string();
     record.query = record.query.as_deref().map(redacted);

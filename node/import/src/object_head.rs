@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_has_everything_that_clients_have_set() {
+    fn all_metadata_that_clients_have_set_is_parsed_from_the_headers() {
         let head = head(&[
             ("content-type", "text/x"),
             ("content-length", "5"),

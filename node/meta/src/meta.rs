@@ -405,7 +405,7 @@ impl Meta {
     /// # Errors
     /// As `propose`; the call is safe to retry after any error.
     pub async fn separate_tombstones(&self, partition: PartitionId) -> Result<(), MetaError> {
-        self.command(partition, Command::SeparateTombstones, "the place of tombstones").await.map(drop)
+        self.command(partition, Command::SeparateTombstones, "the key range of tombstones").await.map(drop)
     }
 
     /// Adds the next batch of rows to the usage counters of buckets, in a partition that this node leads. Returns true

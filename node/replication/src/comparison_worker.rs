@@ -131,7 +131,7 @@ impl Replication {
             Ok(Ok(Ok(cycle))) if cycle.began_ms <= now_ms => cycle,
             Ok(Err(error)) if error.is_not_found() => Cycle::new(now_ms),
             unreadable => {
-                tracing::warn!(?unreadable, "the position of the comparison is not known: it starts again");
+                tracing::warn!(?unreadable, "can't read the saved progress of the comparison; starting a new cycle");
                 Cycle::new(now_ms)
             }
         };
@@ -210,7 +210,7 @@ impl Worker {
         let (file, bytes) = (self.config.file.clone(), self.cycle.encode());
         let stored = tokio::task::spawn_blocking(move || replace_file(&*RealDisk::new(), &file, &bytes)).await;
         if let Ok(Err(error)) = stored {
-            tracing::warn!(%error, "can't store the position of the comparison");
+            tracing::warn!(%error, "can't save the progress of the comparison");
         }
     }
 

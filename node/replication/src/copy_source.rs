@@ -101,7 +101,9 @@ pub(crate) async fn copy_part(
 ) -> Result<CopyPartitionReply, Status> {
     let partition = fields::partition("partition", request.partition)?;
     if inner.clock.is_given_up() {
-        return Err(Status::failed_precondition("this datacenter was given up by the others, which have newer rows"));
+        return Err(Status::failed_precondition(
+            "the other datacenters have declared this datacenter lost, and they have newer rows",
+        ));
     }
     if !inner.meta.is_here(partition) {
         return Err(Status::failed_precondition(format!("partition {partition} has no replica on this node")));

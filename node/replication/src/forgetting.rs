@@ -270,7 +270,10 @@ impl Replication {
         let name = request.name.as_str();
         let (row, before) = self.row_of(name).await?;
         if row.id == self.inner.own() {
-            return Err(Self::conflict(name, "a datacenter can't give itself up; send the request to another one"));
+            return Err(Self::conflict(
+                name,
+                "a datacenter can't declare itself lost; send the request to another datacenter",
+            ));
         }
         if request.dry_run || !row.state.is_accepted() {
             return self.departure(name).await;

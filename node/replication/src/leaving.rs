@@ -103,7 +103,8 @@ impl Replication {
             waits_for.push(format!("{writes_left} writes and {} are only in {name}", short_bytes(bytes_left)));
         }
         if mirrored_bytes > 0 {
-            waits_for.push(format!("{} of other datacenters are mirrored in {name}", short_bytes(mirrored_bytes)));
+            waits_for
+                .push(format!("{name} still mirrors {} of data for other datacenters", short_bytes(mirrored_bytes)));
         }
         if let [first, others @ ..] = &self.homes_in(id).await?[..] {
             let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };

@@ -97,8 +97,12 @@ async fn follow_members(inner: &Inner) {
     // still needs (silent-member-counts-zero).
     let known = match inner.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
         Ok(Ok(rows)) => rows,
-        Ok(Err(error)) => return tracing::error!(%error, "the datacenters can't be read; nothing is released"),
-        Err(error) => return tracing::debug!(%error, "the datacenters can't be read; nothing is released"),
+        Ok(Err(error)) => {
+            return tracing::error!(%error, "can't read the list of datacenters; the stable times do not advance");
+        }
+        Err(error) => {
+            return tracing::debug!(%error, "can't read the list of datacenters; the stable times do not advance");
+        }
     };
     let mut reports = vec![own];
     for (member, reply) in replies {
@@ -138,7 +142,7 @@ async fn commit(inner: &Inner, partition: PartitionId, times: StableTimes) {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => {
-                tracing::error!(%partition, %error, "can't check whether anything is due for release");
+                tracing::error!(%partition, %error, "can't check whether log entries or tombstones can be removed");
                 return;
             }
         }

@@ -232,7 +232,10 @@ fn short_of_copies(volumes: &Value) -> Option<String> {
         .filter_map(Value::as_str)
         .collect();
     let nodes = without.into_iter().collect::<Vec<_>>().join(", ");
-    Some(format!("SHORT OF COPIES: {} volumes, without {nodes} (`meridian volume list` shows them)", volumes.len()))
+    Some(format!(
+        "SHORT OF COPIES: {} volumes are missing their copies on {nodes} (`meridian volume list` shows them)",
+        volumes.len()
+    ))
 }
 
 fn print_rows(rows: &Value, header: &[&str], cells: impl Fn(&Value) -> Vec<String>) -> Result<()> {

@@ -112,7 +112,7 @@ fn summary(listing: &RepairListing) -> String {
     let waiting = &listing.reclaim;
     if waiting.rows > 0 {
         let (bytes, rows, reason) = (short_bytes(waiting.bytes), short_count(waiting.rows), &waiting.reason);
-        text += &format!("; {bytes} of {rows} deleted or overwritten objects are waiting to be reclaimed: {reason}");
+        text += &format!("; {rows} deleted or overwritten objects ({bytes}) are waiting to be reclaimed: {reason}");
     }
     if listing.deleted_bytes >= DELETED_BYTES_SHOWN_MIN {
         text += &format!("; {} of deleted data is waiting to be freed on disk", short_bytes(listing.deleted_bytes));

@@ -396,7 +396,7 @@ impl Block {
 }
 
 pub(crate) fn encode_needle((key, place): &Entry) -> Vec<u8> {
-    let unit = u32::try_from(place.offset() / ALIGNMENT).expect("a place fits");
+    let unit = u32::try_from(place.offset() / ALIGNMENT).expect("a needle's offset divided by 8 fits into u32");
     [&key.0.to_le_bytes()[..], &unit.to_le_bytes(), &place.length.to_le_bytes()].concat()
 }
 

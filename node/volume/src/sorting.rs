@@ -90,7 +90,7 @@ impl Volume {
         let header = FileHeader { identity: self.identity, code: self.code };
         SortedIndex::write(&*self.disk, path, &header, covered, (before.as_deref(), more))?;
         let Some(sorted) = SortedIndex::open(&*self.disk, path, &header)? else {
-            return Err(crate::error::invalid(path, "what was just written can't be read").into());
+            return Err(crate::error::invalid(path, "can't read the sorted index that was just written").into());
         };
         let replaced = self.deletes.paused(|_| {
             let Some(noted) = self.index.write().noted_deletes() else {

@@ -228,7 +228,7 @@ fn lost_leadership_stops_the_stream_until_it_is_restarted() {
     assert_eq!(step(&mut stream, 2, applied(0, 5)), [], "a late response must be ignored");
     let effects = step(&mut stream, 3, Event::Started { cursor: cursor(4) });
     assert_eq!(effects[0], pull(4));
-    let late = Event::Rejected { number: 0, reason: "of another life".into() };
+    let late = Event::Rejected { number: 0, reason: "from before the restart".into() };
     for event in [applied(0, 9), late] {
         assert_eq!(step(&mut stream, 4, event), []);
     }

@@ -47,7 +47,7 @@ fn settle(mut plan: GroupPlan, nodes: &[GroupNode]) -> (GroupPlan, usize) {
             assert!(added <= 1 && removed <= 1, "{before:?} to {after:?}");
             let holding = before.iter().filter(|node| runs(node)).count();
             let kept = before.iter().filter(|node| runs(node) && after.contains(node)).count();
-            assert!(kept * 2 >= holding, "{before:?} to {after:?} gives up a majority of the data");
+            assert!(kept * 2 >= holding, "{before:?} to {after:?} removes a majority of the running replicas");
             assert!(staying < 3 || after.len() >= before.len().min(3), "{before:?} to {after:?} of {staying} nodes");
             assert!(after.iter().collect::<BTreeSet<_>>().len() == after.len());
             changed += usize::from(added + removed > 0);

@@ -104,7 +104,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                 right.cursors.advance(known.stamp.datacenter, known.origin);
                 self.place_whole(bucket, key, right, Some(*known))?;
             }
-            Stored::Row(_) => return Err(MachineError::Invariant("an object's key has a catalog row".to_owned())),
+            Stored::Row(_) => {
+                return Err(MachineError::Invariant("a catalog row is stored under the key of an object".to_owned()));
+            }
         }
         if may_leave_tombstone {
             let left = queries::place_and_version(self.view, place.to_vec())?;

@@ -104,7 +104,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             | Mutation::Imported { mode: VersionMode::Versioned, kind: VersionKind::Tombstone, .. } => {
                 Err("it stores a tombstone as a new version".to_owned())
             }
-            Mutation::Object { mode: VersionMode::At(_), .. } => Err("only imports may set a version place".to_owned()),
+            Mutation::Object { mode: VersionMode::At(_), .. } => {
+                Err("only imports may set the position of a version among the versions of its key".to_owned())
+            }
             Mutation::Imported { mode: VersionMode::At(place), .. } if *place >= entry.stamp => {
                 Err(format!("it imports a version at {place}, which is not older than the entry"))
             }

@@ -49,7 +49,9 @@ impl Head {
 
     /// Name and type have at most `BLOB_WORD_LENGTH_MAX` bytes each.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let word = |word: &str| u8::try_from(word.len()).expect("words were checked to fit a byte");
+        let word = |word: &str| {
+            u8::try_from(word.len()).expect("the lengths of name and type were checked to fit into a byte")
+        };
         let mut bytes = Vec::with_capacity(self.size());
         bytes.extend(MAGIC);
         bytes.extend([VERSION, 0]);

@@ -225,7 +225,7 @@ async fn the_log_of_a_busy_group_stays_short_in_count_and_in_bytes() {
     while purged(&store) < 200 {
         propose(&group, vec![0; 20_000]).await.unwrap();
         proposed += 1;
-        assert!(proposed < 5000, "the log is not trimmed by its bytes");
+        assert!(proposed < 5000, "the log was not trimmed at its size limit");
     }
     host.shutdown().await;
     drop((host, group, store));
@@ -240,7 +240,7 @@ async fn the_log_of_a_busy_group_stays_short_in_count_and_in_bytes() {
     let last = *applied.borrow_and_update();
     while store.get(Column::Log, GROUP, &crate::record::entry_row(last - 500)).unwrap().is_some() {
         propose(&group, "more").await.unwrap();
-        assert!(*applied.borrow_and_update() < last + 5000, "the log is not trimmed by its count");
+        assert!(*applied.borrow_and_update() < last + 5000, "the log was not trimmed at its entry limit");
     }
     host.shutdown().await;
 }

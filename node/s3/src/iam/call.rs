@@ -192,7 +192,11 @@ impl Call<'_> {
         if row.profile.is_member() {
             return Ok(row.profile.clone());
         }
-        Err(IamError::new("UnmodifiableEntity", 400, "This user was made by the cluster's administration."))
+        Err(IamError::new(
+            "UnmodifiableEntity",
+            400,
+            "This user was created by a cluster administrator and can't be changed through IAM.",
+        ))
     }
 
     /// # Errors

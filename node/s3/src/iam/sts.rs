@@ -120,7 +120,7 @@ impl Call<'_> {
         mut tags: std::collections::BTreeMap<String, String>,
     ) -> Result<String, IamError> {
         let source = self.source.as_ref().ok_or_else(|| {
-            IamError::new("ExpiredToken", 403, "The security token is of an older version. Get a new one.")
+            IamError::new("ExpiredToken", 403, "The security token has an outdated format. Request a new one.")
         })?;
         let now_unix_ms = self.objects.now_unix_ms();
         let expires_unix_ms = now_unix_ms + u64::from(life_s) * 1000;

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_plain_body_passes_with_its_length() {
+    async fn a_plain_body_is_passed_on_unchanged_and_reports_its_length() {
         let context = context();
         let body =
             InboundBody::new(Full::new(Bytes::from_static(b"hello")), IDLE_MAX, BodyForm::Plain, Arc::clone(&context));

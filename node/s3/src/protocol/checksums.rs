@@ -168,7 +168,7 @@ pub(crate) fn texts(checksums: &[Checksum], parts: usize) -> Texts {
 /// Adds a header for each checksum to a response.
 pub(crate) fn add_headers(headers: &mut HeaderMap, checksums: Texts) {
     for (algorithm, text) in checksums {
-        let value = HeaderValue::try_from(text).expect("base64 is a value of a header");
+        let value = HeaderValue::try_from(text).expect("base64 text is a valid header value");
         headers.insert(HeaderName::from_static(header(algorithm)), value);
     }
 }

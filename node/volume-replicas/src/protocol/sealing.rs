@@ -44,7 +44,7 @@ pub struct Decision {
 
 /// Why the volume stays *sealing*.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no complete replica of it has responded: {}", .reasons.join("; "))]
+#[error("no complete replica of the volume has responded: {}", .reasons.join("; "))]
 pub struct Undecided {
     /// Replicas that have recorded the new epoch, and have fewer bytes than were committed.
     pub short: Vec<NodeId>,

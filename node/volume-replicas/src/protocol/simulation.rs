@@ -342,7 +342,7 @@ impl World {
             self.fence(at);
         }
         if let Some(file) = self.nodes[at as usize].file.as_mut().filter(|file| file.data.len() >= length) {
-            assert!(file.committed as usize <= length, "committed bytes are cut");
+            assert!(file.committed as usize <= length, "the seal would truncate committed bytes");
             file.data.truncate(length);
             (file.committed, file.sealed) = (length as u64, true);
         }

@@ -140,7 +140,7 @@ impl Raft for Echo {
 }
 
 fn no_group() -> Status {
-    Status::not_found("an echo has no groups")
+    Status::not_found("the echo service has no raft groups")
 }
 
 /// A raft service that echoes.
