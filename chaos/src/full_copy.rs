@@ -542,7 +542,7 @@ impl World {
             if let Some((bucket, counts, rows)) = queries::miscounted(&site.kv).map_err(broken)? {
                 return Err(broken(format!("usage of {bucket:?} is {counts:?}, its rows say {rows:?}")));
             }
-            tally.add("C4 no delete returns with a copy", 1);
+            tally.add("C4 a full copy restores no deleted object", 1);
         }
         Ok(())
     }

@@ -229,7 +229,7 @@ impl World {
                     return Err(Violation::new("C4 (import-yields)", what));
                 }
             }
-            tally.add("C2 no import replaces a write or returns a delete", 1);
+            tally.add("C2 no import overrides a write or a delete", 1);
         }
         Ok(())
     }

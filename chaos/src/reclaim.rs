@@ -153,7 +153,7 @@ impl World {
                     return Err(Violation::new("usage", what));
                 }
                 let buckets = queries::usage(&group.kv).map_err(unreadable)?.len();
-                self.tally.add("usage is that of the rows", buckets as u64);
+                self.tally.add("usage counters match the rows", buckets as u64);
             }
         }
         Ok(())

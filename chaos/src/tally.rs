@@ -97,7 +97,7 @@ pub const CHECKS: &[&str] = &[
     "… needles of failed writes deleted",
     "… writes refused behind a horizon",
     "… logs trimmed",
-    "usage is that of the rows",
+    "usage counters match the rows",
     "C4 tombstones gone at stable time",
     "C4 a deleted bucket holds nothing (freeze-bucket-everywhere)",
     "conflicts are the concurrent losers",
@@ -135,13 +135,13 @@ pub const COPY: &[&str] = &[
     "copy: logs trimmed",
     "copy: parts merged",
     "copy: complete",
-    "C4 no delete returns with a copy",
+    "C4 a full copy restores no deleted object",
     "forgotten: lost versions replaced",
     "C2 a key falls back to its newest complete write",
     "import: versions stored",
     "import: versions refused, because clients had written",
     "import: versions and markers removed",
-    "C2 no import replaces a write or returns a delete",
+    "C2 no import overrides a write or a delete",
 ];
 
 /// Counters of the rename simulation: progress, then the checker.

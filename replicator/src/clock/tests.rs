@@ -157,7 +157,7 @@ fn a_remote_stamp_at_the_skew_limit_delays_the_next_local_stamp_by_half_the_limi
     guard.observe_remote(wall(0), wall(SKEW_MS)).unwrap();
     let error = guard.next(wall(0)).unwrap_err();
     assert_eq!(error, ClockError::WaitForBound { bound: wall(501), wait_ms: 251 });
-    assert_eq!(guard.bound_wanted(wall(0)), None, "a bound within the limit would not help");
+    assert_eq!(guard.bound_wanted(wall(0)), None, "even the highest allowed bound is below the next stamp");
     assert_eq!(guard.bound_wanted(wall(250)), None);
     assert_eq!(stamp(&mut guard, wall(251)), wall(SKEW_MS).next());
 }
