@@ -31,6 +31,9 @@ const DELAY: Duration = Duration::from_millis(150);
 const BYTES_PER_S_MAX: NonZeroU64 = NonZeroU64::new(100_000).expect("it is not 0");
 /// Minimum number of writes before the loss.
 const WRITES_MIN: u64 = 400;
+/// How long these writes may take. On a busy machine, backpressure begins before they are done. It slows the writers to
+/// the rate of the links, and the links need about 30 s for the 3 MB of these writes.
+const WRITES_DEADLINE: Duration = Duration::from_secs(180);
 /// A watermark is the time up to which a datacenter has another datacenter's writes. This is the tolerance for
 /// comparing the time of a write with a watermark. Both times come from the same clock, but have a resolution of a
 /// millisecond.
@@ -163,7 +166,7 @@ async fn writes_lost_with_a_datacenter_were_reported_as_not_replicated() -> Resu
         }
         counted.load(Ordering::Relaxed) >= WRITES_MIN
     };
-    wait_until("enough writes", CONVERGE_DEADLINE, has_enough_writes).await?;
+    wait_until("enough writes", WRITES_DEADLINE, has_enough_writes).await?;
     linked.cluster.kill("dc-a")?;
     stop.store(true, Ordering::Relaxed);
     let mut writes: Vec<Write> = writers.join_all().await.into_iter().flatten().collect();
