@@ -373,7 +373,7 @@ mod tests {
         drop(take(dir.path(), 1, 1).unwrap());
         let refusal = |layout| take_as(dir.path(), 1, 1, layout).unwrap_err().to_string();
         assert!(refusal(layout(8, &[1, 2])).starts_with("cluster.partitions: is 8, and the cluster was made with 4"));
-        assert!(refusal(layout(4, &[1, 2, 3])).contains("made of node 1 in rack-1, node 2 in rack-1, but now lists"));
+        assert!(refusal(layout(4, &[1, 2, 3])).contains("with node 1 in rack-1, node 2 in rack-1, but now lists"));
         assert_eq!(take(dir.path(), 1, 1).unwrap().boot_counter(), 2, "a refused start must not count as a boot");
     }
 

@@ -32,7 +32,7 @@ const MERGED: Duration = Duration::from_secs(240);
 /// the copy.
 const SLOW_BYTES_PER_S: u64 = 40_000;
 const WAS_COPIED: &str = "a partition was copied from another datacenter";
-const IS_COPIED: &str = "the partition is copied";
+const IS_COPIED: &str = "starting a full copy";
 
 fn names(prefix: &str, numbers: std::ops::Range<usize>) -> Vec<String> {
     numbers.map(|number| format!("{prefix}/{number:05}")).collect()
