@@ -52,7 +52,7 @@ fn boot(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
     let responded = responded.map(|(other, disk)| (*other, *disk)).collect();
     let boot = Boot { node, disk: DiskState::Unused, voters: &voters, nodes: &nodes };
     if judge_lost_disks(plant, boot, &responded) == LostDisks::All {
-        tally.add("disk: all of a datacenter", 1);
+        tally.add("disk: a datacenter lost all disks", 1);
         tally.add("C2 a datacenter with a disk left is not initialised again", 1);
         if let Some((left, _)) = disks.iter().find(|(_, disk)| **disk == DiskState::Intact) {
             let what = format!("the datacenter is founded again, but node {left} still has its disk: {disks:?}");
@@ -152,7 +152,7 @@ impl Cluster {
         let ends: Vec<Option<u64>> = (0..self.count).map(|owner| first_gone(owner, &self.writes)).collect();
         self.writes.retain(|write| ends[write.owner].is_none_or(|end| write.sequence < end));
         self.lost.insert(datacenter, false);
-        tally.add("disk: all of a datacenter", 1);
+        tally.add("disk: a datacenter lost all disks", 1);
     }
 
     /// Copies the next missing row of some log to a datacenter.
@@ -233,8 +233,10 @@ impl Cluster {
             let shown = exposed_planted(plant, id(datacenter), own, &reports);
             tally.add("C12 writes after the last report are shown", u64::from(lost > 0));
             if lost > shown.writes_without_copy {
-                let what =
-                    format!("others know {lost} writes that only datacenter {datacenter} has; {shown:?} is shown");
+                let what = format!(
+                    "other datacenters have the rows of {lost} writes that are complete only in datacenter \
+                     {datacenter}, but the status shows {shown:?}"
+                );
                 return Err(Violation::new("C12 (status-from-destination)", what));
             }
         }

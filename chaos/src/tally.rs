@@ -23,7 +23,7 @@ pub const FAULTS: &[&str] = &[
     "disk: restored",
     "disk: wiped",
     "disk: replaced",
-    "disk: all of a datacenter",
+    "disk: a datacenter lost all disks",
     "volume: sealed under load",
     "member: added",
     "bucket delete against a remote PUT",

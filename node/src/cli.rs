@@ -384,7 +384,7 @@ pub enum ReplicationCommand {
         /// The restore id, as `meridian replication conflicts` shows it.
         id: String,
     },
-    /// Show and retry copies that are stalled because some bytes cannot be read anywhere.
+    /// Show and retry transfers between datacenters that are stalled because some bytes cannot be read from any copy.
     Parked {
         #[command(subcommand)]
         command: ParkedCommand,
@@ -426,8 +426,8 @@ const WATCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Args)]
 pub struct WaitArgs {
-    /// The writes to wait for. `now` means all writes that were acknowledged before this command. The
-    /// `x-meridian-token` of a response means the writes that this response reflects.
+    /// The writes to wait for. `now` means all writes that were acknowledged before this command. Or pass the
+    /// `x-meridian-token` header of a response, to wait for the writes that the request made or saw.
     #[arg(long, default_value = "now")]
     pub until: String,
     /// The datacenters that must have received the writes.

@@ -368,7 +368,7 @@ def test_a_network_failure_and_the_recovery_are_shown(browser, console, tmp_path
             one.heading(re.compile("dc-a (and dc-b )?can't reach dc-c since"))
             expect(one.page.get_by_role("status").first).to_contain_text("Check that the nodes of dc-c run")
             expect(one.row("dc-a → dc-c")).to_contain_text("cut off")
-            unknown = re.compile("unknown: what it has taken after .* would be lost")
+            unknown = re.compile("amount unknown: any writes that it accepted after .* would be lost")
             expect(one.page.get_by_text(unknown)).to_be_visible()
             expect(one.page.get_by_role("heading", name=re.compile("dc-a and dc-b can't reach"))).to_be_visible()
             picture(one, "console-cut")

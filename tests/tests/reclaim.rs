@@ -222,7 +222,7 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
         waited.with_context(|| format!("{datacenter} occupies {last} bytes of {peak}"))?;
     }
     ensure!(!is_full_size || stable_at.elapsed() < RETURNED_AT_FULL_SIZE, "it took {:.0?}", stable_at.elapsed());
-    ensure!(live.len() == kept.len(), "{} objects were to be kept", live.len());
+    ensure!(live.len() == kept.len(), "found {} live objects, expected {}", live.len(), kept.len());
     for datacenter in ALL {
         ensure!(
             read_all(&linked.cluster.s3(datacenter), "").await? == live,
@@ -286,7 +286,7 @@ async fn listings_stay_fast_after_many_deletes_and_logs_are_trimmed() -> Result<
     let tombstones = metric(&cluster, "dc-a", "meridian_tombstones").await?;
     ensure!(tombstones >= keys as f64, "only {tombstones} tombstones for {keys} deletes");
     let [behind, quiet] = list_times(&s3, ["queue/", "quiet/"]).await?;
-    println!("LIST takes {behind:?} behind {tombstones} deletes, and {quiet:?} elsewhere");
+    println!("LIST takes {behind:?} for a prefix with {tombstones} deleted keys, and {quiet:?} for one with none");
     let noise = if is_full() { Duration::ZERO } else { LIST_NOISE };
     ensure!(behind <= quiet.mul_f64(1.5) + noise, "LIST takes {behind:?}, and {quiet:?} without deletes");
 
@@ -397,7 +397,7 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
     Ok(())
 }
 
-/// Compares the p99 latency of clients while many small objects are reclaimed with their p99 latency while none are.
+/// Measures the p99 latency of clients with and without the reclaim of many small objects, and compares the two.
 /// Clients use a quarter of the node's capacity.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
@@ -477,8 +477,8 @@ async fn a_write_that_lost_a_conflict_is_kept_and_can_be_restored() -> Result<()
     cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
     a.delete(BUCKET, "deleted").await?;
     // Three rows are reclaimed: the draft, and both writes of the deleted key. Reclaim processes rows in the order in
-    // which they were superseded. The losing write of `report` was superseded before the last of these three rows. So
-    // once three rows are reclaimed, reclaim has also decided whether to keep the losing write.
+    // which they were superseded. The losing write of `report` is a fourth row. In that order, it comes before the last
+    // of the three. So once three rows are reclaimed, reclaim has also decided whether to keep the losing write.
     let is_done = async || metric(cluster, "dc-c", "meridian_reclaimed_total").await.is_ok_and(|rows| rows >= 3.0);
     wait_until("reclaim in the datacenter that has the lost bytes", RETURNED, is_done).await?;
     all_reclaimed(cluster).await?;

@@ -166,7 +166,7 @@ async fn upgrade(cluster: &mut Cluster, previous: &Path, before: u64) -> Result<
     restart(cluster, one, &newest).await?;
     ensure!(level(cluster, two, "feature_level") == Some(before), "the level rose before {last} was upgraded");
     restart(cluster, last, &newest).await?;
-    // Query the node that is rolled back next, too. On a busy machine it can learn the level later than the others.
+    // The test rolls back `last` below, so wait for that node too. On a busy machine it can learn the level late.
     let is_raised = async || [one, last].iter().all(|node| level(cluster, node, "feature_level") > Some(before));
     wait_until("the new feature level", SERVED, is_raised).await?;
 

@@ -119,7 +119,8 @@ pub(crate) async fn copy_part(
             };
             let copy = queries::copy_row(&view).map_err(|error| Status::internal(error.to_string()))?;
             if copy.is_some_and(|copy| copy.is_incomplete()) {
-                return Err(Status::unavailable(format!("partition {partition} is being copied here, too")));
+                let reason = format!("this datacenter is still receiving its own copy of partition {partition}");
+                return Err(Status::unavailable(reason));
             }
             (inner.copy_views.hold(reader, partition, view.clone()), view)
         }

@@ -7,8 +7,8 @@
 //! relay, it lists the origin's volumes. On the destination, it records which of the relay's nodes has each mirror.
 //!
 //! Invariants: a relay passes on only what the origin has reported. This keeps the destination's data watermark
-//! (W_data) correct: the timestamp up to which it has all writes of the origin, including their bytes. A relay sends
-//! only bytes that its own mirror has verified.
+//! (W_data) correct. W_data is the timestamp up to which the destination has all writes of the origin, including their
+//! bytes. A relay sends only bytes that its own mirror has verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -247,8 +247,10 @@ mod tests {
         let reply = |registry_closed, volumes| VolumesReply { registry_closed, volumes, ..VolumesReply::default() };
         known.take(&reply(5, vec![info(0x101, 10, &[1, 2]), info(0x201, 20, &[1])]));
         assert_eq!((known.registry_closed, known.volumes.len()), (5, 2));
+        // An older release does not report where a volume is stored. Such a volume must not be recorded, and
+        // `registry_closed` must not advance.
         known.take(&reply(9, vec![info(0x101, 30, &[1, 2]), info(0x301, 1, &[])]));
-        assert_eq!((known.registry_closed, known.volumes.len()), (5, 2), "an older release lists a volume");
+        assert_eq!((known.registry_closed, known.volumes.len()), (5, 2));
         assert_eq!(known.volumes[&0x101].committed_bytes, 30);
         let unreported = VolumeInfo { unreported: true, ..info(0x101, 0, &[1, 2]) };
         known.take(&reply(12, vec![unreported]));

@@ -292,13 +292,13 @@ function losses(status) {
         ...missing.map((/** @type {any} */ there) => `${size(there.bytes)} are not in ${there.datacenter} yet`),
         loss.unmirrored_bytes > 0 && `${size(loss.unmirrored_bytes)} have no copy elsewhere, by their replica code`,
         loss.returning_bytes > 0 && `${size(loss.returning_bytes)} have their only copy here until others are rebuilt`,
-        loss.stale && writes > 0 && `and what it has taken ${since}`,
+        loss.stale && writes > 0 && `and any writes that it accepted ${since}`,
       ].filter(Boolean);
       const what =
         writes > 0
           ? [h("strong", {}, `up to ${counted(writes, "write")}`), " would be lost"]
           : loss.stale
-            ? [h("strong", {}, "unknown: "), `what it has taken ${since} would be lost`]
+            ? [h("strong", {}, "amount unknown: "), `any writes that it accepted ${since} would be lost`]
             : "no write would be lost";
       return h(
         "div.tile",
