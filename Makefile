@@ -17,6 +17,7 @@ help: ## list the targets
 
 install: ## install missing build dependencies
 	bash .ci/install.sh
+	. .ci/env.sh; discard_builds_of_other_clones
 
 build: install ## build the binary, in the profile of dev, test and chaos
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive

@@ -14,6 +14,15 @@ build_rocksdb_archive() {
     mkdir -p "$rocksdb_archive" && bash .ci/rocksdb.sh "$rocksdb_archive/librocksdb.a"
 }
 
+# Makes cargo compile the crates of the workspace again if another clone has used the build folder last. Cargo compares
+# only modification times, so it would otherwise run the code and the tests of that other clone.
+discard_builds_of_other_clones() {
+    local last="$CARGO_TARGET_DIR/last-clone"
+    [ "$(cat "$last" 2>/dev/null)" != "$PWD" ] || return 0
+    rm -rf "$CARGO_TARGET_DIR"/*/.fingerprint/meridian-*
+    mkdir -p "$CARGO_TARGET_DIR" && echo "$PWD" >"$last"
+}
+
 # Sets the commit that `meridian --version` prints. A new value causes a recompilation, so only release builds call this
 # function.
 name_commit() {
