@@ -87,6 +87,13 @@ impl LinkedCluster {
             .map(LinkProxy::control)
     }
 
+    /// The links on which other datacenters fetch the bytes of objects from `source`. Log entries use other links.
+    pub fn bulk_links_to(&self, source: &str) -> impl Iterator<Item = &LinkControl> {
+        let proxies = self.links.iter().filter(move |((_, callee), _)| callee == source).flat_map(|(_, all)| all);
+        // Each node has one proxy for each entry of `CROSSING`, in that order.
+        proxies.zip(CROSSING.iter().cycle()).filter(|(_, plane)| **plane == "bulk").map(|(proxy, _)| proxy.control())
+    }
+
     pub fn all_links(&self) -> impl Iterator<Item = &LinkControl> {
         self.links.values().flatten().map(LinkProxy::control)
     }

@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use meridian_chaos::link_proxy::{Direction, LinkControl};
+use meridian_chaos::link_proxy::{Direction, Flow, LinkControl};
 use meridian_tests::{
     ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, LinkedCluster, ReplicationScreen, S3, Shape, command_at,
     describing_body, forget, number_of_body, object_path, replicate, wait_until,
@@ -118,6 +118,13 @@ async fn the_list_of_lost_writes_matches_the_records_of_the_clients() -> Result<
         writers.spawn(write(linked.cluster.s3("dc-a"), writer, Arc::clone(&stop), Arc::clone(&counted)));
     }
     wait_until("enough writes", DEADLINE, async || counted.load(Ordering::Relaxed) >= WRITES_MIN).await?;
+    // On a busy machine, the clients write so slowly that the links keep up. To be sure that some bytes are lost, stop
+    // their transfer, and then wait until dc-b has the log entry of a write by a new client.
+    linked.bulk_links_to("dc-a").for_each(|link| link.set_flow(Direction::Backward, Flow::Held));
+    writers.spawn(write(linked.cluster.s3("dc-a"), WRITERS, Arc::clone(&stop), Arc::clone(&counted)));
+    let (b, prefix) = (linked.cluster.s3("dc-b"), format!("{WRITERS}/"));
+    let has_arrived = async || b.list(BUCKET, &prefix).await.is_ok_and(|keys| !keys.is_empty());
+    wait_until("a log entry without its bytes in dc-b", DEADLINE, has_arrived).await?;
     linked.cluster.kill("dc-a")?;
     stop.store(true, Ordering::Relaxed);
     let (mut writes, mut unknown) = (BTreeMap::new(), BTreeMap::new());
@@ -129,7 +136,7 @@ async fn the_list_of_lost_writes_matches_the_records_of_the_clients() -> Result<
     let cluster = &linked.cluster;
     println!("{}", forget(cluster, "dc-b", &["dc-a"]).await?);
     let (listed, summary) = read_list(&cluster.directory().join("dc-a-lost.jsonl"))?;
-    ensure!(!listed.is_empty(), "no write was lost with its bytes: the links were not slow enough to show anything");
+    ensure!(!listed.is_empty(), "no write is listed, although some bytes have never left dc-a");
     check(cluster, &writes, &unknown, (&listed, &summary)).await?;
 
     // The survivors continue alone: nothing waits for the lost datacenter any more.
