@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use http::Method;
 use meridian_tests::{
     ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, NOTICE_DEADLINE, ReplicationScreen, Shape, command_at, replicate,
-    wait_until,
+    volumes, wait_until,
 };
 use meridian_types::{BucketId, PartitionId, partition_of};
 
@@ -25,7 +25,11 @@ const FORGOTTEN: usize = 10;
 const BLOB_SIZE_BYTES: usize = 100_000;
 /// The id of dc-a. It is also the low byte of the ids of dc-a's volumes.
 const DATACENTER_ID: u32 = 1;
+/// The size of a volume file that contains only its header.
+const EMPTY_VOLUME_BYTES: u64 = 64;
 const SETTLE: Duration = Duration::from_secs(30);
+/// How long a busy machine may take to seal and drop an empty volume.
+const DROP_DEADLINE: Duration = Duration::from_secs(120);
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
     let status = std::process::Command::new("cp").arg("-a").arg(from).arg(to).status()?;
@@ -50,7 +54,6 @@ fn own_volumes(data: &Path) -> Result<BTreeMap<String, u64>> {
             found.insert(name, entry.metadata()?.len());
         }
     }
-    ensure!(!found.is_empty(), "no volume of dc-a under {}", data.display());
     Ok(found)
 }
 
@@ -84,6 +87,7 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
     cluster.kill("dc-a")?;
     restore(&saved, &data)?;
     let before = own_volumes(&data)?;
+    ensure!(before.values().any(|bytes| *bytes > EMPTY_VOLUME_BYTES), "no volume of dc-a contains data: {before:?}");
 
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
@@ -94,8 +98,9 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
         ensure!(a.get(BUCKET, &key).await? == Some(key.repeat(1000).into()), "{key} in dc-a");
     }
     for (name, bytes) in &before {
-        let now = own_volumes(&data)?.get(name).copied();
-        ensure!(now == Some(*bytes), "the old volume {name} had {bytes} bytes and has {now:?}");
+        // A volume that is empty on the old disk may already have been dropped.
+        let now = own_volumes(&data)?.get(name).copied().unwrap_or(EMPTY_VOLUME_BYTES);
+        ensure!(now == *bytes, "the old volume {name} had {bytes} bytes and has {now}");
     }
 
     for via in ALL {
@@ -124,6 +129,48 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
     cluster.wait_ready().await?;
     a.put(BUCKET, "again", "x").await?;
     ensure!(a.get(BUCKET, "since/0").await?.is_some(), "a write made after the restore is gone");
+    Ok(())
+}
+
+/// dc-a drops a volume because the volume is empty on the old disk. The mirror of that volume in dc-b contains the only
+/// copy of a later write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_is_kept_when_a_restored_datacenter_drops_its_outdated_volume() -> Result<()> {
+    let mut cluster = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    let (a, b, body) = (cluster.s3("dc-a"), cluster.s3("dc-b"), "x".repeat(BLOB_SIZE_BYTES));
+    let [data, data_b] = ["dc-a", "dc-b"].map(|node| cluster.node_directory(node).join("data"));
+    let saved = cluster.directory().join("saved");
+    a.create_bucket(BUCKET).await?;
+    let is_open = async || volumes(&cluster, "dc-a").is_ok_and(|all| all.iter().any(|it| it["state"] == "open"));
+    wait_until("an open volume", SETTLE, is_open).await?;
+    cluster.stop("dc-a")?;
+    copy(&data, &saved)?;
+    cluster.spawn("dc-a")?;
+    cluster.wait_ready().await?;
+    a.put(BUCKET, "forgotten", body.clone()).await?;
+    cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
+    let mirror = own_volumes(&data_b)?.into_iter().find(|(_, bytes)| *bytes > EMPTY_VOLUME_BYTES);
+    let (mirror, _) = mirror.context("the mirror with the object")?;
+    cluster.kill("dc-a")?;
+    restore(&saved, &data)?;
+    ensure!(own_volumes(&data)?.get(&mirror) == Some(&EMPTY_VOLUME_BYTES), "{mirror} is not empty on the old disk");
+    cluster.spawn("dc-a")?;
+
+    // The second pass checks that dc-b also keeps the mirror after a restart.
+    for _ in 0..2 {
+        cluster.wait_ready().await?;
+        let has_learned = async || {
+            let parked = command_at(&cluster, "dc-b", &["replication", "parked", "list", "--json"]).await;
+            parked.is_ok_and(|parked| String::from_utf8_lossy(&parked.stdout).contains("has dropped the volume"))
+                || own_volumes(&data_b).is_ok_and(|mirrors| !mirrors.contains_key(&mirror))
+                // On a busy machine, dc-a may learn the mirror's length first. It then never drops the volume.
+                || cluster.log("dc-a").contains("the volume stays in the state `sealing`")
+        };
+        wait_until("dc-b learning that the volume was dropped", DROP_DEADLINE, has_learned).await?;
+        ensure!(b.get(BUCKET, "forgotten").await? == Some(body.clone().into()), "dc-b has lost the only copy");
+        cluster.stop("dc-b")?;
+        cluster.spawn("dc-b")?;
+    }
     Ok(())
 }
 

@@ -12,7 +12,8 @@
 //! Invariants: Each volume has at most one fetch. A mirror that can't be created is shown in the status and retried,
 //! and does not delay other mirrors. W_data does not advance if the source reports fewer bytes than the mirror had
 //! before the request. The source has then lost committed bytes, for example because its disk was restored from an
-//! older copy (seal-keeps-acknowledged, closed-before-watermark).
+//! older copy (seal-keeps-acknowledged, closed-before-watermark). Such a mirror is kept even if the source drops the
+//! volume, because the mirror may contain the only copy of those bytes (rollback-detected).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,6 +60,14 @@ pub(crate) struct RemoteVolume {
     dropped: bool,
     /// The length of the relay's mirror; `None` if the volume list came directly from the source.
     held: Option<u64>,
+}
+
+impl RemoteVolume {
+    /// Whether the source reports fewer bytes than `mirror_length`. The header is ignored: the source reports length 0
+    /// for a volume that has no file yet, but a new mirror already contains the header.
+    fn is_shorter_than(&self, mirror_length: u64) -> bool {
+        self.committed.max(VOLUME_HEADER_SIZE) < mirror_length
+    }
 }
 
 /// The pause between requests for a forgotten datacenter's volume list. That list changes only when a mirror changes.
@@ -206,6 +215,7 @@ async fn take_report(
     // marks such volumes as `unreported`. Skip these volumes here.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
     let mut volumes = listed.map(check).collect::<Result<Vec<_>, String>>()?;
+    let kept = keep_longer_mirrors(inner, &mut volumes);
     // `mirror_moves` counts how often mirrors were moved to this node. Read the count before `share_mirrors` reads the
     // assignments of mirrors to nodes. Every counted move is then visible in the assignments.
     let mirror_moves = inner.control.mirror_moves(source.id());
@@ -222,7 +232,7 @@ async fn take_report(
     }
     let elsewhere = || volumes.iter().filter(|volume| !volume.mirrored_here).map(|volume| volume.id);
     elsewhere().for_each(|volume| targets.leave(volume));
-    let dropped = volumes.iter().filter(|volume| volume.dropped).map(|volume| volume.id);
+    let dropped = volumes.iter().filter(|volume| volume.dropped && !kept.contains(&volume.id)).map(|volume| volume.id);
     let dropped: Vec<VolumeId> = dropped.filter(|volume| inner.volumes.role(*volume).is_some()).collect();
     if !dropped.is_empty()
         && let Err(error) = inner.control.drop_mirrors(&dropped).await
@@ -273,8 +283,23 @@ async fn take_report(
         return Err(format!("{} mirrors have no node here yet", unassigned.len()));
     }
     let is_due = |volume: &RemoteVolume| volume.mirrored_here && !volume.unreported && !failed.contains_key(&volume.id);
-    let due = volumes.into_iter().filter(is_due).collect();
+    let due = volumes.into_iter().filter(|volume| is_due(volume) && !volume.dropped).collect();
     Ok((due, failed.is_empty()))
+}
+
+/// Returns the dropped volumes whose mirror on this node has live needles and is longer than the volume was. Marks them
+/// as still mirrored here. The source had lost the additional bytes when it dropped the volume, so it could not know
+/// whether they are still needed.
+fn keep_longer_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> BTreeSet<VolumeId> {
+    let mut kept = BTreeSet::new();
+    for volume in volumes.iter_mut().filter(|volume| volume.dropped) {
+        let mirror = inner.volumes.state(volume.id);
+        if mirror.is_some_and(|mirror| mirror.needles > 0 && volume.is_shorter_than(mirror.committed)) {
+            volume.mirrored_here = true;
+            kept.insert(volume.id);
+        }
+    }
+    kept
 }
 
 /// Creates mirror files for the volumes of a forgotten datacenter, if the mirrors are assigned to this node. The
@@ -356,14 +381,18 @@ fn take_mirror_state(inner: &Inner, facts: &mut SourceFacts, volume: &RemoteVolu
     if !state.mirror || state.header.generation != volume.generation {
         return;
     }
-    // Ignore the header: the source reports length 0 for a volume that has no file yet, but a new mirror already
-    // contains the header.
-    if had > volume.committed.max(VOLUME_HEADER_SIZE) {
+    // The length of a dropped volume is final, so it can be compared with the current length of the mirror.
+    let had = if volume.dropped { state.committed } else { had };
+    if volume.is_shorter_than(had) {
         // The bytes that were here when the request was sent had been committed at the source. So the source has lost
         // bytes (seal-keeps-acknowledged).
         facts.watermark.park(volume.id, volume.generation, 0..state.committed);
         let has = volume.committed;
-        facts.parked.insert(volume.id, format!("the source has {has} bytes and had {had}: it went back in time"));
+        let mut reason = format!("the source has {has} bytes and had {had}: it went back in time");
+        if volume.dropped {
+            reason.push_str("; it has dropped the volume, and this mirror is kept");
+        }
+        facts.parked.insert(volume.id, reason);
     }
     facts.set_damaged(volume.id, volume.generation, &state.damaged);
     facts.watermark.have(volume.id, volume.generation, state.committed);
