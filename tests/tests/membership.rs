@@ -295,20 +295,26 @@ async fn a_drained_node_gives_away_its_volumes_and_mirrors() -> Result<()> {
         put(&[cluster.s3(&nodes[key % nodes.len()])], 0, (*key, 0), &Counts::default()).await?;
     }
     cluster.wait_replicated("dc-a,dc-b", &[])?;
-    let held = files(&cluster, &["dc-a-2"])?;
+    let names = ["dc-a-2", "dc-a-3", "dc-a-1"];
+    let held = files(&cluster, &names)?;
     // The lowest byte of a volume id is the id of the datacenter that owns the volume.
     let datacenter_of = |(_, name): &(String, String)| Some(name.split('-').next()?.parse::<u32>().ok()? & 0xff);
-    let owners: BTreeSet<u32> = held.keys().filter_map(datacenter_of).collect();
-    ensure!(owners == [1, 2].into(), "dc-a-2 must hold both volumes and mirrors: {held:?}");
+    // Which nodes get mirrors depends on the order in which the nodes start. So look for a node that has some.
+    let has_both = |node: &&str| {
+        let owners = held.keys().filter(|(holder, _)| holder == node).filter_map(datacenter_of);
+        owners.collect::<BTreeSet<u32>>() == [1, 2].into()
+    };
+    let drained = names.into_iter().find(has_both);
+    let drained = drained.with_context(|| format!("no node holds both volumes and mirrors: {held:?}"))?;
 
-    json(&cluster, "dc-a-1", &["node", "drain", "dc-a-2"])?;
+    json(&cluster, "dc-a-1", &["node", "drain", drained])?;
     let mut left = held;
     let is_empty = async || {
-        left = files(&cluster, &["dc-a-2"]).unwrap_or_else(|_| left.clone());
+        left = files(&cluster, &[drained]).unwrap_or_else(|_| left.clone());
         left.is_empty()
     };
     wait_until("the drained node being empty", SETTLED, is_empty).await.with_context(|| format!("{left:?}"))?;
-    read_all(&cluster, "dc-a-2", &written).await
+    read_all(&cluster, drained, &written).await
 }
 
 /// Counts are balanced if they are within this percentage of their mean.
