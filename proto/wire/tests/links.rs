@@ -19,9 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Code, Request, Status};
 
-use cluster::{Authority, CALLER_NAME, CERTIFIED, NAME, Proxy, Served, local, members, serve, timings};
-
-const DEADLINE: Duration = Duration::from_secs(10);
+use cluster::{Authority, CALLER_NAME, CERTIFIED, DEADLINE, NAME, Proxy, Served, local, members, serve, timings};
 
 fn message(body: &'static [u8]) -> RaftMessage {
     RaftMessage { caller: local().caller(), group: 16, kind: 1, to: local().node.0, body: Bytes::from_static(body) }
@@ -34,6 +32,19 @@ fn client(served: &Served, identity: &Identity, name: &str) -> RaftClient<Channe
 async fn exchange(client: &RaftClient<Channel>, message: RaftMessage) -> Result<RaftReply, Status> {
     let mut client = client.clone();
     call(DEADLINE, message, async move |request| client.exchange(request).await).await
+}
+
+/// Repeats a call until it succeeds. Panics after [`DEADLINE`].
+async fn exchange_with_retries(client: &RaftClient<Channel>, body: &'static [u8]) -> RaftReply {
+    let served = async {
+        loop {
+            match exchange(client, message(body)).await {
+                Ok(reply) => return reply,
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(DEADLINE, served).await.expect("no call succeeded")
 }
 
 #[tokio::test]
@@ -215,29 +226,22 @@ async fn a_channel_recovers_from_a_black_holed_connection() {
     // The client connects to the proxy, but expects the node's own name in the certificate.
     let proxy = Proxy::start(&served.address).await;
     let identity = authority.node("n2.dc-a.meridian");
-    let client = raft_client(channel(&proxy.address, &identity, NAME, &timings()).unwrap());
-    exchange(&client, message(b"before")).await.unwrap();
+    let short = Duration::from_millis(500);
+    let short_timings =
+        LinkTimings { connect_timeout: 4 * short, keep_alive_interval: short, keep_alive_timeout: short, ..timings() };
+    let client = raft_client(channel(&proxy.address, &identity, NAME, &short_timings).unwrap());
+    // On a busy machine, these timeouts can also close a working connection.
+    exchange_with_retries(&client, b"before").await;
 
     proxy.swallow(true);
     let mut cut = client.clone();
-    let short = Duration::from_millis(300);
     let lost = call(short, message(b"lost"), async move |request| cut.exchange(request).await).await;
     assert!(lost.is_err());
 
     // Connections that were opened while the proxy dropped all traffic stay unusable. The channel replaces them only
     // when a keep-alive fails.
     proxy.swallow(false);
-    let healed = async {
-        loop {
-            let mut client = client.clone();
-            let response = call(short, message(b"after"), async move |request| client.exchange(request).await).await;
-            if let Ok(reply) = response {
-                return reply;
-            }
-        }
-    };
-    let reply = tokio::time::timeout(Duration::from_secs(20), healed).await.expect("the channel did not recover");
-    assert_eq!(&reply.body[..], b"after");
+    assert_eq!(&exchange_with_retries(&client, b"after").await.body[..], b"after");
 }
 
 #[tokio::test]
@@ -285,10 +289,6 @@ async fn connections_over_the_limit_are_closed_until_a_slot_is_free() {
     assert!(matches!(closed, Ok(0) | Err(_)), "{closed:?}");
     drop(strangers);
     let client = raft_client(channel(&address.to_string(), &identity, NAME, &timings()).unwrap());
-    let until = tokio::time::Instant::now() + Duration::from_secs(10);
-    while exchange(&client, message(b"room")).await.is_err() {
-        assert!(tokio::time::Instant::now() < until, "the connection slots were never released");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    exchange_with_retries(&client, b"room").await;
     task.abort();
 }

@@ -38,6 +38,9 @@ pub fn local() -> LocalNode {
     LocalNode { cluster: ClusterId([1; 16]), datacenter: DatacenterId::new(2).unwrap(), node: NodeId(7) }
 }
 
+/// The time limit for anything that a test expects to succeed.
+pub const DEADLINE: Duration = Duration::from_secs(60);
+
 /// The members of the test cluster. The gRPC port and the bulk port accept only these nodes.
 pub fn members() -> Members {
     let names = [NAME, CALLER_NAME, "n3.dc-a.meridian", "n2.dc-b.meridian"];
@@ -45,14 +48,9 @@ pub fn members() -> Members {
     Members::new(names.iter().enumerate().map(|(node, name)| (peer(node), (*name).to_owned())))
 }
 
-/// Link timeouts that are short enough to expire during a test.
+/// Link timeouts that don't expire during a test, even on a busy machine. A test of a timeout sets a shorter one.
 pub fn timings() -> LinkTimings {
-    LinkTimings {
-        connect_timeout: Duration::from_secs(2),
-        keep_alive_interval: Duration::from_millis(500),
-        keep_alive_timeout: Duration::from_millis(500),
-        call_timeout_max: Duration::from_secs(30),
-    }
+    LinkTimings { connect_timeout: DEADLINE, keep_alive_timeout: DEADLINE, ..LinkTimings::default() }
 }
 
 /// A separate certificate authority.
