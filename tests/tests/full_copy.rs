@@ -60,6 +60,18 @@ async fn logged(cluster: &Cluster, nodes: &[&str], text: &str, timeout: Duration
     Ok(())
 }
 
+/// Waits until `datacenter` has truncated the log of its own writes. The message "a log is cut" does not show this,
+/// because the logs received from other datacenters can be truncated in an earlier round.
+async fn own_log_is_cut(cluster: &Cluster, datacenter: &str) -> Result<()> {
+    let is_cut = async || {
+        let Ok(screen) = ReplicationScreen::of(cluster, datacenter).await else { return false };
+        let mut rows = screen.value()["datacenters"].as_array().into_iter().flatten();
+        let bytes = rows.find(|row| row["name"] == datacenter).and_then(|row| row["log_bytes"].as_i64());
+        bytes.is_some_and(|bytes| (1..=RETAIN_BYTES).contains(&bytes))
+    };
+    wait_until(&format!("{datacenter} to truncate its own log"), CUT, is_cut).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn full_copies_merge_both_sides_after_a_long_outage_and_deleted_objects_stay_deleted() -> Result<()> {
     let options = ClusterOptions { partitions: 2, ..ClusterOptions::new(Shape::Nodes) };
@@ -91,6 +103,9 @@ async fn full_copies_merge_both_sides_after_a_long_outage_and_deleted_objects_st
         },
     )?;
     logged(&linked.cluster, &ALL, "a log is cut", CUT).await?;
+    for datacenter in ["dc-a", "dc-c"] {
+        own_log_is_cut(&linked.cluster, datacenter).await?;
+    }
 
     // Start the full copy over slow links. While it runs, restart dc-c and then dc-a.
     for link in linked.around("dc-c") {
