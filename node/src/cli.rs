@@ -364,7 +364,7 @@ pub enum ReplicationCommand {
     /// Wait until other datacenters have received the writes made so far. Exit code 2 on a timeout.
     Wait(WaitArgs),
     /// Show the progress of the comparison between datacenters, and the keys that differ. Exit code 1 while something
-    /// differs.
+    /// differs or can't be read.
     Verify(CompareArgs),
     /// List the writes that have not arrived in a datacenter, by key. The oldest are listed first.
     Backlog(BacklogArgs),

@@ -9,7 +9,7 @@ pub struct CompareArgs {
     /// Compare with this datacenter only.
     #[arg(long, value_name = "DC", requires = "now")]
     pub datacenter: Option<String>,
-    /// Compare all rows and needles now, and wait for the result.
+    /// Compare all rows and needles now, name the objects whose bytes can't be read, and wait for the result.
     #[arg(long)]
     pub now: bool,
     /// Also reread all bytes of the volumes. This can take hours.

@@ -176,8 +176,8 @@ pub struct TimingSection {
     /// critical.
     pub lag_warn_ms: u64,
     pub lag_critical_ms: u64,
-    /// If a node does not respond for this long, other nodes take over its work for new data, such as mirroring the
-    /// open volumes of other datacenters.
+    /// If a node does not respond for this long, the open volumes with a replica on it are sealed, and volumes that
+    /// have only one copy left are copied.
     pub silent_after_ms: u64,
     /// If a node does not respond for this long, its data is copied to other nodes.
     pub repair_after_ms: u64,

@@ -176,6 +176,11 @@ impl<P: Plant> DataWatermark<P> {
         self.volumes.values().map(MirrorProgress::durable_bytes).fold(0, u64::saturating_add)
     }
 
+    /// Whether bytes of a volume's mirror are missing that had already been counted as durable.
+    pub fn has_lost_bytes(&self, volume: VolumeId) -> bool {
+        self.volumes.get(&volume).is_some_and(MirrorProgress::has_lost_bytes)
+    }
+
     /// All parked ranges, by volume and offset.
     pub fn parked(&self) -> impl Iterator<Item = (VolumeId, FileGeneration, Range<u64>)> + '_ {
         self.volumes

@@ -11,13 +11,14 @@ import re
 import shutil
 import signal
 import subprocess
+import time
 import urllib.request
 from pathlib import Path
 
 import boto3
 import pytest
 from botocore.config import Config
-from conftest import KEYS, MIB, fresh_name
+from conftest import KEYS, MIB, READY_DEADLINE_S, free_ports, fresh_name
 from test_monitoring import Separate
 
 sync_api = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
@@ -372,9 +373,43 @@ def test_a_network_failure_and_the_recovery_are_shown(browser, console, tmp_path
             expect(one.page.get_by_text(unknown)).to_be_visible()
             expect(one.page.get_by_role("heading", name=re.compile("dc-a and dc-b can't reach"))).to_be_visible()
             picture(one, "console-cut")
+            expect(one.row("dc-a → dc-c").locator("[data-label='Arrives']")).to_have_text("unknown")
+            expect(one.page.locator(".tile .ok")).to_have_count(0)
+            one.open("Cluster")
+            one.heading(re.compile("dc-c can't be reached"))
+            expect(one.row("dc-c-1")).to_contain_text("member, can't be reached")
+            expect(one.page.get_by_text("A copy is missing or can't be reached")).to_be_visible()
+            one.open("Replication")
         finally:
             separate.processes["dc-c"].send_signal(signal.SIGCONT)
         one.heading(re.compile("Every datacenter has everything up to"))
+
+
+def test_every_node_of_a_healthy_datacenter_shows_that_it_works(console, cluster, tmp_path):
+    """With four nodes, each node follows some partitions, and has no replica of others."""
+    directory, names = tmp_path / "cluster", [f"dc-a-{number}" for number in range(1, 5)]
+    words = ["--dir", directory, "--port-base", free_ports(), "--datacenters", 1, "--nodes", 4, "--partitions", 4]
+    subprocess.run([cluster.program, "init", *map(str, words)], check=True, capture_output=True)
+    ready = json.loads((directory / "ready.json").read_text())
+    with contextlib.ExitStack() as stack:
+        processes = []
+        for name in names:
+            log = stack.enter_context(open(directory / f"{name}.log", "wb"))
+            line = [cluster.program, "node", "--config", directory / "dc-a" / name / "node.toml"]
+            processes.append(stack.enter_context(subprocess.Popen(line, stdout=log, stderr=log)))
+            stack.callback(processes[-1].kill)
+        for node in ready["datacenters"][0]["nodes"]:
+            deadline = time.monotonic() + READY_DEADLINE_S
+            line = [cluster.program, "ready", "--endpoint", node["rest"]]
+            while subprocess.run(line, capture_output=True, timeout=60).returncode != 0:
+                assert time.monotonic() < deadline, f"{node['name']} is not ready"
+                time.sleep(0.2)
+            one = console(keys=(ready["access_key"], ready["secret_key"]), rest=node["rest"])
+            one.open("Cluster")
+            one.heading("dc-a works. All 4 nodes run.")
+        for process in processes[:2]:
+            process.kill()
+        one.heading(re.compile("partitions? can't be written now"))
 
 
 def test_the_losing_write_of_a_conflict_can_be_restored(browser, console, tmp_path):

@@ -35,6 +35,7 @@ mod loss_budget;
 mod lost_datacenter;
 mod many_volumes;
 mod membership;
+mod missing_copies;
 mod mount;
 mod multipart_elsewhere;
 mod one_write_crosses;

@@ -2,12 +2,14 @@
 //! The crate does no I/O.
 //!
 //! The same type, `Policy`, both selects and validates placements. The crate also has the planners for repair, for
-//! moving raft groups and for verifying volumes. It does not track which nodes are alive. Its results are only
-//! proposals. They are committed by the control group, the raft group that stores a datacenter's topology.
+//! moving raft groups and for verifying volumes, and computes what is unreadable without given nodes. It does not
+//! track which nodes are alive. Its plans are only proposals. They are committed by the control group, the raft group
+//! that stores a datacenter's topology.
 //!
 //! Invariants: a placement has exactly the copies that its replica code specifies, and is never silently degraded; a
 //! refusal names what is missing; the same tree gives the same result everywhere.
 
+mod census;
 mod confirmation;
 mod error;
 mod group_plan;
@@ -17,6 +19,7 @@ mod repair;
 mod tree;
 mod verification;
 
+pub use census::{FileCensus, FileHolder, ReportedFile, Shortfall};
 pub use confirmation::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
 pub use error::PlacementError;
 pub use group_plan::{GroupNode, GroupPlan, GroupStanding, PARTITIONS_CHANGED_MAX, plan_groups};

@@ -17,15 +17,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{NodeId, Plant, Planted, ReplicaCode, Sound, VolumeId};
 
+use crate::FileCensus;
+
 /// The health of a node, based on how long it has been missing from gossip. Each level triggers more repair work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Standing {
     #[default]
     Live,
     /// The node has been unreachable briefly. The volumes for which it is the primary are sealed (closed for appends).
+    /// Other nodes take over those of its mirrors that are still receiving bytes.
     Missed,
     /// The node has been unreachable for longer, but is expected to return with its files. Other nodes take over its
-    /// writes, and those of its mirrors that are still receiving bytes.
+    /// writes.
     Silent,
     /// The node is no longer expected to return soon. Its files are recreated on other nodes.
     Gone,
@@ -114,6 +117,9 @@ pub struct RepairState {
     pub mirrors: Vec<RepairMirror>,
     pub copies: Vec<RunningCopy>,
     pub replaced: Vec<ReplacedFile>,
+    /// The mirrors of `volumes` that the reachable datacenters have reported. A mirror that a replica code requires is
+    /// no copy unless it is complete here (`count-what-exists`).
+    pub elsewhere: FileCensus,
     /// All nodes have been present for a while, so data may be moved purely for balancing.
     pub balances: bool,
     /// A node was added and is about to start. Transfers that are not urgent wait for this node, so that data is not
@@ -289,8 +295,9 @@ impl<'a> Planner<'a> {
             let RepairMirror { volume, node: from, stage } = *mirror;
             let is_emptied = self.is_draining(from) || self.is_leaving(from);
             let is_due = match stage {
-                // A growing mirror moves early, because new bytes can't be replicated without it.
-                MirrorStage::Growing { .. } => self.standing(from) >= Standing::Silent || is_emptied,
+                // A growing mirror moves at once, because new bytes can't be replicated without it. Meanwhile the
+                // loss budgets of the source run out.
+                MirrorStage::Growing { .. } => self.standing(from) >= Standing::Missed || is_emptied,
                 MirrorStage::Whole | MirrorStage::FetchedAgain if self.state.awaits_node => false,
                 MirrorStage::Whole | MirrorStage::FetchedAgain => self.standing(from) == Standing::Gone || is_emptied,
             };
@@ -338,7 +345,7 @@ impl<'a> Planner<'a> {
     fn copies(&self, budget: RepairBudget) -> Vec<RepairStep> {
         let volumes = self.state.volumes.iter().enumerate();
         let mut needs: Vec<Need> = volumes.filter_map(|(index, volume)| self.need(index, volume)).collect();
-        needs.retain(|need| need.copies_left == 1 || !self.state.awaits_node);
+        needs.retain(|need| need.copies_left <= 1 || !self.state.awaits_node);
         needs.sort();
         let mut running: BTreeMap<NodeId, usize> = BTreeMap::new();
         self.state.copies.iter().for_each(|copy| *running.entry(copy.to).or_default() += 1);
@@ -352,7 +359,7 @@ impl<'a> Planner<'a> {
             // A volume with one copy left is urgent, so prefer a target node that can start the transfer now. Other
             // volumes wait for the best node, so that they need not be moved again.
             let is_busy = |node: NodeId| {
-                need.copies_left == 1 && running.get(&node).is_some_and(|count| *count >= budget.copies_per_node_max)
+                need.copies_left <= 1 && running.get(&node).is_some_and(|count| *count >= budget.copies_per_node_max)
             };
             let load = |node: NodeId| (is_busy(node), held.get(&node).copied().unwrap_or(0));
             let Some(goal) = self.goal(volume, need.copies_left, load) else { continue };
@@ -485,22 +492,24 @@ impl<'a> Planner<'a> {
 
     fn need(&self, index: usize, volume: &RepairVolume) -> Option<Need> {
         let RepairVolume { volume: id, code, stage, ref replicas } = *volume;
-        if !matches!(stage, RepairStage::Sealed { .. }) || self.copies.contains_key(&id) {
+        let RepairStage::Sealed { size_bytes } = stage else { return None };
+        if self.copies.contains_key(&id) {
             return None;
         }
         let here = replicas.iter().filter(|node| self.is_whole(**node)).count();
-        let copies_left = here + usize::from(code.other_datacenters());
+        let copies_left = here + self.state.elsewhere.complete_copies(id, size_bytes);
         let is_lost = replicas.iter().any(|node| self.is_to_be_replaced(*node, copies_left));
         let is_move = replicas.iter().any(|node| self.is_draining(*node)) || !self.is_met(volume);
-        // If no copy is left, there is no source to copy from, so nothing is planned.
-        (copies_left > 0 && (is_lost || is_move)).then_some(Need { is_move: !is_lost, copies_left, volume: id, index })
+        // Nothing is planned without a source to copy from. A mirror that is not reported now may still become one.
+        let has_source = copies_left > 0 || code.other_datacenters() > 0;
+        (has_source && (is_lost || is_move)).then_some(Need { is_move: !is_lost, copies_left, volume: id, index })
     }
 
     fn is_to_be_replaced(&self, node: NodeId, copies_left: usize) -> bool {
         match self.standing(node) {
             Standing::Gone => true,
             // Do not wait for a silent node if only one copy is left, because one more fault would lose the volume.
-            Standing::Silent => copies_left == 1,
+            Standing::Silent => copies_left <= 1,
             Standing::Missed | Standing::Live => false,
         }
     }

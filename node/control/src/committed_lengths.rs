@@ -8,6 +8,7 @@
 //! Invariant: the length was committed at some time, so a shorter replica has lost bytes that were acknowledged.
 
 use async_trait::async_trait;
+use meridian_topology::FileCensus;
 use meridian_types::VolumeId;
 
 /// Reports how many bytes of a volume are known to be committed. A seal uses this to avoid losing acknowledged bytes.
@@ -22,4 +23,8 @@ pub trait CommittedLengths: Send + Sync {
     /// have a mirror must respond. Otherwise the call fails, and the error gives the reason. The call must fail because
     /// the unreachable datacenter may have the longest mirror, and sealing below that length would lose bytes.
     async fn mirrored(&self, volume: VolumeId) -> Result<u64, String>;
+
+    /// The mirrors of this datacenter's volumes that the reachable datacenters last reported. Repair counts only these
+    /// as copies (`count-what-exists`). The call sends no request.
+    fn reported_mirrors(&self) -> FileCensus;
 }

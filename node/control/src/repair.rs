@@ -43,8 +43,8 @@ const JOINING_WAIT_MAX: Duration = Duration::from_secs(600);
 /// How long a node may be missing from gossip before other nodes take over its work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MissingLimits {
-    /// After this delay, the missing node's mirrors of growing volumes move to other nodes. At the same time, open
-    /// volumes that have a replica on the missing node are sealed (closed for appends).
+    /// After this delay, open volumes that have a replica on the missing node are sealed (closed for appends), and
+    /// volumes that have only one copy left are copied.
     pub silent_after: Duration,
     /// After this delay, the missing node's files are copied to other nodes.
     pub repair_after: Duration,
@@ -69,11 +69,11 @@ impl Inner {
         let mut moved: BTreeMap<(NodeId, NodeId), Vec<VolumeId>> = BTreeMap::new();
         // A progress row records how far a node has mirrored the volumes of a source datacenter. The data watermark
         // (W_data) of a source is the time up to which this datacenter has all of the source's writes, including their
-        // bytes. The watermark can't advance past any progress row. A silent node (one that has been missing for
-        // `silent_after`) no longer advances its row. If that node mirrors no growing volume of the source, its row
+        // bytes. The watermark can't advance past any progress row. A node that is missing from gossip
+        // no longer advances its row. If that node mirrors no growing volume of the source, its row
         // must not hold back the watermark. So remove the row, by committing a `MoveMirrors` command without volumes.
         for (source, node) in registry.progress.keys() {
-            let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Silent);
+            let is_silent = state.nodes.get(node).is_none_or(|node| node.standing >= Standing::Missed);
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
             let mut held = registry.mirrors.iter().filter(|(volume, holder)| *holder == node && is_growing(volume));
             if is_understood && is_silent && !held.any(|(volume, _)| volume.datacenter() == *source) {
@@ -138,9 +138,12 @@ impl Inner {
     }
 
     fn observe(&self, registry: &Registry) -> RepairState {
-        let (mut missing, now) = (self.writable.missing.lock(), Instant::now());
         let mut present = registry.nodes.iter().filter(|node| !registry.lost_nodes.contains(&node.id));
         let is_complete = present.all(|node| self.is_live(node.id));
+        // The mirrors matter only if replicas have to be replaced, and listing them takes time.
+        let is_calm = registry.nodes.iter().all(|node| self.is_live(node.id) && !node.draining);
+        let elsewhere = self.writable.known.get().filter(|_| !is_calm).map(|known| known.reported_mirrors());
+        let (mut missing, now) = (self.writable.missing.lock(), Instant::now());
         let map = registry.maps.get(&self.config.datacenter);
         let is_joining = map.is_some_and(|map| map.nodes.iter().any(|node| node.state == NodeState::Joining));
         let is_complete = missing.is_complete_for(BALANCE_AFTER, is_complete, now);
@@ -188,6 +191,7 @@ impl Inner {
                 .map(|copy| RunningCopy { volume: copy.volume, replaces: copy.replaces, to: copy.to })
                 .collect(),
             replaced: replaced.collect(),
+            elsewhere: elsewhere.unwrap_or_default(),
             awaits_node,
             balances: registry.feature_level >= MAP_LEVEL && is_complete,
         }

@@ -65,7 +65,7 @@ pub(crate) struct Writable {
     leased: Mutex<OpenVolumes>,
     /// How long each node has been missing from gossip.
     pub(crate) missing: Mutex<MissingNodes>,
-    known: OnceLock<Arc<dyn CommittedLengths>>,
+    pub(crate) known: OnceLock<Arc<dyn CommittedLengths>>,
     /// Only one task creates volumes at a time, so that many waiting writers create only one volume.
     growing: tokio::sync::Mutex<()>,
 }

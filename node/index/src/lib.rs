@@ -38,6 +38,7 @@ mod machine;
 mod merge;
 mod moves;
 mod needle_owners;
+mod object_chunks;
 mod old_names;
 pub mod queries;
 mod reclaim;
@@ -88,6 +89,7 @@ pub use machine::{
 pub use merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
 pub use moves::{DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
 pub use needle_owners::{NeedleOwner, needle_owners};
+pub use object_chunks::{ObjectChunks, object_chunks};
 pub use old_names::{OldName, OpenRename, RemovedName, RenameRow};
 pub use reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
 pub use rows::{

@@ -15,6 +15,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_control::{CommittedLengths, VolumeRecord};
+use meridian_topology::FileCensus;
 use meridian_types::{FileGeneration, VolumeId};
 use meridian_volume::DELETES_IN_MESSAGE_MAX;
 use meridian_volume_replicas::MirrorReader;
@@ -67,6 +68,10 @@ impl CommittedLengths for Known {
         let mirrors = mirroring(&inner, &record);
         let lengths = join_all(mirrors.iter().map(|source| mirror_length(&inner, source, volume))).await;
         Ok(lengths.into_iter().collect::<Result<Vec<u64>, String>>()?.into_iter().max().unwrap_or(0))
+    }
+
+    fn reported_mirrors(&self) -> FileCensus {
+        self.0.upgrade().map(|inner| inner.reachable_mirrors()).unwrap_or_default()
     }
 }
 

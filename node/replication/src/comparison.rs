@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
+use crate::unreadable_objects::UnreadableObject;
 
 /// The maximum number of differences that a node remembers. The oldest are dropped first.
 const DIFFERENCES_LISTED_MAX: usize = 1000;
@@ -108,6 +109,8 @@ pub struct ComparisonRun {
     pub ended: bool,
     /// What could not be compared, and why.
     pub failed: Vec<String>,
+    /// The versions in the node's partitions whose bytes can't be read; at most `UNREADABLE_LISTED_MAX`.
+    pub unreadable: Vec<UnreadableObject>,
 }
 
 /// A request to compare all partitions and mirrors now.
@@ -205,14 +208,12 @@ impl Replication {
         self.request_comparison(None).await
     }
 
-    /// Compares all partitions and mirrors of this datacenter's nodes now.
+    /// Compares all partitions and mirrors of this datacenter's nodes now, and checks that the bytes of every object
+    /// can be read. Without another datacenter, only the check is made.
     ///
     /// # Errors
-    /// `NoSuchDatacenter`, `NoOtherDatacenter`.
+    /// `NoSuchDatacenter`.
     pub async fn compare_now(&self, request: &CompareRequest) -> Result<ComparisonListing, ReplicationError> {
-        if self.inner.sources.is_empty() {
-            return Err(ReplicationError::NoOtherDatacenter);
-        }
         let with = request.datacenter.as_ref().map(|name| {
             let sources = self.inner.sources.all();
             let found = sources.iter().find(|source| source.peer.name.as_str() == name).map(|source| source.id());

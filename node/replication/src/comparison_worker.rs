@@ -29,6 +29,7 @@ use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 use crate::reclaim::RECLAIM_LEVEL;
 use crate::sources::Source;
+use crate::unreadable_objects::UNREADABLE_LISTED_MAX;
 
 /// The longest time between two checks for due work.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
@@ -160,6 +161,8 @@ impl Worker {
         let partitions = inner.meta.partitions().filter(|partition| inner.meta.is_here(*partition));
         let (node, mirrors) = (inner.config.local.node, inner.control.mirrors());
         let mirrors = mirrors.into_iter().filter(|(_, holder)| *holder == node).map(|(volume, _)| volume);
+        // The mirror of a forgotten datacenter's volume has no source to compare with.
+        let mirrors = mirrors.filter(|volume| inner.sources.contains(volume.datacenter()));
         let mut subjects: Vec<Subject> = partitions.map(Subject::Partition).collect();
         subjects.extend(mirrors.map(Subject::Mirror));
         subjects.sort_unstable();
@@ -236,12 +239,25 @@ impl Worker {
                 }
                 is_current
             };
-            let mut is_whole = true;
+            let (mut is_whole, mut room) = (true, UNREADABLE_LISTED_MAX);
             for (done, subject) in subjects.iter().enumerate() {
                 if !update(&mut |run| (run.done, run.total) = (done as u64, subjects.len() as u64)) {
                     break;
                 }
-                if let Err(reason) = self.compare(*subject, with, REST_FACTOR_REQUESTED).await {
+                let mut outcome = match self.inner().sources.is_empty() {
+                    true => Ok(()),
+                    false => self.compare(*subject, with, REST_FACTOR_REQUESTED).await,
+                };
+                if let Subject::Partition(partition) = *subject
+                    && !partition.is_catalog()
+                {
+                    let checked = self.replication.unreadable_objects(partition, room).await.map(|mut found| {
+                        room -= found.len();
+                        update(&mut |run| run.unreadable.append(&mut found));
+                    });
+                    outcome = outcome.and(checked);
+                }
+                if let Err(reason) = outcome {
                     is_whole = false;
                     update(&mut |run| {
                         if run.failed.len() < FAILURES_LISTED_MAX {

@@ -9,8 +9,6 @@ use crate::bulk_client::BulkError;
 pub enum ReplicationError {
     #[error("there is no datacenter {name:?}; the members are {members}")]
     NoSuchDatacenter { name: String, members: String },
-    #[error("the cluster has no other datacenter to compare with")]
-    NoOtherDatacenter,
     #[error("there is no node {name:?} here; the nodes are {nodes}")]
     NoSuchNode { name: String, nodes: String },
     #[error("node {name} is running, or was running a moment ago; stop it first")]

@@ -70,7 +70,8 @@ pub(crate) async fn own_version(
             reply.chunks_count = body.chunks.iter().map(|chunk| chunk.count()).sum::<usize>() as u32;
             let here = body.chunks.iter().filter(|chunk| {
                 let own = inner.volumes.state(chunk.fid.volume).map(|volume| volume.committed);
-                let siblings = inner.siblings.iter().filter_map(|sibling| sibling.volume(chunk.fid.volume));
+                let running = inner.siblings.iter().filter(|sibling| inner.control.is_live(sibling.node));
+                let siblings = running.filter_map(|sibling| sibling.volume(chunk.fid.volume));
                 let committed = siblings.map(|volume| volume.committed).chain(own).max();
                 committed.is_some_and(|committed| committed >= chunk.end_offset)
             });

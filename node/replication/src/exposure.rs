@@ -2,6 +2,9 @@
 //! datacenter's acknowledged writes that no other datacenter has received completely, and the number of the
 //! datacenter's bytes that are not stored elsewhere.
 //!
+//! The log positions in the reports never move back, so they don't show that a copy has been lost again. `sole_copies`
+//! adds what the reported files show (`count-what-exists`).
+//!
 //! Both figures are computed from status reports alone. The datacenter's own report says what it has acknowledged. The
 //! report of each destination (a datacenter that receives its writes) says what has arrived there completely
 //! (status-from-destination). This module does no I/O. Invariants: both figures are upper bounds, but cover only writes
@@ -10,6 +13,7 @@
 use std::collections::BTreeMap;
 
 use meridian_replicator::{Exposed, HeldCopies, HoldingReport, RebuildReport, Sequences};
+use meridian_topology::FileCensus;
 use meridian_types::{DatacenterId, PartitionId};
 use meridian_wire::replication::{DatacenterBytes, PartitionSequence, RebuildStatus, SourceStatus, StatusReply};
 
@@ -32,6 +36,38 @@ pub(crate) fn exposed(id: DatacenterId, own: &StatusReply, others: &BTreeMap<Dat
     let reports: BTreeMap<DatacenterId, HoldingReport> =
         others.iter().map(|(other, reply)| (*other, holding(reply))).collect();
     meridian_replicator::exposed(id, &holding(own), &reports.iter().map(|(other, report)| (*other, report)).collect())
+}
+
+/// What can be read only in one datacenter, according to the reported files.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct SoleCopies {
+    pub bytes: u64,
+    /// The part of `bytes` that is in volumes of which another datacenter has lost its copy.
+    pub lost_copy_bytes: u64,
+    /// An upper bound for the writes with such bytes that `exposed` does not count.
+    pub further_writes: u64,
+}
+
+/// Computes what can be read only in the datacenter `id`. `reports` are those of all members.
+pub(crate) fn sole_copies(
+    id: DatacenterId,
+    census: &FileCensus,
+    reports: &BTreeMap<DatacenterId, &StatusReply>,
+) -> SoleCopies {
+    let mut sole = SoleCopies::default();
+    for shortfall in census.only_on(|holder| holder.datacenter == id) {
+        sole.bytes = sole.bytes.saturating_add(shortfall.bytes);
+        let owner = reports.get(&shortfall.volume.datacenter());
+        if owner.is_some_and(|owner| owner.rebuild.is_some()) {
+            continue; // counted as returning
+        }
+        // A forgotten owner has lost all of its copies, and its writes are in no member's log.
+        if shortfall.has_lost_copy || owner.is_none() {
+            sole.lost_copy_bytes = sole.lost_copy_bytes.saturating_add(shortfall.bytes);
+            sole.further_writes = sole.further_writes.saturating_add(shortfall.needles);
+        }
+    }
+    sole
 }
 
 /// Extracts from a report what the reporting datacenter stores: its own data, and its copies of other datacenters'
@@ -74,9 +110,11 @@ fn sequences(sequences: &[PartitionSequence]) -> Sequences {
 
 #[cfg(test)]
 mod tests {
-    use meridian_wire::replication::MissingVolumes;
+    use meridian_types::VolumeId;
+    use meridian_wire::replication::{MissingVolumes, VolumeFile};
 
     use super::*;
+    use crate::file_reports::census_of;
 
     fn dc(id: u8) -> DatacenterId {
         DatacenterId::new(id).unwrap()
@@ -95,6 +133,28 @@ mod tests {
     fn destination(durable: [u64; 2], mirrored_bytes: u64) -> StatusReply {
         let source = SourceStatus { source: 1, durable: at(durable), mirrored_bytes, ..SourceStatus::default() };
         StatusReply { sources: vec![source], ..StatusReply::default() }
+    }
+
+    #[test]
+    fn writes_are_at_risk_again_when_their_mirror_is_lost_or_their_datacenter_is_forgotten() {
+        let report = |datacenter, intact_bytes, has_lost_bytes| {
+            let volume = VolumeId::new(5, dc(1)).unwrap().get();
+            let file = VolumeFile { volume, node: 1, length_bytes: 900, intact_bytes, needles: 4, has_lost_bytes };
+            StatusReply { datacenter, files: vec![file], lists_files: true, ..StatusReply::default() }
+        };
+        let sole = |id, reports: &[&StatusReply]| {
+            let reports: BTreeMap<_, _> = reports.iter().map(|it| (dc(it.datacenter as u8), *it)).collect();
+            let census = census_of(reports.iter().map(|(id, report)| (*id, *report))).unwrap();
+            let sole = sole_copies(dc(id), &census, &reports);
+            (sole.bytes, sole.lost_copy_bytes, sole.further_writes)
+        };
+        let (owner, whole) = (report(1, 900, false), report(2, 900, false));
+        assert_eq!(sole(1, &[&owner, &whole]), (0, 0, 0));
+        assert_eq!(sole(1, &[&owner, &report(2, 600, false)]), (300, 0, 0), "the logs count writes in transit");
+        assert_eq!(sole(1, &[&owner, &report(2, 0, true)]), (900, 900, 4));
+        assert_eq!(sole(2, &[&report(1, 0, true), &whole]), (900, 900, 4));
+        assert_eq!(sole(2, &[&whole]), (900, 900, 4));
+        assert_eq!(census_of([(dc(1), &own([0, 0]))].into_iter()), None, "an older release lists no files");
     }
 
     #[test]

@@ -11,8 +11,8 @@ use meridian_wire::replication::{LinkState, SourceStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::ReplicationLimits;
-use crate::human_format::short_duration;
-use crate::status::LinkStatus;
+use crate::human_format::{short_bytes, short_duration};
+use crate::status::{Exposure, LinkStatus};
 
 /// The overall health of replication. The variants correspond to the exit codes 0, 1 and 2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -94,9 +94,21 @@ pub(crate) fn verdict(local_name: &str, links: &[LinkStatus]) -> (Health, String
     }
 }
 
+/// The verdict over the files that exist, and its text. `None` if no copy is missing that matters for the loss of a
+/// datacenter.
+pub(crate) fn missing_copies(unreadable_bytes: u64, exposure: &[Exposure]) -> Option<(Health, String)> {
+    if unreadable_bytes > 0 {
+        let bytes = short_bytes(unreadable_bytes);
+        return Some((Health::Critical, format!("up to {bytes} can't be read from any running node")));
+    }
+    let worst = exposure.iter().filter(|row| row.lost_copy_bytes > 0).max_by_key(|row| row.lost_copy_bytes)?;
+    let (bytes, name) = (short_bytes(worst.lost_copy_bytes), &worst.datacenter);
+    Some((Health::Warn, format!("{bytes} are only in {name}, because their other copy is missing")))
+}
+
 /// The part of the headline that reports missing nodes. Each item holds a datacenter's name, the number of live nodes
-/// and the number of registered nodes. A missing node does not change the verdict, because any effect on replication
-/// shows up as lag.
+/// and the number of registered nodes. A missing node does not change the verdict by itself: its effects show up as
+/// lag, or in `missing_copies`.
 pub(crate) fn silent_nodes<'a>(datacenters: impl Iterator<Item = (&'a str, u32, u32)>) -> String {
     let short = datacenters.filter(|(_, live, registered)| live < registered);
     short.map(|(name, live, registered)| format!("; {live} of {registered} nodes of {name} are alive")).collect()

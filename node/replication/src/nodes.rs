@@ -7,8 +7,10 @@
 //! declared lost.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use meridian_control::{ControlError, MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
+use meridian_topology::FileHolder;
 use meridian_types::{NodeId, NodeName, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +20,8 @@ use crate::driver::Replication;
 /// The copy speed that estimates assume, in bytes per second. On common disks and networks, this speed is reached when
 /// two volumes are copied at the same time.
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
+/// How long the removal of a lost node waits for the other datacenters to list their files.
+const LOSS_REPORT_WAIT: Duration = Duration::from_secs(3);
 
 /// A node of a datacenter and its addresses. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +86,10 @@ pub struct RemovedNode {
     /// The estimated duration of the move, at `COPY_SPEED_ASSUMED`.
     #[serde(default)]
     pub seconds: u64,
+    /// For a lost node: an upper bound for the bytes of its volumes that no other reachable node has. `None` if that is
+    /// not known, because a datacenter runs an older release.
+    #[serde(default)]
+    pub unreadable_bytes: Option<u64>,
 }
 
 impl Replication {
@@ -140,7 +148,16 @@ impl Replication {
         if control.is_live(node.id) {
             return Err(ReplicationError::NodeRuns { name: node.info.name.to_string() });
         }
-        let content = self.content(node.id, node.info.name.to_string());
+        let mut content = self.content(node.id, node.info.name.to_string());
+        let lost = FileHolder { datacenter: self.inner.own(), node: node.id };
+        content.unreadable_bytes = self.inner.reachable_files(LOSS_REPORT_WAIT).await.map(|census| {
+            let is_held = |volume: VolumeId| {
+                let is_replica = control.volume(volume).is_some_and(|record| record.is_on(lost.node));
+                is_replica || control.mirror_node(volume) == Some(lost.node)
+            };
+            let unreadable = census.unreadable_without(|holder| holder == lost);
+            unreadable.iter().filter(|shortfall| is_held(shortfall.volume)).map(|shortfall| shortfall.bytes).sum()
+        });
         if !is_trial {
             control.lose_node(node.id).await.map_err(ReplicationError::Nodes)?;
         }
@@ -176,7 +193,7 @@ impl Replication {
         });
         let seconds = (bytes + mirror_bytes) / COPY_SPEED_ASSUMED;
         let datacenter = self.inner.config.datacenter_name.to_string();
-        RemovedNode { name, datacenter, replicas, bytes, mirrors, mirror_bytes, seconds }
+        RemovedNode { name, datacenter, replicas, bytes, mirrors, mirror_bytes, seconds, unreadable_bytes: None }
     }
 }
 

@@ -147,7 +147,7 @@ impl OwnLogs {
         let request = MirrorsRequest { caller: caller.clone(), volume: 0 };
         let mirrors = call(CALL_DEADLINE, request, |request| async move { client.list_mirrors(request).await }).await;
         let mirrors = mirrors.map_err(|status| reason_of(&status))?;
-        let request = StatusRequest { caller, node_only: false, age_ms_max: 0 };
+        let request = StatusRequest { caller, node_only: false, age_ms_max: 0, with_files: false };
         let status = call(CALL_DEADLINE, request, |request| async move { second.status(request).await }).await;
         let status = status.map_err(|status| reason_of(&status))?;
         let own = u32::from(self.local.datacenter.get());

@@ -7,7 +7,7 @@
 //! newest entries) and volume sizes include every write that this datacenter has acknowledged. A report waits at most
 //! `SIBLING_DEADLINE` (700 ms) for the other nodes of the datacenter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -110,16 +110,37 @@ pub(crate) fn read_rates(inner: &Inner) {
     }
 }
 
-/// This datacenter's own report: what this node knows, combined with the reports of the other nodes (its siblings).
+/// The report that another node has requested.
+pub(crate) async fn requested_report(inner: &Inner, request: &StatusRequest) -> StatusReply {
+    if !request.node_only {
+        return report_of_datacenter(inner, request.with_files).await;
+    }
+    let mut report = StatusReply::clone(&recent_report(inner, u64::from(request.age_ms_max)));
+    if request.with_files {
+        (report.files, report.lists_files) = (inner.node_files(), true);
+    }
+    report
+}
+
+/// This datacenter's own report, without the list of its files.
 pub(crate) async fn own_report(inner: &Inner) -> StatusReply {
+    report_of_datacenter(inner, false).await
+}
+
+/// This datacenter's own report: what this node knows, combined with the reports of the other nodes (its siblings).
+pub(crate) async fn report_of_datacenter(inner: &Inner, with_files: bool) -> StatusReply {
     let requests = inner.siblings.iter().map(|sibling| async move {
         let mut client = sibling.client();
-        let request = StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: 0 };
+        let request = StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: 0, with_files };
         let reply = call(SIBLING_DEADLINE, request, |request| async move { client.status(request).await }).await;
         (sibling.node, reply)
     });
     let mut report = node_report(inner);
+    let mut listed = BTreeSet::from([inner.config.local.node]);
     for (node, reply) in join_all(requests).await {
+        if reply.as_ref().is_ok_and(|other| other.lists_files) {
+            listed.insert(node);
+        }
         match reply {
             Ok(other) => add_report(&mut report, other),
             // The node does not respond. Count its volumes anyway, because other datacenters may still be missing bytes
@@ -128,6 +149,11 @@ pub(crate) async fn own_report(inner: &Inner) -> StatusReply {
                 add_bytes(&mut report, volumes_of(inner, node));
             }
         }
+    }
+    if with_files {
+        report.files.extend(inner.node_files());
+        inner.add_unlisted_files(&mut report.files, &listed);
+        report.lists_files = true;
     }
     report
 }
@@ -152,6 +178,7 @@ fn add_report(report: &mut StatusReply, other: StatusReply) {
     add_budget_events(&mut report.budget_events, other.budget_events);
     add_copy_status(&mut report.copy, other.copy);
     add_sequences(&mut report.heads, other.heads);
+    report.files.extend(other.files);
     let (mirrored_to, mirrored) = (other.mirrored_to, other.volume_bytes);
     add_bytes(report, OwnBytes { mirrored_to, mirrored, unmirrored: other.unmirrored_bytes });
     add_rebuild_status(report, other.rebuild);
@@ -267,6 +294,8 @@ fn node_report(inner: &Inner) -> StatusReply {
         differences_count,
         copy: inner.copy_status(|partition| inner.meta.serving(partition)),
         rebuild: inner.rebuild_status(),
+        files: Vec::new(),
+        lists_files: false,
     }
 }
 

@@ -375,6 +375,7 @@ impl ReplicationRpc for ReplicationService {
             occupied_bytes: state.space.occupied_bytes,
             code: state.header.code.to_string(),
             epoch: state.header.epoch.0,
+            needles: state.needles,
         });
         let (volumes, lags) = (volumes.collect(), lags.collect());
         let wall = inner.clock.wall().raw();
@@ -413,10 +414,7 @@ impl ReplicationRpc for ReplicationService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let (inner, _) = self.inner(&shown, request.caller.as_ref())?;
-        Ok(Response::new(match request.node_only {
-            true => StatusReply::clone(&report::recent_report(inner, u64::from(request.age_ms_max))),
-            false => report::own_report(inner).await,
-        }))
+        Ok(Response::new(report::requested_report(inner, &request).await))
     }
 
     async fn fence_bucket(&self, request: Request<WriteFreezeRequest>) -> Result<Response<WriteFreezeReply>, Status> {

@@ -42,13 +42,14 @@ pub struct NodeVolume {
     pub sealed: bool,
     pub live_bytes: u64,
     pub occupied_bytes: u64,
+    pub needles: u64,
 }
 
 impl NodeVolume {
     /// The state with the space figures set to zero. Other datacenters need not be notified when only those figures
     /// change.
     fn without_space(self) -> Self {
-        Self { live_bytes: 0, occupied_bytes: 0, ..self }
+        Self { live_bytes: 0, occupied_bytes: 0, needles: 0, ..self }
     }
 }
 
@@ -297,6 +298,7 @@ fn check(reply: &NodeVolumesReply) -> Result<Volumes, String> {
             sealed: volume.sealed,
             live_bytes: volume.live_bytes,
             occupied_bytes: volume.occupied_bytes,
+            needles: volume.needles,
         };
         Ok((fields::volume("volume", volume.volume).map_err(|error| error.to_string())?, state))
     });

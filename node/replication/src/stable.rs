@@ -79,8 +79,12 @@ async fn follow_members(inner: &Inner) {
     let requests = inner.sources.all().into_iter().map(|source| async move {
         // The reported progress is committed, so it is the same on every node of a datacenter. One node's report is
         // therefore enough.
-        let request =
-            StatusRequest { caller: inner.config.local.caller(), node_only: true, age_ms_max: REPORT_AGE_MS_MAX };
+        let request = StatusRequest {
+            caller: inner.config.local.caller(),
+            node_only: true,
+            age_ms_max: REPORT_AGE_MS_MAX,
+            with_files: false,
+        };
         let mut client = source.client();
         let began = Instant::now();
         let reply = call(REPORT_DEADLINE, request, |request| async move { client.status(request).await }).await;

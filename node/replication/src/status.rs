@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_topology::FileCensus;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
 use meridian_wire::call;
 use meridian_wire::replication::{SourceStatus, StatusReply, StatusRequest};
@@ -22,19 +23,24 @@ use serde::{Deserialize, Serialize};
 use crate::catalog_gap::missing_changes;
 use crate::copies::BudgetStatus;
 use crate::driver::{Inner, Replication};
-use crate::exposure::{backlog_of, exposed};
+use crate::exposure::{backlog_of, exposed, sole_copies};
+use crate::file_reports::census_of;
 use crate::full_copy::FullCopyProgress;
-use crate::health::{Health, LagState, eta_ms, lag_state, silent_nodes, verdict};
+use crate::health::{Health, LagState, eta_ms, lag_state, missing_copies, silent_nodes, verdict};
 use crate::rebuild::RebuildProgress;
 use crate::reclaim::ReclaimListing;
-use crate::report::own_report;
+use crate::report::report_of_datacenter;
 use crate::sources::Source;
 
 /// How long the status screen waits for a datacenter's report before it shows the previous report, marked stale.
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);
 /// The deadline of the periodic background request for a report. The deadline is long enough for a busy datacenter. On
 /// a broken link, the request fails sooner (`LinkTimings`).
-const REPORT_DEADLINE: Duration = Duration::from_secs(10);
+pub(crate) const REPORT_DEADLINE: Duration = Duration::from_secs(10);
+/// The periodic requests fetch a long list of files less often: they leave it out once for every `FILES_PER_REPORT`
+/// files, and at most `REPORTS_WITHOUT_FILES_MAX` times in a row. The status screen always requests it.
+const FILES_PER_REPORT: usize = 2000;
+const REPORTS_WITHOUT_FILES_MAX: usize = 11;
 
 /// The output of `meridian replication status`. Field names are part of the API (docs/reference/metrics.md).
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -52,6 +58,10 @@ pub struct ReplicationStatus {
     pub links: Vec<LinkStatus>,
     /// For each datacenter, what would be lost if it were destroyed now.
     pub exposure: Vec<Exposure>,
+    /// An upper bound for the bytes of volumes that no running node has. The last reports of unreachable datacenters
+    /// count.
+    #[serde(default)]
+    pub unreadable_bytes: u64,
     /// The buckets with a loss budget: a limit on the time span of writes that may be lost with a datacenter.
     #[serde(default)]
     pub budgets: Vec<BudgetStatus>,
@@ -186,8 +196,15 @@ pub struct LinkStatus {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Exposure {
     pub datacenter: String,
-    /// The number of acknowledged writes that no other datacenter has received completely.
+    /// The number of acknowledged writes that no other datacenter has received completely. If another datacenter has
+    /// lost its copy of a volume, or the volume's owner is forgotten, each live needle of the volume counts as a write.
     pub writes_without_copy: u64,
+    /// The bytes of volumes, of any owner, that can be read now and can't be read without this datacenter.
+    #[serde(default)]
+    pub only_here_bytes: u64,
+    /// The part of `only_here_bytes` that is in volumes of which another datacenter has lost its copy.
+    #[serde(default)]
+    pub lost_copy_bytes: u64,
     pub missing: Vec<MissingBytes>,
     /// Bytes whose replica code requires no copy in another datacenter.
     pub unmirrored_bytes: u64,
@@ -235,15 +252,20 @@ impl Reachability {
 }
 
 /// Requests and caches another datacenter's report. Returns false if the datacenter does not respond in time.
-async fn request_report(inner: &Inner, source: &Source, deadline: Duration) -> bool {
+/// Without `with_files`, the cached report keeps its list of files.
+pub(crate) async fn request_report(inner: &Inner, source: &Source, deadline: Duration, with_files: bool) -> bool {
     let mut client = source.client();
-    let request = StatusRequest { caller: inner.config.local.caller(), node_only: false, age_ms_max: 0 };
+    let request = StatusRequest { caller: inner.config.local.caller(), node_only: false, age_ms_max: 0, with_files };
     let reply = call(deadline, request, |request| async move { client.status(request).await }).await;
-    reply.is_ok_and(|reply| {
+    reply.is_ok_and(|mut reply| {
         let of_ours = reply.sources.iter().find(|known| known.source == u32::from(inner.own().get()));
         let durable_through = of_ours.map_or(Timestamp::ZERO, |known| Timestamp::from_raw(known.data));
         inner.known_copies.report(source.id(), durable_through, inner.clock.wall());
-        inner.observed.cached.lock().insert(source.id(), reply);
+        let mut cached = inner.observed.cached.lock();
+        if let Some(before) = cached.remove(&source.id()).filter(|_| !with_files) {
+            (reply.files, reply.lists_files) = (before.files, before.lists_files);
+        }
+        cached.insert(source.id(), reply);
         true
     })
 }
@@ -251,8 +273,12 @@ async fn request_report(inner: &Inner, source: &Source, deadline: Duration) -> b
 /// Periodically requests and caches the report of another datacenter, so that a recent report is available when that
 /// datacenter is slow or fails.
 pub(crate) async fn follow_reports(inner: Arc<Inner>, source: Arc<Source>) {
+    let mut without_files = 0;
     loop {
-        request_report(&inner, &source, REPORT_DEADLINE).await;
+        let files = inner.observed.cached.lock().get(&source.id()).map_or(0, |report| report.files.len());
+        let with_files = without_files >= (files / FILES_PER_REPORT).min(REPORTS_WITHOUT_FILES_MAX);
+        let has_response = request_report(&inner, &source, REPORT_DEADLINE, with_files).await;
+        without_files = if has_response && with_files { 0 } else { without_files + 1 };
         tokio::time::sleep(inner.config.limits.status_interval).await;
     }
 }
@@ -281,13 +307,14 @@ impl Replication {
     pub async fn status(&self) -> ReplicationStatus {
         let inner = &self.inner;
         let requests = inner.sources.all().into_iter().map(|source| async move {
-            let has_response = request_report(inner, &source, SCREEN_WAIT).await;
+            let has_response = request_report(inner, &source, SCREEN_WAIT, true).await;
             let reachability = Reachability::of(has_response, source.responds());
             let reply = inner.observed.cached.lock().get(&source.id()).cloned().unwrap_or_default();
             (source.id(), Reported { reply, reachability })
         });
         let mut reports: BTreeMap<DatacenterId, Reported> = join_all(requests).await.into_iter().collect();
-        reports.insert(inner.own(), Reported { reply: own_report(inner).await, reachability: Reachability::InTime });
+        let reply = report_of_datacenter(inner, true).await;
+        reports.insert(inner.own(), Reported { reply, reachability: Reachability::InTime });
         self.screen(&reports)
     }
 
@@ -358,6 +385,17 @@ impl Replication {
         }
         let asked = self.inner.config.datacenter_name.to_string();
         let (mut verdict, mut summary) = verdict(&asked, &links);
+        let census = census_of(reports.iter().map(|(id, reported)| (*id, &reported.reply))).unwrap_or_default();
+        let exposure: Vec<Exposure> = reports.keys().filter_map(|id| self.exposure(*id, reports, &census)).collect();
+        let unreadable_bytes = census.unreadable_without(|_| false).iter().map(|shortfall| shortfall.bytes).sum();
+        match missing_copies(unreadable_bytes, &exposure) {
+            Some((health, text)) if health > verdict => {
+                let word = if health == Health::Critical { "DEGRADED" } else { "WARN" };
+                (verdict, summary) = (health, format!("{word}: {text}"));
+            }
+            Some((_, text)) => summary += &format!("; {text}"),
+            None => {}
+        }
         let own_catalog = reports.get(&self.inner.own()).map_or(0, |own| own.reply.catalog_position);
         let datacenters: Vec<DatacenterStatus> =
             reports.iter().map(|(id, reported)| self.datacenter(*id, reported, own_catalog)).collect();
@@ -377,7 +415,8 @@ impl Replication {
             datacenters,
             lag,
             links,
-            exposure: reports.keys().filter_map(|id| self.exposure(*id, reports)).collect(),
+            exposure,
+            unreadable_bytes,
             budgets: Vec::new(),
         };
         status.budgets = self.budgets(&status, &reports.values().map(|known| &known.reply).collect::<Vec<_>>());
@@ -451,6 +490,8 @@ impl Replication {
         let partition = PartitionId(known.slowest_partition as u16);
         let through = u8::try_from(known.through).ok().and_then(|id| DatacenterId::new(id).ok());
         let through = through.map(|relay| self.name_of(relay));
+        // The rates in the last report of an unreachable datacenter are those from before the cut.
+        let current = |rate: f64| if unreachable { 0.0 } else { rate };
         let link = LinkStatus {
             reason: match reported.reachability {
                 Reachability::InTime => match &through {
@@ -468,9 +509,9 @@ impl Replication {
             slowest_partition: if partition.is_catalog() { "catalog".into() } else { format!("p{:02}", partition.0) },
             pending_entries: known.pending_entries,
             pending_bytes: known.pending_bytes,
-            in_per_s: known.entries_in_per_s,
-            out_per_s: known.entries_out_per_s,
-            bytes_per_s: known.bytes_out_per_s,
+            in_per_s: current(known.entries_in_per_s),
+            out_per_s: current(known.entries_out_per_s),
+            bytes_per_s: current(known.bytes_out_per_s),
             eta_ms: if stale { None } else { eta_ms(known) },
             parked: known.parked_ranges_count,
             retrying: known.retrying_count,
@@ -484,7 +525,12 @@ impl Replication {
 
     /// Computes what would be lost if datacenter `id` were destroyed. `None` if it has never reported to this node, or
     /// if it is the only datacenter.
-    fn exposure(&self, id: DatacenterId, reports: &BTreeMap<DatacenterId, Reported>) -> Option<Exposure> {
+    fn exposure(
+        &self,
+        id: DatacenterId,
+        reports: &BTreeMap<DatacenterId, Reported>,
+        census: &FileCensus,
+    ) -> Option<Exposure> {
         let own = reports.get(&id).filter(|own| own.reply.datacenter != 0)?;
         let others: BTreeMap<DatacenterId, &StatusReply> =
             reports.iter().filter(|(other, _)| **other != id).map(|(other, report)| (*other, &report.reply)).collect();
@@ -492,6 +538,7 @@ impl Replication {
             return None;
         }
         let exposed = exposed(id, &own.reply, &others);
+        let sole = sole_copies(id, census, &reports.iter().map(|(member, report)| (*member, &report.reply)).collect());
         // If the source's report is stale, the destination may know of more missing bytes than that report shows.
         let pending = |to: DatacenterId| {
             let sources = others.get(&to).into_iter().flat_map(|reply| &reply.sources);
@@ -504,7 +551,9 @@ impl Replication {
         let assumed = assumed.filter(|(_, report)| report.reply.datacenter != 0);
         Some(Exposure {
             datacenter: self.name_of(id),
-            writes_without_copy: exposed.writes_without_copy,
+            writes_without_copy: exposed.writes_without_copy.saturating_add(sole.further_writes),
+            only_here_bytes: sole.bytes,
+            lost_copy_bytes: sole.lost_copy_bytes,
             missing: missing.map(|(to, bytes)| MissingBytes { datacenter: self.name_of(to), bytes }).collect(),
             unmirrored_bytes: exposed.unmirrored_bytes,
             returning_writes: exposed.returning_writes,

@@ -1,7 +1,7 @@
 // The nodes and volumes of the datacenter that serves this page, what it repairs, and the commands that change it.
 
 import { badge, command, h, openDialog, section, table } from "./dom.js";
-import { count, counted, date, size, span } from "./format.js";
+import { count, counted, date, list, size, span } from "./format.js";
 
 const DAY = 864e5;
 
@@ -124,8 +124,8 @@ function nodeTable(context, nodes, status) {
   ];
 }
 
-/** @param {any[]} datacenters */
-function datacenterTable(datacenters) {
+/** @param {any[]} datacenters @param {string[]} unreachable */
+function datacenterTable(datacenters, unreachable) {
   const changeOf = (/** @type {any} */ row) =>
     openDialog(`Change ${row.name}`, () => [
       h("h3", {}, "Remove it"),
@@ -151,8 +151,9 @@ function datacenterTable(datacenters) {
     const copied = row.copy
       ? h("small", {}, `${row.copy.partitions_done} of ${row.copy.partitions} partitions are copied`)
       : null;
-    const state =
-      row.state === "member" ? badge("ok", "member") : badge(row.state === "forgotten" ? "idle" : "busy", row.state);
+    const state = unreachable.includes(row.name)
+      ? badge("bad", `${row.state}, can't be reached`)
+      : badge(row.state === "member" ? "ok" : row.state === "forgotten" ? "idle" : "busy", row.state);
     const button = h("button.small", { type: "button", onclick: () => changeOf(row) }, "Change");
     return [
       h("strong", {}, row.name),
@@ -184,8 +185,8 @@ function datacenterTable(datacenters) {
   ];
 }
 
-/** @param {any} repair */
-function repairs(repair) {
+/** @param {any} repair @param {any} volumes */
+function repairs(repair, volumes) {
   const copies = repair.copies ?? [];
   const left = repair.seconds_left ? `, about ${span(repair.seconds_left * 1000)} left` : "";
   const summary = repair.short_volumes
@@ -194,7 +195,9 @@ function repairs(repair) {
         `${counted(repair.short_volumes, "volume")} have too few copies: ` +
           `${size(repair.missing_bytes)} are copied at ${size(repair.bytes_per_second)}/s${left}`,
       )
-    : badge("ok", "Every volume has all of its copies");
+    : volumes?.incomplete_count
+      ? badge("warn", `A copy is missing or can't be reached for ${counted(volumes.incomplete_count, "volume")}`)
+      : badge("ok", "Every volume has all of its copies");
   const rows = copies.map((/** @type {any} */ copy) => [
     `volume ${copy.volume}`,
     `${copy.replaces} → ${copy.to}`,
@@ -309,7 +312,8 @@ export const cluster = {
       api.get("repair"),
       api.getIfThere("datacenters").catch(() => null), // The Replication page reports unreachable datacenters.
     ]);
-    const silent = (status.partitions ?? []).filter((/** @type {any} */ partition) => !partition.serving);
+    const silent = (status.partitions ?? []).filter((/** @type {any} */ partition) => partition.writable === false);
+    const unreachable = status.unreachable_datacenters ?? [];
     const down = nodes.filter((/** @type {any} */ node) => node.gossip !== "live");
     const problems = [
       ...(status.missing ?? []),
@@ -320,6 +324,7 @@ export const cluster = {
           ]
         : []),
       ...(silent.length ? [`${counted(silent.length, "partition")} can't be written now`] : []),
+      ...(unreachable.length ? [`${list(unreachable)} can't be reached`] : []),
     ];
     const isBad = !status.ready;
     const title = problems.length
@@ -329,8 +334,8 @@ export const cluster = {
     return [
       h(`div.headline.${severity}`, { role: "status" }, h("h1", {}, badge(severity, title))),
       section("Nodes", null, nodeTable(context, nodes, status)),
-      section("Repair", null, repairs(repair), verified(repair.verification)),
-      datacenters ? section("Datacenters", null, datacenterTable(datacenters)) : null,
+      section("Repair", null, repairs(repair, volumes), verified(repair.verification)),
+      datacenters ? section("Datacenters", null, datacenterTable(datacenters, unreachable)) : null,
       section(
         "Volumes",
         "Objects are stored in volumes, large files that are copied as a whole.",

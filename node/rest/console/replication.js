@@ -266,10 +266,12 @@ const waiting = (link) =>
     ? [counted(link.pending_entries, "change"), h("small", {}, size(link.pending_bytes))]
     : "nothing";
 /** @param {Link} link */
-const speed = (link) =>
-  link.out_per_s || link.bytes_per_s
-    ? [`${count(link.out_per_s)} changes/s`, h("small", {}, `${size(link.bytes_per_s)}/s`)]
-    : "–";
+const speed = (link) => {
+  // Rates are averages over the last seconds of a report, so they outlast a cut.
+  if (link.stale) return "unknown";
+  if (link.state === "down" || !(link.out_per_s || link.bytes_per_s)) return "–";
+  return [`${count(link.out_per_s)} changes/s`, h("small", {}, `${size(link.bytes_per_s)}/s`)];
+};
 /** @param {Link} link */
 const left = (link) => {
   if (link.eta_ms) return span(link.eta_ms);
@@ -288,7 +290,12 @@ function losses(status) {
       const arrived = status.links.filter((/** @type {Link} */ link) => link.from === loss.datacenter);
       const lag = Math.min(...arrived.map((/** @type {Link} */ link) => link.durable_ms ?? Infinity));
       const since = Number.isFinite(lag) ? `after ${clock(status.now_ms - lag)}` : "after its last report";
+      const alone = loss.only_here_bytes ?? 0;
+      const assumed = loss.assumed_copies ?? [];
       const notes = [
+        loss.lost_copy_bytes > 0 && `the other copy of ${size(loss.lost_copy_bytes)} is missing`,
+        writes > 0 && alone > 0 && `${size(alone)} would be unreadable`,
+        assumed.length > 0 && `This counts the copies in ${list(assumed)}, which can't be reached`,
         ...missing.map((/** @type {any} */ there) => `${size(there.bytes)} are not in ${there.datacenter} yet`),
         loss.unmirrored_bytes > 0 && `${size(loss.unmirrored_bytes)} have no copy elsewhere, by their replica code`,
         loss.returning_bytes > 0 && `${size(loss.returning_bytes)} have their only copy here until others are rebuilt`,
@@ -299,12 +306,15 @@ function losses(status) {
           ? [h("strong", {}, `up to ${counted(writes, "write")}`), " would be lost"]
           : loss.stale
             ? [h("strong", {}, "amount unknown: "), `any writes that it accepted ${since} would be lost`]
-            : "no write would be lost";
+            : alone > 0
+              ? [h("strong", {}, size(alone)), " would be unreadable"]
+              : "no write would be lost";
+      const isSafe = writes === 0 && alone === 0 && !loss.stale && assumed.length === 0;
       return h(
         "div.tile",
         {},
         h("h3", {}, loss.datacenter),
-        h("p", {}, badge(writes > 0 || loss.stale ? "warn" : "ok", h("span", {}, what))),
+        h("p", {}, badge(isSafe ? "ok" : "warn", h("span", {}, what))),
         notes.map((note) => h("p.note", {}, note)),
       );
     }),
@@ -363,7 +373,7 @@ function datacenterTable(status) {
     const state = row.state && row.state !== "member" ? [" ", badge("busy", row.state)] : null;
     return [
       [h("strong", {}, row.name), state],
-      isShort ? badge("bad", nodes) : nodes,
+      row.unreachable ? "unknown" : isShort ? badge("bad", nodes) : nodes,
       clockSeverity ? badge(/** @type {Severity} */ (clockSeverity), clockText) : clockText,
       log,
       row.conflicts_24h ? count(row.conflicts_24h) : "0",

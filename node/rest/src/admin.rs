@@ -315,7 +315,6 @@ pub(crate) async fn retry_parked(State(state): State<AdminState>, body: Bytes) -
 pub(crate) fn refuse_replication(error: &ReplicationError) -> Response {
     let status = match error {
         ReplicationError::NoSuchDatacenter { .. }
-        | ReplicationError::NoOtherDatacenter
         | ReplicationError::BadUntil { .. }
         | ReplicationError::BadToken { .. } => StatusCode::BAD_REQUEST,
         ReplicationError::NoSuchBucket { .. } => StatusCode::NOT_FOUND,

@@ -56,6 +56,9 @@ fn summarized(volumes: Vec<VolumeListing>) -> VolumeSummary {
     for volume in volumes {
         summary.volumes += 1;
         *summary.states.entry(volume.state.clone()).or_default() += 1;
+        if volume.state == "dropped" {
+            continue; // its files were deleted on purpose
+        }
         for copy in &volume.copies {
             let there = summary.datacenters.entry(copy.datacenter.clone()).or_default();
             there.copies += 1;

@@ -1,6 +1,7 @@
 //! `meridian replication verify` and `backlog`: they show whether the datacenters have the same data, and which writes
 //! a datacenter has not received.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
 use meridian_replication::{
     BACKLOG_PAGE_MAX, BacklogPage, CompareRequest, ComparisonListing, ComparisonRun, DifferenceListing, NodeComparison,
-    NodeVerification, VerificationListing, VerifyRequest, short_bytes, short_count,
+    NodeVerification, UNREADABLE_LISTED_MAX, UnreadableObject, VerificationListing, VerifyRequest, short_bytes,
+    short_count,
 };
 use serde::Serialize;
 
@@ -28,13 +30,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 struct Verified {
     #[serde(flatten)]
     comparison: ComparisonListing,
+    /// The versions whose bytes could not be read in the last comparison that was requested.
+    unreadable: Vec<UnreadableObject>,
     /// The result of reading all volumes again. It is present only with `--bytes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     verification: Option<VerificationListing>,
 }
 
 /// Shows the results of earlier comparisons. With `--now`, compares everything and waits for the result. The exit code
-/// is 1 if something differs or could not be compared.
+/// is 1 if something differs, could not be compared, or can't be read.
 pub async fn replication_verify(connection: &ConnectionArgs, args: &CompareArgs) -> Result<ExitCode> {
     let client = AdminClient::connect_to_first(connection)?;
     let (mut comparison, mut verification): (ComparisonListing, _) = match args.now {
@@ -63,20 +67,49 @@ pub async fn replication_verify(connection: &ConnectionArgs, args: &CompareArgs)
     let is_intact = verification.as_ref().is_none_or(|listing| !listing.nodes.iter().any(NodeVerification::has_damage));
     let is_whole = !args.now || (comparison.silent.is_empty() && runs(&comparison).all(|run| run.failed.is_empty()));
     let is_equal = comparison.nodes.iter().all(|node| node.left().next().is_none());
+    let unreadable = unreadable(&comparison);
+    let is_readable = unreadable.is_empty();
     if connection.json {
-        say_json(&Verified { comparison, verification })?;
+        say_json(&Verified { comparison, unreadable, verification })?;
     } else {
         say_comparison(&comparison, args.now)?;
+        say_unreadable(&comparison, &unreadable)?;
         if let Some(verification) = &verification {
             say_repaired(verification)?;
             say_damage(verification)?;
         }
     }
-    Ok(if is_equal && is_whole && is_intact { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    Ok(if is_equal && is_whole && is_intact && is_readable { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
 fn runs(listing: &ComparisonListing) -> impl Iterator<Item = &ComparisonRun> {
     listing.nodes.iter().filter_map(|node| node.run.as_ref())
+}
+
+/// The versions whose bytes can't be read, by name. Each is listed once, although several nodes find it.
+fn unreadable(listing: &ComparisonListing) -> Vec<UnreadableObject> {
+    let found = runs(listing).flat_map(|run| &run.unreadable);
+    let by_name: BTreeMap<_, _> = found.map(|it| ((&it.bucket, &it.key, &it.version_id), it)).collect();
+    by_name.into_values().cloned().collect()
+}
+
+fn say_unreadable(listing: &ComparisonListing, unreadable: &[UnreadableObject]) -> Result<()> {
+    if unreadable.is_empty() {
+        return Ok(());
+    }
+    let is_cut = runs(listing).any(|run| run.unreadable.len() >= UNREADABLE_LISTED_MAX);
+    say(format!(
+        "UNREADABLE in the last run with --now: {}{} versions. Start the nodes that are down, and run it again. If no \
+         node is down, write these objects again or delete them:",
+        if is_cut { "at least " } else { "" },
+        unreadable.len()
+    ))?;
+    // A table would wrap long keys.
+    for UnreadableObject { bucket, key, version_id, volume, reason } in unreadable {
+        let version = version_id.as_ref().map_or_else(String::new, |id| format!(" (version {id})"));
+        say(format!("  {bucket}/{key}{version}: volume {volume}: {reason}"))?;
+    }
+    Ok(())
 }
 
 /// Whether the requested verification of all volumes is still running.

@@ -166,7 +166,10 @@ fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> 
 fn amount(node: &RemovedNode) -> String {
     let bytes = short_bytes(node.bytes + node.mirror_bytes);
     let time = short_duration(node.seconds.max(1) * 1000);
-    format!("{} replicas and {} mirrors ({bytes}) need to be copied: about {time}", node.replicas, node.mirrors)
+    let lost = node.unreadable_bytes.filter(|bytes| *bytes > 0).map_or_else(String::new, |bytes| {
+        format!("; up to {} of them are on no other node that can be reached, and may be LOST", short_bytes(bytes))
+    });
+    format!("{} replicas and {} mirrors ({bytes}) need to be copied: about {time}{lost}", node.replicas, node.mirrors)
 }
 
 /// Removes a node. A lost node is removed immediately. Any other node is removed when its data has moved to other

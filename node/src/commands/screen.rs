@@ -332,6 +332,12 @@ fn exposure(row: &Exposure) -> String {
         if writes == 1 { "write" } else { "writes" },
         missing.join(", ")
     );
+    if row.only_here_bytes > 0 {
+        line.push_str(&format!("; {} would be unreadable", short_bytes(row.only_here_bytes)));
+    }
+    if row.lost_copy_bytes > 0 {
+        line.push_str(&format!("; the other copy of {} is missing", short_bytes(row.lost_copy_bytes)));
+    }
     if row.unmirrored_bytes > 0 {
         line.push_str(&format!("; {} with no other copy by policy", short_bytes(row.unmirrored_bytes)));
     }
@@ -499,6 +505,8 @@ mod tests {
         let mut row = Exposure {
             datacenter: "dc-a".to_owned(),
             writes_without_copy: 0,
+            only_here_bytes: 0,
+            lost_copy_bytes: 0,
             missing,
             unmirrored_bytes: 0,
             returning_writes: 0,
@@ -513,6 +521,8 @@ mod tests {
         assert!(exposure(&row).contains("; 7 writes and 1.0 GiB of datacenters that lost their disks"));
         row.assumed_copies = vec!["dc-c".to_owned()];
         assert!(exposure(&row).ends_with("; this counts the copies in dc-c, which can't be reached"));
+        (row.only_here_bytes, row.lost_copy_bytes) = (2048, 1024);
+        assert!(exposure(&row).contains("; 2.0 KiB would be unreadable; the other copy of 1.0 KiB is missing"));
         row.stale = true;
         assert!(exposure(&row).contains("last report"));
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use meridian_control::{Control, NodeState, PLACEMENT_FREE_BYTES_MIN};
+use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_MIN};
 use meridian_env::Room;
 use meridian_events::Events;
 use meridian_gossip::{ChitchatMembership, Membership};
@@ -17,7 +17,7 @@ use meridian_rest::{NodeMetrics, NodeView, Readiness, SealedReport, SecretsListi
 use meridian_s3::{AccessCheck, AccessQuestion};
 use meridian_sigv4::SecretKey;
 use meridian_traces::Tracer;
-use meridian_types::NodeId;
+use meridian_types::{NodeId, PartitionId};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -70,6 +70,18 @@ impl View {
         let names = names.collect::<Vec<_>>().join(", ");
         let advice = "if they are lost for good, see `meridian repair restart-groups --help`";
         (!names.is_empty()).then(|| format!("too few nodes are left to form a quorum: start {names}; {advice}"))
+    }
+
+    /// Whether a partition can be written through this node, whichever node leads it: most of its voters are in `live`,
+    /// and a leader is known. Only a node with a replica knows the leader.
+    fn is_writable(&self, partition: PartitionId, map: Option<&DatacenterMap>, live: &BTreeSet<NodeId>) -> bool {
+        let voters = map.and_then(|map| match partition.is_catalog() {
+            true => Some(&map.groups.control),
+            false => map.groups.partitions.get(usize::from(partition.0)).map(|members| &members.replicas),
+        });
+        let runs = |node: &NodeId| *node == self.config.member.id || live.contains(node);
+        let has_quorum = voters.is_none_or(|all| all.iter().filter(|node| runs(node)).count() * 2 > all.len());
+        has_quorum && (!self.meta.is_here(partition) || self.meta.leader(partition).is_some())
     }
 
     /// The free space on this node's disk.
@@ -175,6 +187,8 @@ impl NodeView for View {
                 })
             })
             .collect();
+        let map = self.control.map();
+        let running: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
         let partitions: Vec<Value> = self
             .meta
             .partitions()
@@ -185,6 +199,7 @@ impl NodeView for View {
                     "leader": leader.map(|(node, _)| node.0),
                     "term": leader.map(|(_, term)| term),
                     "serving": self.meta.serving(partition),
+                    "writable": self.is_writable(partition, map.as_ref(), &running),
                 })
             })
             .collect();

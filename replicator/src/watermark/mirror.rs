@@ -137,6 +137,10 @@ impl MirrorProgress {
         Some(self.frozen_at.unwrap_or(Timestamp::MAX).min(self.complete_through))
     }
 
+    pub(super) fn has_lost_bytes(&self) -> bool {
+        self.frozen_at.is_some()
+    }
+
     pub(super) fn pending_bytes(&self) -> u64 {
         if self.mirrored_here != Some(true) {
             return 0;

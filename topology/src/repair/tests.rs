@@ -4,7 +4,7 @@ use meridian_types::DatacenterId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{LocalSet, Node, Policy, Tree};
+use crate::{LocalSet, Node, Policy, ReportedFile, Tree};
 
 const BUDGET: RepairBudget = RepairBudget { copies_max: 4, copies_per_node_max: 2 };
 const SIZE: u64 = 100;
@@ -40,10 +40,33 @@ fn set_standing(state: &mut RepairState, node: u32, standing: Standing) {
     state.nodes.get_mut(&NodeId(node)).unwrap().standing = standing;
 }
 
+/// The report of another datacenter that has `intact_bytes` of the volume with this counter.
+fn mirrored(counter: u32, intact_bytes: u64) -> FileCensus {
+    let (volume, node) = (volume(counter, 1), NodeId(1));
+    let file = ReportedFile { volume, node, length_bytes: SIZE, intact_bytes, needles: 1, has_lost_bytes: false };
+    let mut census = FileCensus::default();
+    census.add_report(DatacenterId::new(2).unwrap(), [file]);
+    census
+}
+
+#[test]
+fn repair_waits_for_a_silent_node_only_if_the_mirror_is_reported_as_complete() {
+    let mut state = live(&["a", "a", "a"]);
+    state.volumes = vec![sealed(1, "101", &[1, 2])];
+    set_standing(&mut state, 1, Standing::Silent);
+    let copy = RepairStep::Copy { volume: volume(1, 1), replaces: NodeId(1), to: NodeId(3), primary: NodeId(2) };
+    assert_eq!(plan_repair(&state, BUDGET), [copy], "the mirror was never made");
+    state.elsewhere = mirrored(1, SIZE - 1);
+    assert_eq!(plan_repair(&state, BUDGET), [copy], "the mirror is incomplete");
+    state.elsewhere = mirrored(1, SIZE);
+    assert_eq!(plan_repair(&state, BUDGET), []);
+}
+
 #[test]
 fn a_replica_is_copied_when_its_node_is_gone_or_earlier_if_only_one_copy_is_left() {
     let mut state = live(&["a", "a", "a"]);
     state.volumes = vec![sealed(1, "101", &[1, 2]), sealed(2, "001", &[2, 1])];
+    state.elsewhere = mirrored(1, SIZE);
     assert_eq!(plan_repair(&state, BUDGET), []);
     set_standing(&mut state, 1, Standing::Missed);
     assert_eq!(plan_repair(&state, BUDGET), []);
@@ -85,8 +108,10 @@ fn only_growing_mirrors_leave_a_silent_node_and_complete_mirrors_move_back_when_
     state.mirrors = vec![mirror(1, MirrorStage::Growing { caught_up: true }), mirror(2, MirrorStage::Whole)];
     let moved =
         |counter, from, to| RepairStep::MoveMirror { volume: volume(counter, 2), from: NodeId(from), to: NodeId(to) };
-    set_standing(&mut state, 1, Standing::Silent);
-    assert_eq!(plan_repair(&state, BUDGET), [moved(1, 1, 2)]);
+    for standing in [Standing::Missed, Standing::Silent] {
+        set_standing(&mut state, 1, standing);
+        assert_eq!(plan_repair(&state, BUDGET), [moved(1, 1, 2)], "{standing:?}");
+    }
     set_standing(&mut state, 1, Standing::Gone);
     assert_eq!(plan_repair(&state, BUDGET), [moved(1, 1, 2), moved(2, 1, 2)]);
     state.mirrors = vec![RepairMirror { node: NodeId(2), ..mirror(2, MirrorStage::FetchedAgain) }];

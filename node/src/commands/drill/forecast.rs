@@ -24,6 +24,9 @@ pub struct Forecast {
     /// The number of bytes that are stored only in the datacenter that is cut off, because their replica code requires
     /// no remote copy.
     pub unmirrored_bytes: u64,
+    /// The number of bytes, of any owner, that can't be read without the datacenter that is cut off.
+    #[serde(default)]
+    pub only_here_bytes: u64,
     /// Buckets whose home is the datacenter that is cut off. All other datacenters refuse writes to these buckets
     /// during the drill.
     pub homes: Vec<String>,
@@ -38,6 +41,8 @@ impl Forecast {
         let exposure = status.exposure.iter().find(|row| row.datacenter == lost);
         let writes_without_copy = exposure.map_or(0, |row| row.writes_without_copy);
         let unmirrored_bytes = exposure.map_or(0, |row| row.unmirrored_bytes);
+        let only_here_bytes = exposure.map_or(0, |row| row.only_here_bytes);
+        let lost_copy_bytes = exposure.map_or(0, |row| row.lost_copy_bytes);
         let is_silent = exposure.is_some_and(|row| row.stale);
         let named = |is_one: &dyn Fn(&BucketInfo) -> bool| -> Vec<String> {
             buckets.iter().filter(|bucket| is_one(bucket)).map(|bucket| bucket.name.clone()).collect()
@@ -67,7 +72,13 @@ impl Forecast {
              If a multipart upload began in {lost}, uploading a part in {others} gets 503."
         ));
         expected.push("No bucket can be deleted, and no home can be moved.".to_owned());
-        expected.push(match (writes_without_copy, unmirrored_bytes) {
+        expected.push(match (writes_without_copy, unmirrored_bytes.max(only_here_bytes)) {
+            (writes, bytes) if lost_copy_bytes > 0 => format!(
+                "If {lost} were lost now, at most {writes} acknowledged writes of any age would be lost, and {} that \
+                 only it stores. The other copy of {} is missing: {others} can't read these bytes during the drill.",
+                short_bytes(bytes),
+                short_bytes(lost_copy_bytes)
+            ),
             (0, 0) if is_silent => {
                 format!("If {lost} were lost now, what it has acknowledged since its last report would be lost.")
             }
@@ -83,7 +94,16 @@ impl Forecast {
             }
         });
         let (state, is_degraded) = (status.summary.clone(), status.verdict == Health::Critical);
-        Self { at_ms: status.now_ms, state, is_degraded, writes_without_copy, unmirrored_bytes, homes, expected }
+        Self {
+            at_ms: status.now_ms,
+            state,
+            is_degraded,
+            writes_without_copy,
+            unmirrored_bytes,
+            only_here_bytes,
+            homes,
+            expected,
+        }
     }
 }
 

@@ -191,6 +191,7 @@ mod tests {
             is_degraded: false,
             writes_without_copy: 1,
             unmirrored_bytes: 0,
+            only_here_bytes: 0,
             homes: Vec::new(),
             expected: vec!["Clients go on.".to_owned()],
         };

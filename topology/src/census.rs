@@ -1,0 +1,186 @@
+//! Computes what is unreadable without given nodes or datacenters, from the volume files that nodes report
+//! (`count-what-exists`). The status, the drill, the console, the removal of nodes and datacenters, the priority of
+//! repair and the check of objects all use this one computation.
+//!
+//! Invariants: only a reported file counts as a copy, never a replica code, an assignment or a watermark. A file counts
+//! only up to its first missing or damaged byte, so every amount of unreadable bytes is an upper bound.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_types::{DatacenterId, NodeId, VolumeId};
+
+/// The files of all volumes in the datacenters that have reported.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FileCensus {
+    volumes: BTreeMap<VolumeId, Vec<(FileHolder, ReportedFile)>>,
+    reporters: BTreeSet<DatacenterId>,
+}
+
+/// The node that has a file, or should have it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FileHolder {
+    pub datacenter: DatacenterId,
+    pub node: NodeId,
+}
+
+/// A replica or a mirror, as its datacenter reports it. A file that should exist and can't be read is reported too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReportedFile {
+    pub volume: VolumeId,
+    pub node: NodeId,
+    /// The volume is known to have at least this length. It is 0 if the file is known to hold no live needle.
+    pub length_bytes: u64,
+    /// All bytes before this offset can be read. It is 0 if the node does not run or has no file. It is `u64::MAX` for
+    /// an intact replica of an open volume, which has every byte that is committed, also after the report.
+    pub intact_bytes: u64,
+    /// The number of live needles.
+    pub needles: u64,
+    /// The file may lack bytes that its datacenter has counted as stored. Bytes that have not arrived yet don't count.
+    pub has_lost_bytes: bool,
+}
+
+/// The part of a volume that can't be read without some holders.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shortfall {
+    pub volume: VolumeId,
+    pub bytes: u64,
+    /// The live needles of the whole volume. No more objects than that have bytes in it.
+    pub needles: u64,
+    /// One of the remaining holders has lost bytes of the volume. Otherwise the bytes are still being copied, or no
+    /// further copy was ever required.
+    pub has_lost_copy: bool,
+}
+
+impl FileCensus {
+    /// Adds the files of all nodes of `datacenter`. Call it once for each datacenter.
+    pub fn add_report(&mut self, datacenter: DatacenterId, files: impl IntoIterator<Item = ReportedFile>) {
+        self.reporters.insert(datacenter);
+        for file in files {
+            self.volumes.entry(file.volume).or_default().push((FileHolder { datacenter, node: file.node }, file));
+        }
+    }
+
+    /// What can't be read without the holders that `is_gone` selects, by volume id. The result includes what is
+    /// unreadable already.
+    #[must_use]
+    pub fn unreadable_without(&self, is_gone: impl Fn(FileHolder) -> bool) -> Vec<Shortfall> {
+        self.shortfalls(&is_gone, |volume| self.length_bytes(volume))
+    }
+
+    /// What can be read now, and can't be read without the holders that `is_gone` selects, by volume id.
+    #[must_use]
+    pub fn only_on(&self, is_gone: impl Fn(FileHolder) -> bool) -> Vec<Shortfall> {
+        self.shortfalls(&is_gone, |volume| self.length_bytes(volume).min(self.readable_bytes(volume)))
+    }
+
+    /// The offset before which one file has all bytes of `volume`. It is 0 for a volume without a readable file.
+    #[must_use]
+    pub fn readable_bytes(&self, volume: VolumeId) -> u64 {
+        self.files(volume).map(|(_, file)| file.intact_bytes).max().unwrap_or(0)
+    }
+
+    /// Whether a readable file of `volume` may have the bytes just before `end_offset`, although it is damaged or
+    /// incomplete. Only a read can tell.
+    #[must_use]
+    pub fn may_hold(&self, volume: VolumeId, end_offset: u64) -> bool {
+        self.files(volume).any(|(_, file)| file.intact_bytes > 0 && file.length_bytes >= end_offset)
+    }
+
+    /// The number of files that have all of the first `length_bytes` bytes of `volume`.
+    #[must_use]
+    pub fn complete_copies(&self, volume: VolumeId, length_bytes: u64) -> usize {
+        self.files(volume).filter(|(_, file)| file.intact_bytes >= length_bytes.max(1)).count()
+    }
+
+    fn files(&self, volume: VolumeId) -> impl Iterator<Item = &(FileHolder, ReportedFile)> {
+        self.volumes.get(&volume).into_iter().flatten()
+    }
+
+    /// The length up to which a volume is needed. The last known length of an unreadable mirror counts only if the
+    /// owner has not reported, because the owner may have deleted everything in the volume since.
+    fn length_bytes(&self, volume: VolumeId) -> u64 {
+        let (owner, files) = (volume.datacenter(), self.files(volume));
+        let has_owner = self.reporters.contains(&owner);
+        let known = files.filter(|(holder, file)| !has_owner || holder.datacenter == owner || file.intact_bytes > 0);
+        known.map(|(_, file)| file.length_bytes).max().unwrap_or(0)
+    }
+
+    fn shortfalls(&self, is_gone: &dyn Fn(FileHolder) -> bool, needed: impl Fn(VolumeId) -> u64) -> Vec<Shortfall> {
+        let shortfall = |volume: VolumeId| {
+            let remaining = || self.files(volume).filter(|(holder, _)| !is_gone(*holder)).map(|(_, file)| file);
+            let readable = remaining().map(|file| file.intact_bytes).max().unwrap_or(0);
+            let bytes = needed(volume).saturating_sub(readable);
+            let needles = self.files(volume).map(|(_, file)| file.needles).max().unwrap_or(0);
+            let has_lost_copy = remaining().any(|file| file.has_lost_bytes);
+            (bytes > 0).then_some(Shortfall { volume, bytes, needles, has_lost_copy })
+        };
+        self.volumes.keys().copied().filter_map(shortfall).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dc(id: u8) -> DatacenterId {
+        DatacenterId::new(id).unwrap()
+    }
+
+    fn volume() -> VolumeId {
+        VolumeId::new(7, dc(1)).unwrap()
+    }
+
+    fn file(node: u32, length_bytes: u64, intact_bytes: u64) -> ReportedFile {
+        let has_lost_bytes = intact_bytes < length_bytes;
+        ReportedFile { volume: volume(), node: NodeId(node), length_bytes, intact_bytes, needles: 3, has_lost_bytes }
+    }
+
+    fn census(reports: &[(u8, &[ReportedFile])]) -> FileCensus {
+        let mut census = FileCensus::default();
+        for (datacenter, files) in reports {
+            census.add_report(dc(*datacenter), files.iter().copied());
+        }
+        census
+    }
+
+    fn only_in(census: &FileCensus, datacenter: u8) -> Vec<(u64, bool)> {
+        let found = census.only_on(|holder| holder.datacenter == dc(datacenter));
+        found.iter().map(|shortfall| (shortfall.bytes, shortfall.has_lost_copy)).collect()
+    }
+
+    #[test]
+    fn a_mirror_on_a_node_that_does_not_run_is_no_copy() {
+        let replicas = [file(1, 100, 100), file(2, 100, 100)];
+        assert_eq!(only_in(&census(&[(1, &replicas), (2, &[file(1, 100, 100)])]), 1), []);
+        let lost = census(&[(1, &replicas), (2, &[file(1, 100, 0)])]);
+        assert_eq!((only_in(&lost, 1), only_in(&lost, 2)), (vec![(100, true)], vec![]));
+        assert_eq!((lost.complete_copies(volume(), 100), lost.unreadable_without(|_| false)), (2, vec![]));
+        assert_eq!(lost.unreadable_without(|holder| holder.node == NodeId(1)), []);
+        let third = census(&[(1, &replicas), (2, &[file(1, 100, 0)]), (3, &[file(1, 100, 100)])]);
+        assert_eq!(only_in(&third, 1), []);
+    }
+
+    #[test]
+    fn a_mirror_is_the_last_copy_if_the_owner_has_lost_its_replica_or_is_forgotten() {
+        assert_eq!(only_in(&census(&[(1, &[file(1, 100, 0)]), (2, &[file(1, 100, 100)])]), 2), [(100, true)]);
+        assert_eq!(only_in(&census(&[(2, &[file(1, 100, 100)]), (3, &[file(1, 60, 60)])]), 2), [(40, false)]);
+    }
+
+    #[test]
+    fn bytes_in_transit_are_only_at_the_owner_whichever_report_is_newer() {
+        let open = [file(1, 100, u64::MAX)];
+        assert_eq!(only_in(&census(&[(1, &open), (2, &[file(1, 70, 70)])]), 1), [(30, false)]);
+        let ahead = census(&[(1, &open), (2, &[file(1, 130, 130)])]);
+        assert_eq!((only_in(&ahead, 1), only_in(&ahead, 2)), (vec![], vec![]));
+    }
+
+    #[test]
+    fn bytes_without_an_intact_file_are_unreadable_unless_the_owner_has_dropped_them() {
+        let unreadable = |census: &FileCensus| census.unreadable_without(|_| false).first().map(|found| found.bytes);
+        let damaged = census(&[(1, &[file(1, 100, 40)]), (2, &[file(1, 100, 0)])]);
+        assert_eq!((unreadable(&damaged), only_in(&damaged, 1)), (Some(60), vec![(40, true)]));
+        assert!(damaged.may_hold(volume(), 100) && !damaged.may_hold(volume(), 101));
+        assert_eq!(unreadable(&census(&[(2, &[file(1, 100, 0)])])), Some(100));
+        assert_eq!(unreadable(&census(&[(1, &[]), (2, &[file(1, 100, 0)])])), None);
+    }
+}
