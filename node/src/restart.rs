@@ -1,22 +1,25 @@
-//! Restarts the program within the same process, after a full disk has stopped a part of a node.
+//! Restarts the program within the same process, after a full disk has stopped a part of a node, or to repair a damaged
+//! metadata store.
 //!
 //! RocksDB, raft and the node's clock (which saves its state in a file) can't continue after a write has failed because
 //! the disk was full. Reopening them would require dropping everything that refers to them. `exec` is simpler: it ends
 //! every thread and closes every file at once. The process id, arguments and environment stay the same, so a supervisor
 //! notices nothing (ADR 0160).
 //!
-//! Invariants: only a full disk causes a restart, because after any other disk error the disk must be checked first
-//! (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at least
-//! `INTERVAL_MIN` apart. A signal to stop ends the process even during a restart.
+//! Invariants: only a full disk or a damaged table causes a restart, because after any other disk error the disk must
+//! be checked first (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at
+//! least `INTERVAL_MIN` apart. A signal to stop ends the process even during a restart.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use meridian_env::{BALLAST_BYTES, DiskRoom, Room, free_bytes, says_no_space};
+use meridian_store::is_marked_damaged;
 use meridian_volume::DISK_RESERVE_BYTES;
 
 use crate::identity::METADATA;
@@ -28,16 +31,24 @@ use crate::signals::StopSignals;
 const FREE_BYTES_MIN: u64 = BALLAST_BYTES * 3 / 4;
 /// The shortest time between two restarts.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// How long a node runs on a damaged store before it tries the repair again.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
 /// How often the disk is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for stopping the remaining parts of a node before a restart.
 const STOP_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the metadata store is damaged; the next start repairs it")]
+struct StoreDamaged;
 
 /// The disks of this process's nodes.
 pub struct Restart {
     began: Instant,
     /// For each node: its data directory, and a monitor of the free space on its metadata disk.
     disks: Vec<(PathBuf, DiskRoom)>,
+    /// Whether a store was marked as damaged at the last check.
+    was_damaged: AtomicBool,
 }
 
 impl Restart {
@@ -47,7 +58,33 @@ impl Restart {
             let metadata = data.join(METADATA);
             (data, DiskRoom::new(metadata, DISK_RESERVE_BYTES))
         };
-        Self { began: Instant::now(), disks: directories.into_iter().map(disk).collect() }
+        let disks = directories.into_iter().map(disk).collect();
+        let restart = Self { began: Instant::now(), disks, was_damaged: AtomicBool::new(false) };
+        // The start that follows repairs the damage that is known now.
+        restart.is_newly_damaged();
+        restart
+    }
+
+    /// Whether a store has been marked as damaged since the last call.
+    fn is_newly_damaged(&self) -> bool {
+        let is_damaged = self.disks.iter().any(|(data, _)| is_marked_damaged(&data.join(METADATA)));
+        !self.was_damaged.swap(is_damaged, Ordering::Relaxed) && is_damaged
+    }
+
+    /// Awaits a node's start. Fails if a damaged store is found meanwhile, because the start may then never end.
+    pub async fn unless_damaged<T>(&self, start: impl Future<Output = Result<T>>) -> Result<T> {
+        let damaged = async {
+            while !self.is_newly_damaged() {
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            started = start => match started {
+                Err(error) if self.is_newly_damaged() => Err(error.context(StoreDamaged)),
+                started => started,
+            },
+            () = damaged => Err(anyhow::Error::msg(StoreDamaged)),
+        }
     }
 
     /// Whether there is room for a start on every disk. Deletes the ballast file of a disk that is almost full.
@@ -60,9 +97,9 @@ impl Restart {
         })
     }
 
-    /// Whether a start failed because the disk was full.
+    /// Whether a start failed because the disk was full, or because it found a damaged store.
     pub fn is_worth_repeating(&self, error: &anyhow::Error) -> bool {
-        says_no_space(&format!("{error:#}")) || !self.has_room()
+        error.is::<StoreDamaged>() || says_no_space(&format!("{error:#}")) || !self.has_room()
     }
 
     /// Returns once there is room for a start.
@@ -72,11 +109,15 @@ impl Restart {
         }
     }
 
-    /// Returns once a full disk has stopped a part of one of `nodes`, and there is room again.
+    /// Returns once one of `nodes` has to start again, and there is room for that.
     pub async fn needed(&self, nodes: &[RunningNode]) {
         let mut reason = None;
         while reason.is_none() {
             tokio::time::sleep(LOOK_INTERVAL).await;
+            if nodes.iter().any(|node| node.needs_repair(self.began.elapsed() >= REPAIR_INTERVAL)) {
+                tracing::error!("the metadata store is damaged; the node starts again to repair it");
+                return self.room().await;
+            }
             reason = nodes.iter().find_map(RunningNode::stopped_by_full_disk);
         }
         tracing::error!(reason, "a full disk has stopped a part of this node; it starts again when there is room");
@@ -90,7 +131,7 @@ impl Restart {
 /// # Errors
 /// When the program can't be started.
 pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<ExitCode> {
-    tracing::warn!("the disk has room again; starting again in place");
+    tracing::warn!("starting again in place");
     let stopped = futures::future::join_all(nodes.into_iter().map(RunningNode::stop));
     if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
         tracing::warn!("a part of the node did not stop in time; the restart will recover as after a crash");

@@ -7,6 +7,7 @@
 
 mod clients;
 mod consensus;
+mod damaged_store;
 mod group_plans;
 mod group_restart;
 mod joining;
@@ -86,7 +87,9 @@ impl RunningNode {
 
         let storage = Storage::open(&config, memory).await?;
         tasks.spawn_until_stop(free_space::watch(Arc::clone(&storage.room)));
+        tasks.spawn_until_stop(damaged_store::verify(storage.store.clone()));
         let (consensus, parts) = Consensus::start(&config, identity, &storage, for_nodes, &mut tasks).await?;
+        tasks.spawn_until_stop(damaged_store::announce(Arc::downgrade(&consensus.gossip), storage.clone()));
         let identity = Arc::clone(&parts.identity);
         let changes = consensus.map_changes(Arc::clone(&identity));
         let replication = parts.start(&storage, &consensus, &mut tasks)?;
@@ -115,6 +118,15 @@ impl RunningNode {
     /// until the node is restarted.
     pub fn stopped_by_full_disk(&self) -> Option<String> {
         self.storage.stopped_by_full_disk()
+    }
+
+    /// Whether the node must start again to repair its metadata store. A repair that has failed is tried again only if
+    /// `is_retry_due`, and if the datacenter has other nodes.
+    pub fn needs_repair(&self, is_retry_due: bool) -> bool {
+        match self.storage.repair_failure {
+            None => self.storage.store.damage().is_some(),
+            Some(_) => is_retry_due && self.consensus.control.nodes().len() > 1,
+        }
     }
 
     /// Makes the node report "not ready" while it continues to serve requests. Returns how long the node should stay in

@@ -11,6 +11,7 @@ mod clocks;
 mod commands;
 mod console;
 mod cut_and_heal;
+mod damaged_store;
 mod datacenters;
 mod drill;
 mod durability;

@@ -15,6 +15,8 @@ pub enum RaftError {
     Config { reason: String },
     #[error("start group {group}: {reason}")]
     Start { group: GroupId, reason: String },
+    #[error("restore group {group}: {reason}")]
+    Salvage { group: GroupId, reason: String },
     #[error("host is shut down")]
     Stopped,
     #[error(transparent)]

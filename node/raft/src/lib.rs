@@ -29,6 +29,7 @@ mod recent;
 mod record;
 mod remote_view;
 mod route;
+mod salvage;
 mod service;
 mod snapshot;
 mod state;
@@ -45,6 +46,7 @@ pub use member_changes::{JoiningReplica, MemberChange};
 pub use members::GroupMembers;
 pub use remote_view::{ReadView, RemoteView};
 pub use route::{Forwarded, Route};
+pub use salvage::{SalvageSources, salvage_replica};
 pub use service::RaftService;
 pub use stopped_replica::StoppedReplica;
 

@@ -15,8 +15,8 @@ use meridian_wire::PeerCertificates;
 use meridian_wire::raft::raft_server::Raft as RaftRpc;
 use meridian_wire::raft::read_view_request::Read;
 use meridian_wire::raft::{
-    ForwardReply, ForwardRequest, GroupRefusal, GroupRequest, MessageKind, OpenViewReply, RaftMessage, RaftReply,
-    ReadIndexReply, ReadViewReply, ReadViewRequest, Row, RowRange, StatePart, StateReply,
+    ForwardReply, ForwardRequest, GroupRefusal, GroupRequest, MessageKind, OpenReplicaReply, OpenViewReply,
+    RaftMessage, RaftReply, ReadIndexReply, ReadViewReply, ReadViewRequest, Row, RowRange, StatePart, StateReply,
 };
 use openraft::Snapshot;
 use serde::Serialize;
@@ -28,6 +28,7 @@ use crate::group::confirm;
 use crate::host::RaftHost;
 use crate::member_changes::committed_members;
 use crate::network::{decode_body, encode_body};
+use crate::record::{APPLIED_ROW, VOTE_ROW};
 use crate::remote_view::ROWS_MAX;
 use crate::snapshot::{SnapshotData, SnapshotError, SnapshotHead};
 use crate::state::applied_in;
@@ -185,6 +186,16 @@ impl RaftRpc for RaftService {
                 OpenViewReply { refusal, leader, view: 0 }
             }
         }))
+    }
+
+    async fn open_replica(&self, request: Request<GroupRequest>) -> Result<Response<OpenReplicaReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        let peer = self.host.check(&shown, request.caller.as_ref(), request.to)?;
+        self.group(request.group)?;
+        let view = self.host.store().view(GroupId(request.group));
+        let applied = view.log_row(APPLIED_ROW).map_err(stopped)?.unwrap_or_default();
+        let vote = view.log_row(VOTE_ROW).map_err(stopped)?.unwrap_or_default();
+        Ok(Response::new(OpenReplicaReply { view: self.host.views.hold(peer.node, view), applied, vote }))
     }
 
     async fn read_view(&self, request: Request<ReadViewRequest>) -> Result<Response<ReadViewReply>, Status> {

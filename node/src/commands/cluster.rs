@@ -73,7 +73,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
     let name = config.member.name.clone();
     let restart = Restart::new(vec![config.data.clone()]);
     let started = tokio::select! {
-        started = RunningNode::start(config, memory) => started,
+        started = restart.unless_damaged(RunningNode::start(config, memory)) => started,
         // Startup may wait several minutes for the other nodes of the datacenter, so a signal must be able to interrupt
         // it. The interruption is as safe as killing the process, and the next startup continues the work.
         () = stop.received() => return Ok(ExitCode::SUCCESS),
@@ -82,7 +82,7 @@ pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
         Ok(node) => [node],
         Err(error) if restart.is_worth_repeating(&error) => {
             let reason = format!("{error:#}");
-            tracing::error!(node = %name, reason, "the disk is full; the node will start when space is available");
+            tracing::error!(node = %name, reason, "the start failed; the node starts again when the disk has room");
             tokio::select! {
                 () = restart.room() => {}
                 () = stop.received() => return Ok(ExitCode::SUCCESS),
@@ -148,7 +148,8 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     let has_all_copies = status["short_volumes"].as_array().is_none_or(Vec::is_empty);
     // A node of an older release does not send this field, so a missing field is treated as an empty listing.
     let verification: VerificationListing = serde_json::from_value(status["verification"].clone()).unwrap_or_default();
-    let is_intact = !verification.nodes.iter().any(NodeVerification::has_damage);
+    let damaged_stores = damaged_stores(&status["nodes"]);
+    let is_intact = !verification.nodes.iter().any(NodeVerification::has_damage) && damaged_stores.is_none();
     let rebuilds: Vec<RebuildListing> = serde_json::from_value(status["rebuilds"].clone()).unwrap_or_default();
     let code =
         if ready && has_all_copies && is_intact && rebuilds.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) };
@@ -201,11 +202,22 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     if let Some(line) = short_of_copies(&status["short_volumes"]) {
         say(line)?;
     }
+    if let Some(line) = damaged_stores {
+        say(line)?;
+    }
     if let Some(line) = expiring(&status["nodes"], SystemClock::new().wall().unix_ms()) {
         say(line)?;
     }
     verify::say_damage(&VerificationListing { silent: BTreeMap::new(), ..verification })?;
     Ok(code)
+}
+
+/// Returns a warning that names the nodes whose metadata store is damaged.
+fn damaged_stores(nodes: &Value) -> Option<String> {
+    let damaged = nodes.as_array().into_iter().flatten().filter(|node| node["metadata_damaged"] == true);
+    let names = damaged.filter_map(|node| node["name"].as_str()).collect::<Vec<_>>().join(", ");
+    let advice = "`meridian ready` on such a node shows the state of its repair";
+    (!names.is_empty()).then(|| format!("DAMAGED METADATA on {names}; {advice}"))
 }
 
 /// Returns a warning if any certificates expire soon or have expired. The warning lists the affected nodes.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use meridian_control::{Control, ControlConfig, Liveness, MissingLimits};
-use meridian_env::{DiskRoom, HybridClock, Room};
+use meridian_env::{HybridClock, Room};
 use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys, Member as GossipMember, Membership};
 use meridian_meta::{GroupMembers, Meta, MetaConfig};
 use meridian_raft::{HostConfig, RaftHost};
@@ -78,7 +78,7 @@ impl Consensus {
         listeners: NodeListeners,
         tasks: &mut Tasks,
     ) -> Result<(Self, ReplicationParts)> {
-        let Storage { clock, store, volumes, room } = storage;
+        let Storage { clock, store, volumes, .. } = storage;
         let own_name = server_name(&config.member.name, &config.datacenter.name);
         let certificate = NodeCertificate::load(&config.tls, &config.data, own_name).map_err(unusable_identity)?;
         let tls = certificate.identity().clone();
@@ -168,7 +168,7 @@ impl Consensus {
             identity.renewed()?;
         }
         tasks.spawn_until_stop(follow_liveness(gossip.watch(), control.clone()));
-        tasks.spawn_until_stop(lead_while_fit(Arc::clone(&host), Arc::clone(clock), Arc::clone(room)));
+        tasks.spawn_until_stop(lead_while_fit(Arc::clone(&host), storage.clone()));
         let (verification, comparison) = (verify_config(config), compare_config(config));
         let identity = Arc::new(Mutex::new(identity));
         let parts = ReplicationParts { config: replication, service, tls, verification, comparison, identity };
@@ -190,14 +190,14 @@ impl Consensus {
     }
 }
 
-/// While this node's clock can't be trusted or its disk is full, transfers its leaderships to other nodes. A leader
-/// needs a correct clock, because it assigns the timestamps of writes. It needs free disk space, because it refuses
-/// writes that do not fit on its own disk.
-async fn lead_while_fit(host: Arc<RaftHost>, clock: Arc<HybridClock>, room: Arc<DiskRoom>) {
+/// While this node's clock can't be trusted, its disk is full or its store is damaged, transfers its leaderships to
+/// other nodes. A leader needs a correct clock, because it assigns the timestamps of writes. It needs free disk space,
+/// because it refuses writes that do not fit on its own disk.
+async fn lead_while_fit(host: Arc<RaftHost>, storage: Storage) {
     let mut unfit_since = None;
     loop {
         tokio::time::sleep(LEAD_LOOK_INTERVAL).await;
-        if clock.refusal().is_none() && room.room() == Room::Metadata {
+        if storage.clock.refusal().is_none() && storage.room.room() == Room::Metadata && storage.damage().is_none() {
             unfit_since = None;
             host.set_takes_leads(true);
             continue;

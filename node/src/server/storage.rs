@@ -12,7 +12,7 @@ use rustix::process::{Resource, getrlimit};
 use crate::config::NodeConfig;
 use crate::feature_level;
 use crate::identity::METADATA;
-use crate::server::ProcessMemory;
+use crate::server::{ProcessMemory, damaged_store};
 
 /// Maximum number of idle volume files that stay open.
 const VOLUME_FILES_OPEN_MAX: u64 = 16_384;
@@ -24,6 +24,8 @@ pub(super) struct Storage {
     pub store: Store,
     pub volumes: Arc<VolumeSet>,
     pub room: Arc<DiskRoom>,
+    /// Why the damaged store could not be repaired at this start.
+    pub repair_failure: Option<Arc<str>>,
 }
 
 impl Storage {
@@ -31,16 +33,32 @@ impl Storage {
         let clock = open_clock(config)?;
         let metadata = config.data.join(METADATA);
         let room = Arc::new(DiskRoom::new(metadata.clone(), DISK_RESERVE_BYTES));
-        let in_room = Arc::clone(&room);
+        let (in_room, own, runtime) = (Arc::clone(&room), config.clone(), tokio::runtime::Handle::current());
         let store = tokio::task::spawn_blocking(move || {
             // Check the free space first, because opening the store already writes to the disk.
             in_room.look();
-            Store::open_in(&metadata, &memory.store, in_room)
+            let failure = damaged_store::repair(&own, &memory.store, &runtime).err().map(|error| format!("{error:#}"));
+            if let Some(reason) = &failure {
+                tracing::error!(reason, "the damaged metadata store could not be repaired");
+            }
+            Store::open_in(&metadata, &memory.store, in_room).map(|store| (store, failure.map(Arc::from)))
         });
-        let store = store.await??;
+        let (store, repair_failure) = store.await??;
         feature_level::check(&store, config.feature_level)?;
         let volumes = open_volumes(config, Arc::clone(&clock)).await?;
-        Ok(Self { clock, store, volumes, room })
+        Ok(Self { clock, store, volumes, room, repair_failure })
+    }
+
+    /// If the metadata store is damaged, returns the message for the operator.
+    pub fn damage(&self) -> Option<String> {
+        let next = match (&self.repair_failure, self.store.damage()) {
+            (Some(reason), _) => {
+                format!("could not be repaired: {reason}; start the other nodes, or replace this node")
+            }
+            (None, Some(reason)) => format!("is repaired when the node starts again in a few seconds ({reason})"),
+            (None, None) => return None,
+        };
+        Some(format!("its metadata store is damaged, and {next}"))
     }
 
     /// If a full disk has stopped the store, the clock or the volumes, returns the error message.

@@ -28,6 +28,7 @@ use crate::figures;
 use crate::free_space;
 use crate::lifecycle;
 use crate::secrets::{self, SecretExchange};
+use crate::server::damaged_store;
 use crate::server::storage::Storage;
 use crate::usage_figures;
 
@@ -147,6 +148,7 @@ impl NodeView for View {
             None => free_space::missing_for_metadata(self.storage.room.room()),
         };
         missing.extend(full_disk.map(str::to_owned));
+        missing.extend(self.storage.damage());
         if !self.meta.ready() {
             missing.push("a partition or the catalog has no leader yet".to_owned());
         }
@@ -183,6 +185,7 @@ impl NodeView for View {
                     "boot_counter": node.boot_counter,
                     "gossip": if live.contains(node.info.name.as_str()) { "live" } else { "silent" },
                     "free_bytes": free_space::of(&self.gossip, node.id),
+                    "metadata_damaged": damaged_store::is_announced(&self.gossip, node.id),
                     "certificate_expires_ms": secrets::expiry_of(&self.gossip, node.id),
                 })
             })

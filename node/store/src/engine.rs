@@ -18,6 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, Range, WriteOptions};
 
 use crate::batch::{Column, Writes};
+use crate::damage::Damage;
 use crate::empty_ranges::Known;
 use crate::group::{GroupId, SLOT_BIT};
 use crate::options::{LOG_COLUMN, STATE_COLUMN};
@@ -33,6 +34,20 @@ pub(crate) enum Slot {
 }
 
 impl Slot {
+    /// Reads the slot row of a group.
+    pub(crate) fn read(database: &DB, group: GroupId) -> Result<Self, StoreError> {
+        let row = database.get(slot_row(group)).map_err(StoreError::rocks("read a slot row"))?;
+        row.map_or(Ok(Self::First), |value| Self::decode(group, &value))
+    }
+
+    fn decode(group: GroupId, value: &[u8]) -> Result<Self, StoreError> {
+        match value {
+            [SLOT_ROW_VERSION, 0] => Ok(Self::First),
+            [SLOT_ROW_VERSION, 1] => Ok(Self::Second),
+            _ => Err(StoreError::Slot { group }),
+        }
+    }
+
     pub(crate) fn other(self) -> Self {
         match self {
             Self::First => Self::Second,
@@ -72,6 +87,7 @@ pub(crate) struct Engine {
     slots: RwLock<HashMap<GroupId, Slot>>,
     pub(crate) empty: Known,
     failure: OnceLock<String>,
+    pub(crate) damage: Damage,
     mark: SyncMark,
     /// The last sequence number that a finished sync covers.
     synced: Mutex<u64>,
@@ -83,14 +99,19 @@ pub(crate) struct Engine {
 impl Engine {
     pub(crate) fn new(
         database: DB,
-        mark: SyncMark,
+        (mark, damage): (SyncMark, Damage),
         (hook, room): (Option<SyncHook>, Option<Arc<DiskRoom>>),
     ) -> Result<Self, StoreError> {
         let (slots, empty, failure, synced) = (RwLock::default(), Known::default(), OnceLock::new(), Mutex::new(0));
-        let engine = Self { database, slots, empty, failure, mark, synced, hook, room };
+        let engine = Self { database, slots, empty, failure, damage, mark, synced, hook, room };
         engine.load_slots()?;
         engine.drop_unfinished_installs()?;
         Ok(engine)
+    }
+
+    /// Converts an error of RocksDB, and records it if it reports damage.
+    pub(crate) fn failed(&self, action: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
+        move |source| StoreError::Rocks { action, source: self.damage.note(source) }
     }
 
     pub(crate) fn handle(&self, column: Column) -> &ColumnFamily {
@@ -128,7 +149,7 @@ impl Engine {
 
     pub(crate) fn get(&self, column: Column, group: GroupId, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let found = self.database.get_pinned_cf(self.handle(column), self.key(column, group, row));
-        Ok(found.map_err(StoreError::rocks("read a row"))?.map(|value| Bytes::copy_from_slice(&value)))
+        Ok(found.map_err(self.failed("read a row"))?.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Writes without a sync. An error puts the store into the failed state, because the contents of the WAL are then
@@ -139,7 +160,7 @@ impl Engine {
         let _writing = self.empty.writing(&changes);
         self.database.write_opt(batch, &WriteOptions::default()).map_err(|source| {
             self.fail(format!("write a batch: {source}"));
-            StoreError::Rocks { action: "write a batch", source }
+            self.failed("write a batch")(source)
         })?;
         self.empty.written(&changes);
         Ok(())
@@ -157,7 +178,7 @@ impl Engine {
             Some(hook) => hook(),
             None => Ok(()),
         };
-        let synced = synced.and_then(|()| self.database.flush_wal(true).map_err(|source| source.to_string()));
+        let synced = synced.and_then(|()| self.database.flush_wal(true).map_err(|it| self.damage.note(it).to_string()));
         match synced {
             Ok(()) => *self.synced.lock() = through,
             // failed-sync-is-final: the kernel may have dropped the dirty pages; a retry would report success for lost
@@ -216,15 +237,10 @@ impl Engine {
             let Some(group) = row.strip_prefix(SLOT_ROW) else { break };
             let group =
                 GroupId(u32::from_be_bytes(group.try_into().map_err(|_| StoreError::Slot { group: GroupId(0) })?));
-            let slot = match value {
-                [SLOT_ROW_VERSION, 0] => Slot::First,
-                [SLOT_ROW_VERSION, 1] => Slot::Second,
-                _ => return Err(StoreError::Slot { group }),
-            };
-            slots.insert(group, slot);
+            slots.insert(group, Slot::decode(group, value)?);
             rows.next();
         }
-        rows.status().map_err(StoreError::rocks("read the slot rows"))
+        rows.status().map_err(self.failed("read the slot rows"))
     }
 
     /// A crash during the installation of a snapshot leaves rows in the unused slot. This function deletes those rows.
@@ -242,7 +258,7 @@ impl Engine {
             }
             rows.seek(prefix_end(prefix));
         }
-        rows.status().map_err(StoreError::rocks("look for unfinished installations"))?;
+        rows.status().map_err(self.failed("look for unfinished installations"))?;
         drop(rows);
         if writes.batch.is_empty() { Ok(()) } else { self.write(writes) }
     }

@@ -7,6 +7,7 @@
 //! open a store whose write-ahead log is damaged (cut-torn-tail-only). The layout is in docs/formats/store.md.
 
 mod batch;
+mod damage;
 mod empty_ranges;
 mod engine;
 mod error;
@@ -15,16 +16,19 @@ mod group;
 mod install;
 mod memory;
 mod options;
+mod salvage;
 mod scan;
 mod store;
 mod view;
 mod wal;
 
 pub use batch::{Batch, Column};
+pub use damage::is_marked_damaged;
 pub use error::StoreError;
 pub use group::GroupId;
 pub use install::Installation;
 pub use memory::SharedMemory;
 pub use meridian_env::Room;
+pub use salvage::Salvage;
 pub use store::{Store, StoreStats, SyncHook};
 pub use view::{GroupView, LiveView};

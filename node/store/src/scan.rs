@@ -90,7 +90,7 @@ impl<'s> Rows<'s> {
                     Step::Stop => return Ok(()),
                 }
             }
-            rows.status()?;
+            rows.status().map_err(|error| self.engine.damage.note(error))?;
         }
         passed.reach(self, end);
         Ok(())
@@ -112,7 +112,7 @@ impl<'s> Rows<'s> {
                 Step::Stop => return Ok(()),
             }
         }
-        rows.status()
+        rows.status().map_err(|error| self.engine.damage.note(error))
     }
 
     /// Records `range`, in which no row was found.

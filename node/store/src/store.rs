@@ -15,11 +15,12 @@ use parking_lot::Mutex;
 use rocksdb::DB;
 
 use crate::batch::{Batch, Column};
+use crate::damage::Damage;
 use crate::engine::Engine;
 use crate::flusher::Flusher;
 use crate::scan::Rows;
 use crate::wal::{self, SyncMark};
-use crate::{GroupId, GroupView, Installation, LiveView, SharedMemory, StoreError, engine, options};
+use crate::{GroupId, GroupView, Installation, LiveView, SharedMemory, StoreError, engine, options, salvage};
 
 const FORMAT_ROW: &[u8] = b"format";
 const FORMAT: &str = "meridian store 1";
@@ -108,11 +109,12 @@ impl Store {
         before_sync: (Option<SyncHook>, Option<Arc<DiskRoom>>),
     ) -> Result<Self, StoreError> {
         std::fs::create_dir_all(path).map_err(StoreError::file("create", path))?;
+        salvage::adopt(path)?;
         wal::check_and_cut(path)?;
         let database = DB::open_cf_descriptors(&options::database(memory), path, engine::columns(memory))
             .map_err(StoreError::rocks("open the store"))?;
         check_format(&database)?;
-        let engine = Arc::new(Engine::new(database, SyncMark::load(path)?, before_sync)?);
+        let engine = Arc::new(Engine::new(database, (SyncMark::load(path)?, Damage::new(path)), before_sync)?);
         let flusher = Flusher::start(engine.clone()).map_err(StoreError::file("start the sync thread of", path))?;
         Ok(Self { inner: Arc::new(Inner { flusher, engine, installing: Arc::default() }) })
     }
@@ -244,6 +246,20 @@ impl Store {
         self.inner.engine.check()
     }
 
+    /// RocksDB's description of the first damaged block that was read since the store was opened.
+    pub fn damage(&self) -> Option<&str> {
+        self.inner.engine.damage.found()
+    }
+
+    /// Reads about `bytes_max` bytes of the rows of all groups, so that RocksDB verifies their checksums. `from` is
+    /// empty, or the result of the previous call. Returns `None` after the last row. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// `StoreError::Rocks` when a read fails. If a block is damaged, `damage` reports it from now on.
+    pub fn verify(&self, column: Column, from: &[u8], bytes_max: usize) -> Result<Option<Vec<u8>>, StoreError> {
+        self.inner.engine.verify(column, from, bytes_max)
+    }
+
     /// The kinds of writes that the disk still has room for. A store that does not track free space assumes that there
     /// is room for metadata.
     pub fn room(&self) -> Room {
@@ -266,11 +282,18 @@ impl Store {
 /// Refuses a database whose format row has another value, for example one of a later release. Writes the format row if
 /// it is missing.
 fn check_format(database: &DB) -> Result<(), StoreError> {
-    let action = "read the format row";
-    match database.get(FORMAT_ROW).map_err(StoreError::rocks(action))? {
-        Some(found) if found == FORMAT.as_bytes() => Ok(()),
+    match check_format_row(database)? {
+        true => Ok(()),
+        false => database.put(FORMAT_ROW, FORMAT).map_err(StoreError::rocks("write the format row")),
+    }
+}
+
+/// Refuses a database whose format row has another value. Returns whether the row exists.
+pub(crate) fn check_format_row(database: &DB) -> Result<bool, StoreError> {
+    match database.get(FORMAT_ROW).map_err(StoreError::rocks("read the format row"))? {
+        Some(found) if found == FORMAT.as_bytes() => Ok(true),
         Some(found) => Err(StoreError::Format { found: String::from_utf8_lossy(&found).into_owned(), known: FORMAT }),
-        None => database.put(FORMAT_ROW, FORMAT).map_err(StoreError::rocks("write the format row")),
+        None => Ok(false),
     }
 }
 

@@ -97,8 +97,9 @@ impl GroupView {
     }
 
     fn read(&self, column: Column, key: Vec<u8>) -> Result<Option<Bytes>, KvError> {
-        let handle = self.inner.pinned.borrow_owner().handle(column);
-        let found = self.inner.pinned.borrow_dependent().get_pinned_cf(handle, key).map_err(failed)?;
+        let engine = self.inner.pinned.borrow_owner();
+        let found = self.inner.pinned.borrow_dependent().get_pinned_cf(engine.handle(column), key);
+        let found = found.map_err(|error| failed(engine.damage.note(error)))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 }

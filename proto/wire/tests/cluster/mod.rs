@@ -11,8 +11,8 @@ use bytes::{Buf, BufMut, Bytes};
 use meridian_types::{ClusterId, DatacenterId, NodeId};
 use meridian_wire::raft::raft_server::{Raft, RaftServer};
 use meridian_wire::raft::{
-    ForwardReply, ForwardRequest, GroupRequest, OpenViewReply, RaftMessage, RaftReply, ReadIndexReply, ReadViewReply,
-    ReadViewRequest, StatePart, StateReply,
+    ForwardReply, ForwardRequest, GroupRequest, OpenReplicaReply, OpenViewReply, RaftMessage, RaftReply,
+    ReadIndexReply, ReadViewReply, ReadViewRequest, StatePart, StateReply,
 };
 use meridian_wire::tls::Identity;
 use meridian_wire::{LinkTimings, LocalNode, Members, Peer, PeerCertificates, incoming, raft_server, secured, server};
@@ -129,6 +129,10 @@ impl Raft for Echo {
     }
 
     async fn open_view(&self, _: Request<GroupRequest>) -> Result<Response<OpenViewReply>, Status> {
+        Err(no_group())
+    }
+
+    async fn open_replica(&self, _: Request<GroupRequest>) -> Result<Response<OpenReplicaReply>, Status> {
         Err(no_group())
     }
 

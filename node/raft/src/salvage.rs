@@ -1,0 +1,162 @@
+//! Moves the replica of a group from a damaged store to a new one, while the node's groups are stopped.
+//!
+//! A replica has two parts. Its state can be replaced, because any other replica has the same rows for the same log
+//! position. Its vote and its unapplied log entries can't, because other nodes rely on them.
+//!
+//! Invariants: the salvaged replica has applied at least as much as before, has voted in at least the same term, and
+//! keeps every unapplied entry that can still be committed. If this is not possible, the salvage fails.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use meridian_index::kv::{KvRead, Step};
+use meridian_store::{Column, GroupId, Salvage};
+use meridian_types::NodeId;
+use meridian_wire::raft::GroupRequest;
+use meridian_wire::{LocalNode, call, raft_client};
+use tokio::runtime::Handle;
+
+use crate::error::RaftError;
+use crate::host::PeerChannels;
+use crate::record::{
+    APPLIED_ROW, COMMITTED_ROW, LEFT_ROW, PURGED_ROW, VOTE_ROW, decode_applied, decode_committed, decode_entry,
+    decode_vote, encode_committed, encode_purged, entry_row, entry_rows_from,
+};
+use crate::remote_view::RemoteView;
+use crate::types::LogId;
+
+const OPEN_DEADLINE: Duration = Duration::from_secs(3);
+/// How often each node is asked for its replica. It may be starting, or may have to catch up first.
+const ROUNDS_MAX: usize = 15;
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// A key above all rows of a state. Rows begin with a tag, and no tag has this value.
+const STATE_END: &[u8] = &[u8::MAX];
+
+/// The nodes from which the state of a damaged group can be copied.
+pub struct SalvageSources {
+    pub local: LocalNode,
+    pub channels: Arc<dyn PeerChannels>,
+    /// The other nodes of the datacenter. Those without a replica of the group are skipped.
+    pub nodes: Vec<NodeId>,
+    /// Runs the calls to these nodes.
+    pub runtime: Handle,
+}
+
+/// The rows of raft that belong to a state.
+struct Position {
+    applied: Bytes,
+    last: LogId,
+    /// The vote of the node from which the state was copied.
+    vote: Option<Bytes>,
+}
+
+/// Copies this node's replica of `group` into the new store of `salvage`. If the state is damaged, it is copied from
+/// one of `sources`, and that node is returned. Blocks; call it outside of the runtime's worker threads.
+///
+/// # Errors
+/// `Store` if the vote or an unapplied entry is damaged; `Salvage` if no other node provides the state.
+pub fn salvage_replica(
+    salvage: &Salvage,
+    group: GroupId,
+    sources: &SalvageSources,
+) -> Result<Option<NodeId>, RaftError> {
+    let failed = |reason: String| RaftError::Salvage { group, reason };
+    let copy = |row: &[u8]| salvage.copy_log(group, row, &[row, &[0]].concat());
+    let copy_entries_from = |index| {
+        let rows = entry_rows_from(index);
+        salvage.copy_log(group, &rows.start, &rows.end)
+    };
+    [VOTE_ROW, LEFT_ROW].into_iter().try_for_each(copy)?;
+    let Some(own) = position(salvage.log_row(group, APPLIED_ROW)?, None).map_err(failed)? else {
+        // Nothing was applied, so the state is empty.
+        [COMMITTED_ROW, PURGED_ROW].into_iter().try_for_each(copy)?;
+        copy_entries_from(0)?;
+        return Ok(None);
+    };
+    let own_last = own.last;
+    let (source, Position { applied, last, vote }) = match salvage.copy_state(group)? {
+        true => (None, own),
+        false => fetch(salvage, group, own_last, sources).map(|(node, found)| (Some(node), found)).map_err(failed)?,
+    };
+    // If the log has another entry at the position of the state, the entries after it were never committed.
+    let continues = last == own_last || {
+        let entry = salvage.log_row(group, &entry_row(last.index))?.map(|row| decode_entry(&row));
+        entry.transpose().map_err(|error| failed(error.to_string()))?.is_some_and(|entry| entry.log_id == last)
+    };
+    let mut committed = last;
+    if continues {
+        copy_entries_from(last.index + 1)?;
+        let known = salvage.log_row(group, COMMITTED_ROW)?.map(|row| decode_committed(&row));
+        committed = known.transpose().map_err(|error| failed(error.to_string()))?.map_or(last, |known| known.max(last));
+    }
+    let own_vote = salvage.log_row(group, VOTE_ROW)?.map(|row| decode_vote(&row));
+    let own_term = own_vote.transpose().map_err(|error| failed(error.to_string()))?.map(|vote| vote.leader_id.term);
+    let mut batch = salvage.store().batch();
+    batch.put(Column::Log, group, APPLIED_ROW, &applied);
+    batch.put(Column::Log, group, PURGED_ROW, &encode_purged(&last));
+    batch.put(Column::Log, group, COMMITTED_ROW, &encode_committed(&committed));
+    // A node's term is never below the term of its log. This node has not voted in the later term of the source.
+    if let Some(vote) = vote.filter(|_| own_term < Some(last.leader_id.term)) {
+        batch.put(Column::Log, group, VOTE_ROW, &vote);
+    }
+    salvage.store().write(batch)?;
+    Ok(source)
+}
+
+/// `None` if nothing was applied.
+fn position(applied: Option<Bytes>, vote: Option<Bytes>) -> Result<Option<Position>, String> {
+    let Some(applied) = applied else { return Ok(None) };
+    let last = decode_applied(&applied).map_err(|error| error.to_string())?.last;
+    Ok(last.map(|last| Position { applied, last, vote }))
+}
+
+/// Installs the state of the first node that has applied at least `needed`.
+fn fetch(
+    salvage: &Salvage,
+    group: GroupId,
+    needed: LogId,
+    sources: &SalvageSources,
+) -> Result<(NodeId, Position), String> {
+    let mut reasons = vec!["this datacenter has no other node".to_owned()];
+    for _ in (0..ROUNDS_MAX).take_while(|_| !sources.nodes.is_empty()) {
+        reasons.clear();
+        for node in &sources.nodes {
+            match fetch_from(salvage, group, needed, sources, *node) {
+                Ok(position) => return Ok((*node, position)),
+                Err(reason) => reasons.push(format!("node {node}: {reason}")),
+            }
+        }
+        std::thread::sleep(ROUND_PAUSE);
+    }
+    Err(format!("its rows are damaged, and no other node provides them ({})", reasons.join("; ")))
+}
+
+fn fetch_from(
+    salvage: &Salvage,
+    group: GroupId,
+    needed: LogId,
+    sources: &SalvageSources,
+    node: NodeId,
+) -> Result<Position, String> {
+    let channel = sources.channels.channel(node).ok_or("its address is unknown")?;
+    let request = GroupRequest { caller: sources.local.caller(), group: group.0, to: node.0 };
+    let mut client = raft_client(channel.clone());
+    let opened = sources.runtime.block_on(async {
+        let reply = call(OPEN_DEADLINE, request, |request| async move { client.open_replica(request).await }).await;
+        reply.map(|reply| (RemoteView::new(sources.local, channel, node, reply.view), reply))
+    });
+    let (view, reply) = opened.map_err(|status| status.message().to_owned())?;
+    let present = |row: Bytes| Some(row).filter(|row| !row.is_empty());
+    let position = position(present(reply.applied), present(reply.vote))?;
+    let position = position.filter(|position| position.last >= needed).ok_or("its replica is behind this one")?;
+    let mut installation = salvage.store().install(group).map_err(|error| error.to_string())?;
+    let mut written = Ok(());
+    let read = view.scan(b"", STATE_END, &mut |row, value| {
+        written = installation.put(row, value);
+        if written.is_ok() { Step::Next } else { Step::Stop }
+    });
+    read.map_err(|error| error.to_string())?;
+    written.and_then(|()| installation.finish(|_| ())).map_err(|error| error.to_string())?;
+    Ok(position)
+}

@@ -1,0 +1,99 @@
+//! Bits flip in the tables of a node's metadata store. With other nodes in its datacenter, the node copies the damaged
+//! groups from them. Alone, it reports the damage and keeps what it has.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use http::Method;
+use meridian_tests::{Cluster, ClusterOptions, Shape, object_path, wait_until};
+
+const BUCKET: &str = "flipped";
+const OBJECTS: u64 = 120;
+const DEADLINE: Duration = Duration::from_secs(120);
+
+/// Starts one datacenter, and stores objects whose rows are large and can't be compressed much.
+async fn filled(nodes: u16) -> Result<Cluster> {
+    let cluster = Cluster::start(ClusterOptions { datacenters: 1, nodes, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    let s3 = cluster.s3("dc-a");
+    s3.create_bucket(BUCKET).await?;
+    for number in 0..OBJECTS {
+        let word = |place: u64| format!("{:016x}", (number * 100 + place).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let (padding, key): (String, _) = ((0..100).map(word).collect(), number.to_string());
+        let headers = [("x-amz-meta-padding", padding.as_str())];
+        s3.call(Method::PUT, &object_path(BUCKET, &key), &headers, key.clone()).await?.ok()?;
+    }
+    Ok(cluster)
+}
+
+/// Stops a node, flips bits in the largest table of its state, and starts it again.
+async fn damage(cluster: &mut Cluster, node: &str) -> Result<()> {
+    // A start turns the write-ahead log into tables.
+    cluster.stop(node)?;
+    cluster.spawn(node)?;
+    cluster.wait_ready().await?;
+    cluster.stop(node)?;
+    let mut tables = Vec::new();
+    for entry in std::fs::read_dir(cluster.node_directory(node).join("data/meta"))? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|ending| ending == "sst") {
+            tables.push((std::fs::read(&path)?, path));
+        }
+    }
+    // The properties at the end of a table name its column family.
+    tables.retain(|(bytes, _)| bytes.windows(9).any(|text| text == b"namestate"));
+    let (mut bytes, path) = tables.into_iter().max_by_key(|(bytes, _)| bytes.len()).context("a table of the state")?;
+    for place in [2, 4, 6].map(|tenths| bytes.len() * tenths / 10) {
+        bytes[place] ^= 4;
+    }
+    std::fs::write(path, bytes)?;
+    cluster.spawn(node)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_with_a_damaged_table_copies_the_groups_again_and_can_form_a_majority() -> Result<()> {
+    let mut cluster = filled(3).await?;
+    let [damaged, stopped, _] = <[String; 3]>::try_from(cluster.nodes()).ok().context("three nodes")?;
+    damage(&mut cluster, &damaged).await?;
+    let is_repaired = async || cluster.log(&damaged).contains("the metadata store is repaired");
+    wait_until("the repair", DEADLINE, is_repaired).await.with_context(|| cluster.log(&damaged))?;
+    ensure!(cluster.log(&damaged).contains("copied a damaged group from another node"));
+    cluster.wait_ready().await?;
+    let s3 = cluster.s3(&damaged);
+    for key in (0..OBJECTS).map(|number| number.to_string()) {
+        ensure!(s3.get(BUCKET, &key).await? == Some(Bytes::from(key.clone())), "object {key}");
+    }
+    // Without another node, every delete needs the vote and the log of the repaired one.
+    cluster.stop(&stopped)?;
+    for key in (0..10).map(|number| number.to_string()) {
+        wait_until("a delete", DEADLINE, async || s3.delete(BUCKET, &key).await.is_ok()).await?;
+    }
+    ensure!(s3.list(BUCKET, "").await?.len() as u64 == OBJECTS - 10);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_node_reports_a_damaged_table_and_keeps_its_store() -> Result<()> {
+    let mut cluster = filled(1).await?;
+    let node = cluster.nodes().remove(0);
+    damage(&mut cluster, &node).await?;
+    let is_reported = async || {
+        let response = cluster.get(&node, "/readyz").await;
+        response.is_ok_and(|(status, text)| status == 503 && text.contains("could not be repaired"))
+    };
+    wait_until("the report", DEADLINE, is_reported).await.with_context(|| cluster.log(&node))?;
+    let has_object = async || {
+        let s3 = cluster.s3(&node);
+        for number in 0..OBJECTS {
+            if s3.get(BUCKET, &number.to_string()).await.is_ok_and(|found| found.is_some()) {
+                return true;
+            }
+        }
+        false
+    };
+    wait_until("an object in an intact block", DEADLINE, has_object).await?;
+    let status = cluster.cli_at(&node, &["status"])?;
+    let shown = String::from_utf8_lossy(&status.stdout);
+    ensure!(status.status.code() == Some(1) && shown.contains("metadata store is damaged"), "{shown}");
+    Ok(())
+}
