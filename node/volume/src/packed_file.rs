@@ -16,7 +16,7 @@ use std::io::IoSlice;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_env::{Disk, DiskError, DiskFile};
 use parking_lot::RwLock;
@@ -55,8 +55,34 @@ pub(crate) struct Packed {
     /// The readable copies of the table of runs: one or two.
     places: Vec<SortedIndex>,
     through: u64,
-    /// A repair has written bytes that are not synced yet.
-    is_written: AtomicBool,
+    /// The bytes that repairs have written.
+    repairs: Unsynced,
+}
+
+/// Counts the writes to a file that is rarely written, so that its sync can be skipped while all of them are durable.
+#[derive(Debug, Default)]
+struct Unsynced {
+    /// The number of writes that have ended, and how many of them a finished sync covers.
+    written: AtomicU64,
+    synced: AtomicU64,
+}
+
+impl Unsynced {
+    fn write<E>(&self, write: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+        let outcome = write();
+        self.written.fetch_add(1, Ordering::AcqRel);
+        outcome
+    }
+
+    /// Calls `sync` unless every write that has ended is durable.
+    fn sync<E>(&self, sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+        let written = self.written.load(Ordering::Acquire);
+        if self.synced.load(Ordering::Acquire) < written {
+            sync()?;
+            self.synced.fetch_max(written, Ordering::AcqRel);
+        }
+        Ok(())
+    }
 }
 
 /// A volume's file. Reads of the packed range go to the packed file. All other reads go to the original file.
@@ -82,7 +108,7 @@ impl Packed {
             opened => opened?,
         };
         let names = names.clone();
-        Ok(Some(Self { names, identity: header.identity, data, places, through, is_written: AtomicBool::new(false) }))
+        Ok(Some(Self { names, identity: header.identity, data, places, through, repairs: Unsynced::default() }))
     }
 
     pub(crate) fn through(&self) -> u64 {
@@ -147,8 +173,8 @@ impl Packed {
             let part = start.0.max(offset)..(start.0 + u64::from(place.length)).min(end);
             if !part.is_empty() {
                 let piece = &bytes[(part.start - offset) as usize..(part.end - offset) as usize];
-                self.is_written.store(true, Ordering::Release);
-                self.data.write_at(&[IoSlice::new(piece)], place.offset() + part.start - start.0)?;
+                let position = place.offset() + part.start - start.0;
+                self.repairs.write(|| self.data.write_at(&[IoSlice::new(piece)], position))?;
             }
         }
         Ok(())
@@ -261,10 +287,8 @@ impl DiskFile for VolumeFile {
     }
 
     fn sync_data(&self) -> Result<(), DiskError> {
-        if let Some(packed) = &*self.packed.read()
-            && packed.is_written.swap(false, Ordering::AcqRel)
-        {
-            packed.data.sync_data()?;
+        if let Some(packed) = &*self.packed.read() {
+            packed.repairs.sync(|| packed.data.sync_data())?;
         }
         self.file.sync_data()
     }
@@ -291,5 +315,25 @@ impl DiskFile for VolumeFile {
     fn occupied(&self) -> Result<u64, DiskError> {
         let packed = self.packed.read();
         Ok(self.file.occupied()? + packed.as_ref().map_or(Ok(0), |packed| packed.data.occupied())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_sync_called(unsynced: &Unsynced) -> bool {
+        unsynced.sync(|| Err(())).is_err()
+    }
+
+    #[test]
+    fn a_repair_is_synced_although_another_sync_overlaps_it() {
+        let unsynced = Unsynced::default();
+        assert!(!is_sync_called(&unsynced));
+        unsynced.write(|| unsynced.sync(|| Ok::<_, ()>(()))).unwrap();
+        assert!(is_sync_called(&unsynced), "a sync during the write counted for it");
+        assert!(is_sync_called(&unsynced), "a failed sync counted");
+        unsynced.sync(|| if is_sync_called(&unsynced) { Ok(()) } else { Err("an unfinished sync counted") }).unwrap();
+        assert!(!is_sync_called(&unsynced));
     }
 }
