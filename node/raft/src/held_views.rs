@@ -1,12 +1,13 @@
 //! Snapshots ("views") of a raft group's state. This node pins them for readers on nodes without a replica of the
 //! group.
 //!
-//! Invariants: at most `VIEWS_HELD_MAX` views are pinned. Whenever a new view is pinned, all views that have been idle
-//! for `VIEW_AGE_MAX` are released. If there is still no room, the least recently used view is released too. So a
-//! reader can't block other readers by never closing its views. Both limits are small, because a pinned view keeps the
-//! store from dropping overwritten rows.
+//! Invariants: at most `VIEWS_HELD_MAX` views are pinned. A view that has been idle for `VIEW_AGE_MAX` is released. If
+//! there is no room for a new view, the least recently used view is released. So a reader can't block other readers by
+//! never closing its views. Both limits are small, because a pinned view keeps the store from dropping overwritten
+//! rows.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use meridian_store::GroupView;
@@ -18,24 +19,34 @@ const VIEWS_HELD_MAX: usize = 1024;
 /// How long a view stays pinned after its last use.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
 pub(crate) struct HeldViews {
-    held: Mutex<Held>,
+    held: Arc<Mutex<Held>>,
+    age_max: Duration,
+}
+
+impl Default for HeldViews {
+    fn default() -> Self {
+        Self { held: Arc::default(), age_max: VIEW_AGE_MAX }
+    }
 }
 
 #[derive(Default)]
 struct Held {
     last: u64,
+    /// Whether `release_idle` runs.
+    is_watched: bool,
     views: BTreeMap<u64, (NodeId, Instant, GroupView)>,
 }
 
 impl HeldViews {
     /// Pins `view` for `reader`, and returns the id of the view. The id is valid only on this node, and only until the
-    /// node restarts.
+    /// node restarts. To be called within a tokio runtime.
     pub(crate) fn hold(&self, reader: NodeId, view: GroupView) -> u64 {
         let mut held = self.held.lock();
         let now = Instant::now();
-        held.views.retain(|_, (_, used, _)| now.duration_since(*used) < VIEW_AGE_MAX);
+        if !std::mem::replace(&mut held.is_watched, true) {
+            tokio::spawn(release_idle(Arc::downgrade(&self.held), self.age_max));
+        }
         while held.views.len() >= VIEWS_HELD_MAX {
             let oldest = held.views.iter().min_by_key(|(_, (_, used, _))| *used).map(|(id, _)| *id);
             oldest.and_then(|id| held.views.remove(&id));
@@ -73,8 +84,46 @@ impl HeldViews {
     }
 }
 
+/// Releases the views that have been idle for `age_max`, until no view is left.
+async fn release_idle(held: Weak<Mutex<Held>>, age_max: Duration) {
+    loop {
+        tokio::time::sleep(age_max / 4).await;
+        let Some(held) = held.upgrade() else { return };
+        let mut held = held.lock();
+        held.views.retain(|_, (_, used, _)| used.elapsed() < age_max);
+        held.is_watched = !held.views.is_empty();
+        if !held.is_watched {
+            return;
+        }
+    }
+}
+
 /// A random id, so that ids practically never repeat.
 pub(crate) fn now_unique() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(0u8) >> 1
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_store::{GroupId, SharedMemory, Store};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_abandoned_view_is_released_although_no_other_is_opened() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path(), &SharedMemory::new(1 << 20, 8 << 20)).unwrap();
+        let views = HeldViews { age_max: Duration::from_millis(20), ..HeldViews::default() };
+        for _ in 0..2 {
+            views.hold(NodeId(1), store.view(GroupId::CONTROL));
+            assert_eq!(store.stats().views, 1);
+            let released = async {
+                while store.stats().views > 0 {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(30), released).await.unwrap();
+        }
+    }
 }
