@@ -4,7 +4,8 @@
 //! Each call changes a few groups. In each group it adds, removes or replaces one node, or changes the leader. The
 //! caller commits the plan, applies it to the groups, and calls again. Lost nodes are replaced first, followed by nodes
 //! that are leaving. Next, each group is grown or shrunk to the right size for the number of nodes. Finally, replicas
-//! and preferred leaders are balanced over the nodes.
+//! and preferred leaders are balanced over the nodes. If there are enough racks, the replicas of a partition are in
+//! different racks even if that unbalances the nodes, because a rack with two replicas holds the partition's majority.
 //!
 //! Invariants: a group that has lost its majority is left as it is, because raft can't change it; one call removes at
 //! most half of a group's existing replicas; as long as at least three nodes stay in the datacenter, no group shrinks
@@ -95,6 +96,8 @@ struct Planner<'n> {
     members: BTreeSet<NodeId>,
     /// The number of members once the joining nodes have joined.
     members_expected: usize,
+    /// Whether the members are in so many racks that each replica of a partition can have its own.
+    has_enough_racks: bool,
     /// The number of partition replicas on each running node.
     held: BTreeMap<NodeId, usize>,
 }
@@ -112,7 +115,9 @@ impl<'n> Planner<'n> {
                 *count += 1;
             }
         }
-        Self { plan, members_expected: members.len() + joining, members, running, held }
+        let racks: BTreeSet<&str> = members.iter().map(|node| running[node]).collect();
+        let has_enough_racks = racks.len() >= PARTITION_REPLICAS_MAX;
+        Self { plan, members_expected: members.len() + joining, members, running, has_enough_racks, held }
     }
 
     fn change_control(&mut self) {
@@ -171,7 +176,7 @@ impl<'n> Planner<'n> {
                 return;
             }
         }
-        if !self.balance_replicas() && !self.spread_over_racks() {
+        if !self.separate_racks() && !self.balance_replicas() && !self.spread_over_racks() {
             self.balance_leaders();
         }
     }
@@ -207,8 +212,8 @@ impl<'n> Planner<'n> {
             // Raft can't change the members of a group that has lost its majority.
             return None;
         }
-        // `candidate` picks the node with the fewest replicas. On a tie, it prefers a rack that the group does not use
-        // yet.
+        // `candidate` picks the node with the fewest replicas. It prefers a rack that the group does not use yet:
+        // always if there are enough racks, and otherwise on a tie.
         let racks_without = |left_out: Option<NodeId>| -> BTreeSet<&str> {
             let others = replicas.iter().filter(|node| Some(**node) != left_out);
             others.filter_map(|node| self.running.get(node).copied()).collect()
@@ -216,7 +221,10 @@ impl<'n> Planner<'n> {
         let candidate = |left_out: Option<NodeId>| {
             let racks = racks_without(left_out);
             let others = self.members.iter().copied().filter(|node| !replicas.contains(node));
-            others.min_by_key(|node| (load(*node), racks.contains(self.running[node]), *node))
+            others.min_by_key(|node| {
+                let is_used = racks.contains(self.running[node]);
+                (is_used && self.has_enough_racks, load(*node), is_used, *node)
+            })
         };
         let is_surplus = replicas.len() > *wanted.end();
         let successor = |left_out| if is_surplus { None } else { candidate(left_out) };
@@ -253,34 +261,57 @@ impl<'n> Planner<'n> {
         None
     }
 
-    /// Moves replicas from the node with the most replicas to the node with the fewest, until the counts differ by at
-    /// most one. Returns whether a replica moved.
+    /// If there are enough racks, moves replicas that share a rack to the least loaded nodes of other racks. Returns
+    /// whether a replica moved.
+    fn separate_racks(&mut self) -> bool {
+        let mut changed = 0;
+        for partition in 0..self.plan.partitions.len() {
+            if !self.has_enough_racks || changed == PARTITIONS_CHANGED_MAX {
+                break;
+            }
+            let replicas = &self.plan.partitions[partition].replicas;
+            let moves =
+                self.uncovered(replicas).into_iter().flat_map(|to| replicas.iter().map(move |from| (*from, to)));
+            let moves = moves.filter(|(from, to)| self.repeated_racks_change(replicas, *from, *to) < 0);
+            if let Some((from, to)) = moves.min_by_key(|(from, to)| (self.held[to], Reverse(self.held[from]), *to)) {
+                self.change_partition(partition, &Change::replace(from, to));
+                changed += 1;
+            }
+        }
+        changed > 0
+    }
+
+    /// Moves replicas from the nodes with the most replicas to the nodes with the fewest, until the counts differ by at
+    /// most one, or the racks allow no further move. Returns whether a replica moved.
     fn balance_replicas(&mut self) -> bool {
         let mut changed = BTreeSet::new();
         while changed.len() < PARTITIONS_CHANGED_MAX {
-            let count = |node: &NodeId| self.held[node];
-            let most = self.members.iter().copied().max_by_key(|node| (count(node), Reverse(*node)));
-            let fewest = self.members.iter().copied().min_by_key(|node| (count(node), *node));
-            let (Some(from), Some(to)) = (most, fewest) else { break };
-            if count(&from) <= count(&to) + 1 {
-                break;
-            }
-            let movable = (0..self.plan.partitions.len()).filter(|partition| {
-                let replicas = &self.plan.partitions[*partition].replicas;
-                let is_movable = replicas.contains(&from) && !replicas.contains(&to);
-                is_movable && !changed.contains(partition) && self.is_whole(replicas)
-            });
-            // Prefer the partition whose rack spread improves most. On a tie, prefer a partition that `from` does not
-            // lead.
-            let best = movable.min_by_key(|partition| {
-                let group = &self.plan.partitions[*partition];
-                (self.repeated_racks_change(&group.replicas, from, to), group.leader == from, *partition)
-            });
-            let Some(partition) = best else { break };
+            let mut fullest: Vec<NodeId> = self.members.iter().copied().collect();
+            let mut emptiest = fullest.clone();
+            fullest.sort_by_key(|node| Reverse(self.held[node]));
+            emptiest.sort_by_key(|node| self.held[node]);
+            let pairs = fullest.iter().flat_map(|from| emptiest.iter().map(move |to| (*from, *to)));
+            let mut uneven = pairs.filter(|(from, to)| self.held[from] > self.held[to] + 1);
+            let found = uneven.find_map(|(from, to)| Some((self.movable(from, to, &changed)?, from, to)));
+            let Some((partition, from, to)) = found else { break };
             self.change_partition(partition, &Change::replace(from, to));
             changed.insert(partition);
         }
         !changed.is_empty()
+    }
+
+    /// The best partition to move from one node to another, among those that are not in `changed`.
+    fn movable(&self, from: NodeId, to: NodeId, changed: &BTreeSet<usize>) -> Option<usize> {
+        let groups = self.plan.partitions.iter().enumerate().filter(|(partition, Group { replicas, .. })| {
+            let is_movable = replicas.contains(&from) && !replicas.contains(&to);
+            is_movable && !changed.contains(partition) && self.is_whole(replicas)
+        });
+        // Prefer the partition whose rack spread improves most. On a tie, prefer a partition that `from` does not lead.
+        let ranked = groups.map(|(partition, group)| {
+            (self.repeated_racks_change(&group.replicas, from, to), group.leader == from, partition)
+        });
+        let (repeated, _, partition) = ranked.min()?;
+        (repeated <= 0 || !self.has_enough_racks).then_some(partition)
     }
 
     /// Whether all replicas of a group are on nodes that stay. Only such groups are rebalanced. Any other group has

@@ -77,14 +77,32 @@ fn check_settled(plan: &GroupPlan, nodes: &[GroupNode]) {
     if plan.partitions.iter().any(|group| is_stuck(&group.replicas)) {
         return;
     }
-    let spread = |count: &dyn Fn(NodeId) -> usize| {
-        let counts: Vec<usize> = members.iter().map(|node| count(*node)).collect();
+    let spread = |among: &[NodeId], count: &dyn Fn(NodeId) -> usize| {
+        let counts: Vec<usize> = among.iter().map(|node| count(*node)).collect();
         counts.iter().max().unwrap() - counts.iter().min().unwrap()
     };
     let held = |node| plan.partitions.iter().filter(|group| group.replicas.contains(&node)).count();
     let led = |node| plan.partitions.iter().filter(|group| group.leader == node).count();
-    assert!(spread(&held) <= 1, "{plan:?}");
-    assert!(spread(&led) <= 1, "{plan:?}");
+    let all: Vec<NodeId> = members.iter().copied().collect();
+    assert!(spread(&all, &led) <= 1, "{plan:?}");
+    let mut racks: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for node in nodes.iter().filter(|node| members.contains(&node.node)) {
+        racks.entry(&node.rack).or_default().push(node.node);
+    }
+    if racks.len() < PARTITION_REPLICAS_MAX {
+        assert!(spread(&all, &held) <= 1, "{plan:?}");
+        return;
+    }
+    for group in &plan.partitions {
+        assert_eq!(racks_of(&group.replicas, nodes), PARTITION_REPLICAS_MAX, "{plan:?}");
+    }
+    // A rack may hold less than its share only if it has a replica of every partition.
+    let is_full = |rack: &&Vec<NodeId>| rack.iter().map(|node| held(*node)).sum::<usize>() == plan.partitions.len();
+    let most = all.iter().map(|node| held(*node)).max().unwrap();
+    for rack in racks.values() {
+        assert!(spread(rack, &held) <= 1, "{plan:?}");
+        assert!(is_full(&rack) || rack.iter().all(|node| held(*node) + 2 >= most), "{plan:?}");
+    }
 }
 
 fn racks_of(replicas: &[NodeId], nodes: &[GroupNode]) -> usize {
@@ -189,10 +207,16 @@ fn with_three_equal_racks_each_partition_has_a_replica_in_every_rack() {
     let shrunk = named(&nodes);
     plan = settle(plan, &shrunk).0;
     check_settled(&plan, &shrunk);
-    // The rack with two nodes holds a quarter of the 96 replicas, which is 24. So 8 of the 32 partitions have no
-    // replica there.
     let in_two = plan.partitions.iter().filter(|group| racks_of(&group.replicas, &shrunk) < 3).count();
-    assert_eq!(in_two, 8);
+    assert_eq!(in_two, 0, "the two nodes of the small rack must take more than their share");
+}
+
+#[test]
+fn with_racks_of_two_two_and_one_nodes_no_rack_holds_the_majority_of_a_partition() {
+    let nodes = named(&[(1, 1, Stays), (2, 1, Stays), (3, 2, Stays), (4, 2, Stays), (5, 3, Stays)]);
+    let (plan, _) = settle(GroupPlan::first(&members(&nodes), 16), &nodes);
+    assert!(plan.partitions.iter().all(|group| racks_of(&group.replicas, &nodes) == 3), "{plan:?}");
+    check_settled(&plan, &nodes);
 }
 
 /// Nodes that change at the same time.
