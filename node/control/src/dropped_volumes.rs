@@ -163,6 +163,17 @@ mod tests {
     }
 
     #[test]
+    fn the_replica_code_of_a_dropped_volume_needs_no_nodes() {
+        let (mut group, volume) = Group::new();
+        group.seal(volume);
+        assert_eq!(group.registry().codes_in_use().len(), 1);
+        for node in [1, 2] {
+            group.apply(Command::ReportEmpty { node: NodeId(node), volumes: vec![volume] });
+        }
+        assert!(group.registry().codes_in_use().is_empty());
+    }
+
+    #[test]
     fn a_volume_is_dropped_once_every_replica_is_empty() {
         let (mut group, volume) = Group::new();
         let report = |node| Command::ReportEmpty { node: NodeId(node), volumes: vec![volume] };

@@ -11,13 +11,13 @@
 use std::collections::BTreeSet;
 
 use meridian_topology::{GroupNode, GroupPlan, GroupStanding, Node, Policy, Tree};
-use meridian_types::{DatacenterId, FeatureLevel, NodeId};
+use meridian_types::{DatacenterId, FeatureLevel, NodeId, ReplicaCode};
 
 use crate::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState};
 use crate::proposing::unexpected_response;
 use crate::registry::Registry;
 use crate::shell::{Control, Inner};
-use crate::{Command, ControlError, Refusal, Response};
+use crate::{Command, ControlError, Refusal, Response, VolumeState};
 
 /// The first feature level (version of the data formats) that includes the cluster map.
 pub(crate) const MAP_LEVEL: FeatureLevel = FeatureLevel(2);
@@ -95,8 +95,7 @@ impl Control {
             let rack = &node.addresses.info.rack;
             tree.add_node(datacenter, rack, node.id, Node { live: true, free_bytes: 0 })?;
         }
-        let codes = registry.volumes.iter().map(|volume| volume.code).chain([self.inner.config.code]);
-        for code in codes.collect::<BTreeSet<_>>() {
+        for code in registry.codes_in_use().into_iter().chain([self.inner.config.code]) {
             Policy::new(code, 0).select_local(&tree, datacenter, None)?;
         }
         Ok(())
@@ -221,6 +220,13 @@ impl Control {
             self.inner.commit_repair(Command::SetNodeState { node: node.id, state: NodeState::Removed }).await?;
         }
         Ok(())
+    }
+}
+
+impl Registry {
+    /// The replica codes of the volumes that have files. A dropped volume keeps only its record.
+    pub(crate) fn codes_in_use(&self) -> BTreeSet<ReplicaCode> {
+        self.volumes.iter().filter(|volume| volume.state != VolumeState::Dropped).map(|volume| volume.code).collect()
     }
 }
 
