@@ -9,7 +9,7 @@
 //! again and again.
 //!
 //! Invariant: a log is cut only while a member does not respond, and only up to what all responding members have
-//! applied; each partition may keep an equal share of `log.retain_bytes`.
+//! applied; each partition may keep an equal share of `log.retain_bytes`, for all its logs together.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +52,20 @@ impl LogCuts {
     }
 }
 
+/// The size to which the largest logs of a partition must shrink, so that all its logs together fit `share`. The room
+/// that small logs leave goes to the large ones. `u64::MAX` if the logs fit as they are.
+fn log_size_max(mut sizes: Vec<u64>, mut share: u64) -> u64 {
+    sizes.sort_unstable();
+    for (place, size) in sizes.iter().enumerate() {
+        let even = share / (sizes.len() - place) as u64;
+        if *size > even {
+            return even;
+        }
+        share -= size;
+    }
+    u64::MAX
+}
+
 /// The last entry to cut from a log that has `count` entries and a size of `bytes`; `None` if the log is no larger than
 /// `share`.
 fn cut_through(head: &LogPosition, count: u64, bytes: u64, share: u64) -> Option<OriginCursor> {
@@ -76,11 +90,14 @@ pub(crate) async fn cut(inner: &Inner, partition: PartitionId) -> Result<(), Str
         let view = inner.meta.local_view(partition).map_err(in_words)?;
         let own = queries::log_head(&view, inner.own()).map_err(in_words)?.position;
         let others = queries::cursors(&view).map_err(in_words)?.into_iter().map(|cursor| cursor.position);
-        for head in others.filter(|head| head.origin != own.origin).chain([own]) {
+        let heads = others.filter(|head| head.origin != own.origin).chain([own]);
+        let logs = heads.map(|head| kept_log(&view, &head).map(|(bytes, _)| (head, bytes)));
+        let logs: Vec<(LogPosition, u64)> = logs.collect::<Result<_, _>>().map_err(in_words)?;
+        let size_max = log_size_max(logs.iter().map(|(_, bytes)| *bytes).collect(), share);
+        for (head, bytes) in logs {
             let oldest = queries::oldest_kept(&view, head.origin).map_err(in_words)?;
-            let (bytes, _) = kept_log(&view, &head).map_err(in_words)?;
             let count = (head.sequence.0 + 1).saturating_sub(oldest.0);
-            let Some(through) = cut_through(&head, count, bytes, share) else { continue };
+            let Some(through) = cut_through(&head, count, bytes, size_max) else { continue };
             // The entry at `through` is not found if it belongs to an earlier incarnation of the log. (A datacenter
             // starts a new incarnation after its disks were lost or restored.) In that case, use the stamp of the log's
             // last entry as an upper bound for the stamp of the entry at `through`.
@@ -140,5 +157,13 @@ mod tests {
         assert_eq!(cuts.present(&members, 1_000 + AWAY_MS_MIN), members);
         assert_eq!(cuts.present(&members, 1_001 + AWAY_MS_MIN), [dc(2)]);
         assert_eq!(cuts.present(&members[..1], 1_001 + AWAY_MS_MIN), [dc(2)], "datacenter 3 has left the cluster");
+    }
+
+    #[test]
+    fn the_logs_of_a_partition_share_one_limit() {
+        assert_eq!(log_size_max(vec![30, 30, 40], 100), u64::MAX);
+        assert_eq!(log_size_max(vec![90, 90, 90], 100), 33, "each log fits alone, but their sum does not");
+        assert_eq!(log_size_max(vec![500, 0, 10], 100), 90);
+        assert_eq!(log_size_max(vec![60, 20, 45], 100), 40);
     }
 }
