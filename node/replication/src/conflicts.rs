@@ -3,7 +3,7 @@
 //! of all datacenters.
 //!
 //! Invariants: The conflicts of all partitions are ordered by the loser's stamp (its timestamp and datacenter), oldest
-//! first. A page never has more conflicts than were requested.
+//! first. A page has more conflicts than were requested only if the limit would separate losers with the same stamp.
 
 use meridian_index::{ConflictRow, LostWrite, queries};
 use meridian_meta::ReadView;
@@ -150,8 +150,7 @@ impl Replication {
             }
         }
         rows.sort_by_key(|(row, _)| row.loser());
-        let has_more = rows.len() > limit;
-        rows.truncate(limit);
+        let has_more = cut_between_stamps(&mut rows, limit, |(row, _)| row.loser());
         let next = if has_more { rows.last().map(|(row, _)| token_of(row.loser())) } else { None };
         Ok(ConflictPage { conflicts: self.shown(rows, &catalog)?, next, not_asked: Vec::new() })
     }
@@ -222,21 +221,33 @@ fn greatest_datacenter() -> DatacenterId {
     DatacenterId::new(DatacenterId::MAX).expect("it is in range")
 }
 
-/// Returns up to `limit + 1` matching rows of a partition. The extra row shows the caller that there is another page.
+/// Keeps the first `limit` of the sorted rows, and the following rows with the same stamp as the last of them. The next
+/// page begins after a stamp, so it would skip those. Returns whether rows were removed.
+fn cut_between_stamps<R>(rows: &mut Vec<R>, limit: usize, stamp: impl Fn(&R) -> Stamp) -> bool {
+    let Some(last) = limit.checked_sub(1).and_then(|last| rows.get(last)).map(&stamp) else { return false };
+    let (before, end) = (rows.len(), rows.partition_point(|row| stamp(row) <= last));
+    rows.truncate(end);
+    end < before
+}
+
+/// Returns the first matching rows of a partition: a page of `limit` rows, and at least one more if there is another
+/// page.
 fn wanted_rows(
     view: &ReadView,
     mut after: Option<Stamp>,
     limit: usize,
     is_wanted: &dyn Fn(&ConflictRow) -> bool,
 ) -> Result<Vec<ConflictRow>, ReplicationError> {
-    let mut wanted = Vec::new();
+    let mut wanted: Vec<ConflictRow> = Vec::new();
     loop {
-        let rows = queries::conflicts(view, after, CONFLICTS_PAGE_MAX)?;
-        let is_last = rows.len() < CONFLICTS_PAGE_MAX;
+        // One write loses only a few conflicts, so the second half completes the last stamp of the first half.
+        let mut rows = queries::conflicts(view, after, 2 * CONFLICTS_PAGE_MAX)?;
+        let is_last = !cut_between_stamps(&mut rows, CONFLICTS_PAGE_MAX, ConflictRow::loser);
         after = rows.last().map(ConflictRow::loser);
         wanted.extend(rows.into_iter().filter(is_wanted));
-        if is_last || wanted.len() > limit {
-            wanted.truncate(limit + 1);
+        let beyond = wanted.get(limit - 1).and_then(|last| wanted.iter().position(|row| row.loser() > last.loser()));
+        if is_last || beyond.is_some() {
+            wanted.truncate(beyond.map_or(usize::MAX, |place| place + 1));
             return Ok(wanted);
         }
     }
@@ -253,5 +264,16 @@ mod tests {
         for wrong in ["", "00", "zz", "000000000000000000", "+1000000000000000fe", "é00000000000000000"] {
             assert_eq!(stamp_of(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_page_does_not_end_between_losers_with_the_same_stamp() {
+        let cut = |mut rows: Vec<u64>, limit| {
+            let stamp = |raw: &u64| Stamp::new(Timestamp::from_raw(*raw), greatest_datacenter());
+            (cut_between_stamps(&mut rows, limit, stamp), rows)
+        };
+        assert_eq!(cut(vec![1, 2, 2, 2, 3], 2), (true, vec![1, 2, 2, 2]));
+        assert_eq!(cut(vec![1, 2, 2], 2), (false, vec![1, 2, 2]));
+        assert_eq!(cut(vec![1], 2), (false, vec![1]));
     }
 }
