@@ -344,7 +344,11 @@ impl ReplicationRpc for ReplicationService {
     async fn close(&self, request: Request<CloseRequest>) -> Result<Response<CloseReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let (inner, _) = self.inner(&shown, request.caller.as_ref())?;
-        let timestamp = inner.close_now().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        // Respond before the caller's deadline, so that the caller can distinguish an election from a cut link.
+        let closed = tokio::time::timeout(inner.config.limits.call_deadline, inner.close_now()).await;
+        let closed =
+            closed.map_err(|_| Status::new(crate::wait::NOT_CLOSED, "a raft group has no leader, or is slow"))?;
+        let timestamp = closed.map_err(|error| Status::new(crate::wait::NOT_CLOSED, error.to_string()))?;
         Ok(Response::new(CloseReply { timestamp: timestamp.raw() }))
     }
 

@@ -36,6 +36,9 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 /// to detect a dead connection, even on a busy machine.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
+/// The code with which an origin responds that it can't close its partitions now, for example during an election.
+pub(crate) const NOT_CLOSED: tonic::Code = tonic::Code::Aborted;
+
 /// The pause before the next request to a datacenter that did not respond to the last one.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -150,35 +153,29 @@ impl Replication {
     }
 
     /// Queries `origin` for its "now". Retries until the deadline, because a request may have been sent over a dead
-    /// connection, or a proposal may have timed out. If `origin` is not this datacenter, the retries end after
-    /// `SILENCE_MAX` at the latest.
+    /// connection, or a proposal may have timed out. The retries end early if `origin` has not responded for
+    /// `SILENCE_MAX`.
     pub(crate) async fn now_at(
         &self,
         origin: DatacenterId,
         name: &str,
         until: Instant,
     ) -> Result<Timestamp, ReplicationError> {
-        let give_up = if origin == self.inner.own() { until } else { until.min(Instant::now() + SILENCE_MAX) };
-        loop {
-            let is_last = Instant::now() >= give_up;
-            match self.query_now(origin, name).await {
-                Err(_) if !is_last => tokio::time::sleep(RETRY_PAUSE).await,
-                response => return response,
-            }
-        }
+        retry_until(until, SILENCE_MAX, || self.query_now(origin, name)).await
     }
 
-    async fn query_now(&self, origin: DatacenterId, name: &str) -> Result<Timestamp, ReplicationError> {
+    async fn query_now(&self, origin: DatacenterId, name: &str) -> Result<Timestamp, Failed<ReplicationError>> {
         let Some(source) = self.inner.sources.get(origin) else {
-            return self.inner.close_now().await;
+            return self.inner.close_now().await.map_err(|error| Failed { error, has_responded: true });
         };
         let mut client = source.client();
         let request = CloseRequest { caller: self.inner.config.local.caller() };
-        let deadline = self.inner.config.limits.call_deadline;
+        let deadline = self.inner.config.limits.call_deadline + RESPONSE_GRACE;
         let response = call(deadline, request, |request| async move { client.close(request).await }).await;
-        response.map(|reply| Timestamp::from_raw(reply.timestamp)).map_err(|status| ReplicationError::Unreachable {
-            datacenter: name.to_owned(),
-            reason: format!("{}; leave it out with --from to wait for the others", reason_of(&status)),
+        response.map(|reply| Timestamp::from_raw(reply.timestamp)).map_err(|status| {
+            let reason = format!("{}; leave it out with --from to wait for the others", reason_of(&status));
+            let error = ReplicationError::Unreachable { datacenter: name.to_owned(), reason };
+            Failed { error, has_responded: status.code() == NOT_CLOSED }
         })
     }
 
@@ -225,5 +222,57 @@ impl Replication {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+}
+
+/// A failed attempt, and whether the called datacenter has reported the failure itself.
+struct Failed<E> {
+    error: E,
+    has_responded: bool,
+}
+
+/// Repeats `attempt` until it succeeds, `until` has passed, or no attempt has got a response for `silence_max`.
+async fn retry_until<T, E, F>(until: Instant, silence_max: Duration, attempt: impl Fn() -> F) -> Result<T, E>
+where
+    F: Future<Output = Result<T, Failed<E>>>,
+{
+    let mut responded = Instant::now();
+    loop {
+        let began = Instant::now();
+        let Failed { error, has_responded } = match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(failed) => failed,
+        };
+        if has_responded {
+            responded = Instant::now();
+        }
+        if began >= until.min(responded + silence_max) {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// The first three attempts fail, which takes longer than the silence that is tolerated.
+    async fn fourth_attempt(has_responded: bool) -> Result<u32, u32> {
+        let attempts = Cell::new(0);
+        let attempt = || {
+            attempts.set(attempts.get() + 1);
+            let number = attempts.get();
+            std::future::ready(if number > 3 { Ok(number) } else { Err(Failed { error: number, has_responded }) })
+        };
+        retry_until(Instant::now() + Duration::from_secs(600), RETRY_PAUSE, attempt).await
+    }
+
+    #[tokio::test]
+    async fn an_origin_that_responds_without_a_leader_is_awaited_and_a_silent_one_is_not() {
+        assert_eq!(fourth_attempt(true).await, Ok(4));
+        assert!(fourth_attempt(false).await.is_err());
     }
 }
