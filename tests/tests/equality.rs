@@ -191,3 +191,21 @@ async fn unreplicated_writes_are_listed_as_backlog_and_not_as_differences() -> R
     ensure!(String::from_utf8_lossy(&output.stdout).contains("has everything"), "the backlog is not empty");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_is_not_reported_as_empty_if_partitions_can_not_be_read() -> Result<()> {
+    let options = ClusterOptions { datacenters: 2, nodes: 2, ..ClusterOptions::new(Shape::Nodes) };
+    let mut cluster = Cluster::start(options).await?;
+    let second_leads = async || {
+        let status = cluster.cli_at("dc-a-1", &["status", "--json"]).map(|output| output.stdout).unwrap_or_default();
+        let status: Value = serde_json::from_slice(&status).unwrap_or_default();
+        status["partitions"].as_array().into_iter().flatten().any(|partition| partition["leader"] == 2)
+    };
+    wait_until("a partition that dc-a-2 leads", SETTLED, second_leads).await?;
+    cluster.kill("dc-a-2")?;
+    let output = cluster.cli_at("dc-a-1", &["replication", "backlog", "--to", "dc-b"])?;
+    let (shown, remarks) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.code() == Some(1) && !shown.contains("has everything"), "{shown}{remarks}");
+    ensure!(remarks.contains("the list is incomplete"), "{remarks}");
+    Ok(())
+}

@@ -44,7 +44,8 @@ pub struct BacklogPage {
     /// True if the destination does not respond. The page then shows the writes that were missing at the time of the
     /// destination's last report.
     pub stale: bool,
-    /// The nodes that did not respond, with the reasons. The page omits their partitions.
+    /// Why the page omits some partitions: nodes did not respond, or partitions have no leader. Empty if the page is
+    /// complete.
     pub silent: Vec<String>,
 }
 
@@ -68,10 +69,20 @@ pub struct MissingWrite {
     pub only_bytes: bool,
 }
 
+/// One node's part of a page.
+pub(crate) struct LedBacklog {
+    pub writes: Vec<MissingWrite>,
+    /// Whether more writes follow.
+    pub more: bool,
+    /// The partitions that were read.
+    pub partitions: Vec<u32>,
+}
+
 impl Inner {
-    /// Returns one page of missing writes from the partitions that this node leads, and whether more writes follow.
-    pub(crate) async fn led_backlog(&self, request: &BacklogRequest) -> Result<(Vec<MissingWrite>, bool), String> {
+    /// Returns one page of missing writes from the partitions that this node leads.
+    pub(crate) async fn led_backlog(&self, request: &BacklogRequest) -> Result<LedBacklog, String> {
         let led: Vec<_> = self.meta.partitions().filter(|partition| self.meta.serving(*partition)).collect();
+        let partitions = led.iter().map(|partition| u32::from(partition.0)).collect();
         let (meta, request) = (self.meta.clone(), request.clone());
         let limit = (request.limit as usize).clamp(1, BACKLOG_PAGE_MAX);
         let read = move || {
@@ -98,7 +109,7 @@ impl Inner {
         let listed = found.into_iter().filter(|(write, _)| write.stamp.timestamp < complete_through);
         let writes = listed.map(|(write, metadata)| self.missing(write, metadata)).collect();
         let (writes, is_cut) = page(writes, limit);
-        Ok((writes, is_cut || complete_through < Timestamp::MAX))
+        Ok(LedBacklog { writes, more: is_cut || complete_through < Timestamp::MAX, partitions })
     }
 
     fn missing(&self, write: Unarrived, metadata: u64) -> MissingWrite {
@@ -180,19 +191,28 @@ impl Replication {
                 let reply = call(deadline, request, |request| async move { client.backlog(request).await }).await;
                 let listed = reply.map_err(|status| reason_of(&status)).and_then(|reply| {
                     let writes = serde_json::from_str::<Vec<MissingWrite>>(&reply.writes);
-                    writes.map(|writes| (writes, reply.more)).map_err(|error| error.to_string())
+                    let writes = writes.map_err(|error| error.to_string())?;
+                    Ok(LedBacklog { writes, more: reply.more, partitions: reply.partitions })
                 });
                 listed.map_err(|reason| format!("{}: {reason}", sibling.name))
             }
         });
         let (own, others) = futures::join!(inner.led_backlog(&request), join_all(requests));
         let (mut parts, mut silent) = (Vec::new(), Vec::new());
+        let mut unread: Vec<u32> = inner.meta.partitions().map(|partition| u32::from(partition.0)).collect();
         let own = own.map_err(|reason| format!("this node: {reason}"));
         for part in others.into_iter().chain([own]) {
             match part {
-                Ok(part) => parts.push(part),
+                Ok(part) => {
+                    unread.retain(|partition| !part.partitions.contains(partition));
+                    parts.push((part.writes, part.more));
+                }
                 Err(reason) => silent.push(reason),
             }
+        }
+        match unread.len() {
+            0 => silent.clear(),
+            count => silent.push(format!("{count} partitions have no leader that responds")),
         }
         let (writes, more) = merge(parts, limit);
         let next = writes.last().filter(|_| more).map(|last| last.timestamp.to_string());

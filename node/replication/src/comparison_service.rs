@@ -22,6 +22,7 @@ use meridian_wire::{PeerCertificates, call, fields};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
+use crate::backlog::LedBacklog;
 use crate::driver::Inner;
 use crate::needle_comparison::NEEDLES_LISTED_MAX;
 use crate::service::{ReplicationService, is_known};
@@ -126,9 +127,9 @@ impl ComparisonRpc for ReplicationService {
     async fn backlog(&self, request: Request<BacklogRequest>) -> Result<Response<BacklogReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let inner = self.sibling(&shown, request.caller.as_ref())?;
-        let (writes, more) = inner.led_backlog(&request).await.map_err(Status::internal)?;
+        let LedBacklog { writes, more, partitions } = inner.led_backlog(&request).await.map_err(Status::internal)?;
         let writes = serde_json::to_string(&writes).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(BacklogReply { writes, more }))
+        Ok(Response::new(BacklogReply { writes, more, partitions }))
     }
 }
 

@@ -198,7 +198,7 @@ fn say_repaired(listing: &VerificationListing) -> Result<()> {
 }
 
 /// Lists the writes that a datacenter has not received, up to the limit. If there are more writes, prints a note on
-/// standard error. The exit code is 0 even if writes are missing.
+/// standard error. The exit code is 0 even if writes are missing, and 1 if some partitions could not be read.
 pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let mut all = BacklogPage { to: args.to.clone(), next: args.after.clone(), ..BacklogPage::default() };
@@ -210,7 +210,10 @@ pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs
         let is_empty = page.writes.is_empty();
         all.writes.extend(page.writes);
         all.bytes += page.bytes;
-        (all.next, all.stale, all.silent) = (page.next, page.stale, page.silent);
+        (all.next, all.stale) = (page.next, page.stale);
+        if all.silent.is_empty() {
+            all.silent = page.silent;
+        }
         if all.next.is_none() || is_empty || all.writes.len() >= args.limit {
             break;
         }
@@ -221,13 +224,16 @@ pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs
     if all.stale {
         remark(format!("{} does not respond: this is what it was missing when it last reported", args.to));
     }
+    let code = ExitCode::from(u8::from(!all.silent.is_empty()));
     if connection.json {
         say_json(&all)?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(code);
     }
     if all.writes.is_empty() {
-        say(format!("{} has everything.", args.to))?;
-        return Ok(ExitCode::SUCCESS);
+        if all.silent.is_empty() {
+            say(format!("{} has everything.", args.to))?;
+        }
+        return Ok(code);
     }
     let mut rows = table(&["WRITTEN", "IN", "WHAT", "OBJECT", "SIZE", "MISSING"]);
     for write in &all.writes {
@@ -245,5 +251,5 @@ pub async fn replication_backlog(connection: &ConnectionArgs, args: &BacklogArgs
     if let Some(next) = &all.next {
         remark(format!("there are more; continue with --after {next}"));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(code)
 }
