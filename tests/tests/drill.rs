@@ -14,9 +14,10 @@ use anyhow::{Context, Result, ensure};
 use http::{Method, StatusCode};
 use meridian_chaos::link_proxy::Direction;
 use meridian_tests::{
-    ALL, Cluster, ClusterOptions, LinkedCluster, S3, Shape, object_path, program, replicate, wait_until,
+    ALL, Cluster, ClusterOptions, LinkedCluster, S3, Shape, object_path, program, replicate, set_number, wait_until,
 };
 use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 
@@ -251,5 +252,28 @@ async fn a_datacenter_reopens_its_links_when_the_drill_command_is_killed() -> Re
     running.wait().await?;
     wait_until("the links open by themselves", DEADLINE, async || is(StatusCode::OK).await).await?;
     replicate(&cluster, "dc-b", &both, &both).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ctrl_c_ends_the_wait_for_replication_after_a_drill() -> Result<()> {
+    let mut cluster = Cluster::create(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) })?;
+    // At this rate, the bytes of the object take ten minutes.
+    set_number(&cluster, "dc-b", "replication", "rate_bytes_per_second_max", 5_000)?;
+    cluster.run().await?;
+    cluster.s3("dc-a").create_bucket(BUCKET).await?;
+    cluster.wait_replicated("dc-b", &[])?;
+    for key in 0..3 {
+        cluster.s3("dc-a").put(BUCKET, &key.to_string(), vec![7; 3 << 20]).await?;
+    }
+    let directory = cluster.directory().join("reports");
+    let mut running = drill(&cluster, &["--for", "1s", "--force", "--dir", directory.to_str().context("UTF-8")?])?;
+    let mut remarks = BufReader::new(running.stderr.take().context("standard error")?).lines();
+    while !remarks.next_line().await?.context("the drill has ended early")?.contains("are open again") {}
+    let id = running.id().context("the drill has ended early")?.to_string();
+    ensure!(Command::new("kill").args(["-INT", &id]).status().await?.success());
+    let output = tokio::time::timeout(DEADLINE, running.wait_with_output()).await.context("Ctrl-C was ignored")??;
+    let report: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
+    ensure!(output.status.code() == Some(1) && report["result"]["caught_up_after_ms"].is_null(), "{report:#}");
     Ok(())
 }

@@ -138,7 +138,7 @@ fn conflicts(status: &ReplicationStatus) -> u64 {
 
 fn summary(report: &DrillReport, result: &DrillResult) -> String {
     let refused: u64 = result.datacenters.iter().map(|row| row.requests_refused).sum();
-    let caught_up = result.caught_up_after_ms.map_or("not within an hour".to_owned(), short_duration);
+    let caught_up = result.caught_up_after_ms.map_or("not while the command waited".to_owned(), short_duration);
     format!(
         "{} was cut off for {}. Requests refused: {refused}. Writes that would have been lost: {}. Caught up after: \
          {caught_up}.",
@@ -204,10 +204,14 @@ impl Drill {
         result.healed_at_ms = healed?.at_ms;
         let opened = Instant::now();
         remark(format!(
-            "the links of {} are open again; waiting until every datacenter has everything",
+            "the links of {} are open again; waiting until every datacenter has everything (Ctrl-C ends the wait)",
             self.lost.name
         ));
-        result.caught_up_after_ms = self.caught_up(opened).await.then(|| opened.elapsed().as_millis() as u64);
+        let is_caught_up = tokio::select! {
+            is_caught_up = self.caught_up(opened) => is_caught_up,
+            () = stop.received() => false,
+        };
+        result.caught_up_after_ms = is_caught_up.then(|| opened.elapsed().as_millis() as u64);
         Ok(result)
     }
 

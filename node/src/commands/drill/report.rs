@@ -51,7 +51,7 @@ pub struct DrillResult {
     /// disconnected datacenter.
     pub behind_ms_max: u64,
     /// The time from the opening of the links until every datacenter had every write. `None` if they did not catch up
-    /// within an hour.
+    /// within an hour, or before the wait was interrupted.
     pub caught_up_after_ms: Option<u64>,
     /// The number of conflicts between writes in the disconnected datacenter and writes in the survivors. In each
     /// conflict, the newer write won.
@@ -127,7 +127,8 @@ impl DrillReport {
             time(result.healed_at_ms),
             short_duration(lasted_ms),
         );
-        let caught_up = result.caught_up_after_ms.map_or_else(|| "not within an hour".to_owned(), short_duration);
+        let caught_up =
+            result.caught_up_after_ms.map_or_else(|| "not while the command waited".to_owned(), short_duration);
         let _ = write!(
             text,
             "| all datacenters had caught up after | {caught_up} |\n| survivors behind {lost}, at most | {} |\n\
