@@ -36,7 +36,11 @@ pub trait Machine: Send + Sync + 'static {
 pub enum MachineError {
     #[error(transparent)]
     Kv(#[from] KvError),
-    #[error("command: {0}")]
+    #[error(
+        "command: {0}; this release understands feature level {level}, and a newer release may have written the \
+         command: if this node was rolled back, start the newer release again",
+        level = meridian_types::FeatureLevel::NEWEST
+    )]
     Command(#[source] RecordError),
     #[error(transparent)]
     Index(#[from] IndexError),
@@ -70,5 +74,16 @@ impl<P: Plant> Machine for PlantedMachine<P> {
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
         let command = Command::decode(command).map_err(MachineError::Command)?;
         Ok(apply::apply(&self.machine, self.plant, view, command)?.encode())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_for_an_unknown_command_names_the_feature_level() {
+        let error = MachineError::Command(RecordError::Short { length: 0 }).to_string();
+        assert!(error.contains(&format!("feature level {}", meridian_types::FeatureLevel::NEWEST)), "{error}");
     }
 }
