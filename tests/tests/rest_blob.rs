@@ -194,6 +194,7 @@ async fn invalid_blob_requests_are_rejected_with_the_matching_status() -> Result
         (Method::GET, "/dir/assign?count=x".to_owned(), 400),
         (Method::GET, "/dir/assign?replication=1".to_owned(), 400),
         (Method::GET, "/dir/assign?ttl=3x".to_owned(), 400),
+        (Method::GET, "/dir/assign?ttl=51y".to_owned(), 400),
         (Method::GET, "/dir/lookup".to_owned(), 400),
         (Method::GET, "/dir/lookup?volumeId=0".to_owned(), 400),
         (Method::GET, "/dir/lookup?volumeId=999937".to_owned(), 404),

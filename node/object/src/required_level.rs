@@ -20,8 +20,13 @@ impl Inner {
     /// # Errors
     /// `Unavailable` after `LEVEL_WAIT_MAX`.
     pub(crate) async fn require_level(&self, level: FeatureLevel, what: &str) -> Result<(), ObjectError> {
+        Self::require(|| self.buckets.feature_level() >= level, what).await
+    }
+
+    /// Like `require_level`, for a feature whose level is checked by `is_supported`.
+    pub(crate) async fn require(is_supported: impl Fn() -> bool, what: &str) -> Result<(), ObjectError> {
         let reached = async {
-            while self.buckets.feature_level() < level {
+            while !is_supported() {
                 tokio::time::sleep(LEVEL_PAUSE).await;
             }
         };

@@ -30,6 +30,7 @@ use subtle::ConstantTimeEq;
 
 use super::BlobError;
 use crate::Objects;
+use crate::objects::Inner;
 
 /// The maximum number of fids in one assignment.
 pub const COUNT_MAX: u64 = 1 << ROW_BITS_MAX;
@@ -167,13 +168,13 @@ impl VersionKeys {
 }
 
 impl Objects {
-    /// Assigns `count` fids in one writable volume of this node. An expiring volume is used if such volumes are
-    /// available and `ttl_ms` is set to at most `TTL_MS_MAX`. An expiring volume is dropped as a whole after its blobs
-    /// have expired.
+    /// Assigns `count` fids in one writable volume of this node. With `ttl_ms`, it is an expiring volume, which is
+    /// dropped as a whole after its blobs have expired.
     ///
     /// # Errors
-    /// `InvalidArgument` if `count` is 0 or above `COUNT_MAX`; `Impossible` if the existing machines can't satisfy the
-    /// replica code; `Unavailable`.
+    /// `InvalidArgument` if `count` is 0 or above `COUNT_MAX`, or `ttl_ms` is above `TTL_MS_MAX`; `Impossible` if the
+    /// existing machines can't satisfy the replica code; `Unavailable`, also while a release without expiring volumes
+    /// runs.
     pub async fn assign_blobs(
         &self,
         count: u64,
@@ -187,8 +188,16 @@ impl Objects {
         }
         let code = code.unwrap_or(inner.config.default_code);
         self.check_code(code)?;
-        let volume = match ttl_ms.filter(|ttl_ms| *ttl_ms <= TTL_MS_MAX && inner.control.has_expiring_volumes()) {
-            Some(ttl_ms) => inner.control.lease_expiring_volume(code, ttl_ms).await?,
+        let volume = match ttl_ms {
+            Some(ttl_ms) if ttl_ms > TTL_MS_MAX => {
+                let reason = "it is longer than 50 years; leave it out for blobs that do not expire".to_owned();
+                return Err(BlobError::InvalidArgument { argument: "ttl", reason });
+            }
+            Some(ttl_ms) => {
+                let supported = Inner::require(|| inner.control.has_expiring_volumes(), "assign fids with a ttl").await;
+                supported.map_err(|error| BlobError::Unavailable(error.to_string()))?;
+                inner.control.lease_expiring_volume(code, ttl_ms).await?
+            }
             None => inner.control.lease_volume(code).await?,
         };
         let bits = row_bits(count);
