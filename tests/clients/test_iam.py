@@ -164,6 +164,25 @@ def test_a_managed_policy_cannot_be_deleted_while_attached(iam, user):
     iam.delete_policy(PolicyArn=arn)
 
 
+def test_conditions_on_the_tags_of_a_policy_apply_to_reading_it(cluster, iam, user):
+    name, keys = user
+    tags = [{"Key": "kept", "Value": "yes"}]
+    arn = iam.create_policy(PolicyName=fresh_name(), PolicyDocument=policy("s3:*"), Tags=tags)["Policy"]["Arn"]
+    other = iam.create_policy(PolicyName=fresh_name(), PolicyDocument=policy("s3:*"))["Policy"]["Arn"]
+    condition = {"StringEquals": {"aws:ResourceTag/kept": "yes"}}
+    statements = [
+        {"Effect": "Allow", "Action": "iam:*", "Resource": "*"},
+        {"Effect": "Deny", "Action": "iam:*", "Resource": "*", "Condition": condition},
+    ]
+    document = json.dumps({"Version": "2012-10-17", "Statement": statements})
+    iam.put_user_policy(UserName=name, PolicyName="tagged", PolicyDocument=document)
+    own = client_of(cluster, "iam", keys)
+    for call in (own.get_policy, own.list_entities_for_policy, own.list_policy_versions):
+        call(PolicyArn=other)
+        with refused(403, "AccessDenied"):
+            call(PolicyArn=arn)
+
+
 def test_an_inactive_key_is_refused(cluster, s3, iam, user, bucket):
     name, keys = user
     iam.put_user_policy(UserName=name, PolicyName="all", PolicyDocument=policy("s3:*"))

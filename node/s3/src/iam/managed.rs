@@ -113,11 +113,11 @@ impl Call<'_> {
 
     pub async fn shown_policy(&self, action: &str) -> Result<PolicyDescription, IamError> {
         let arn = self.policy_arn_given()?;
-        self.may(action, arn)?;
+        let found = self.find_policy(self.account(), arn).await?;
+        self.may_with(action, arn, found.as_ref())?;
         if let Some(policy) = managed_policy(arn) {
             return Ok(PolicyDescription::of_managed(policy));
         }
-        let found = self.find_policy(self.account(), arn).await?;
         found.as_ref().map(PolicyDescription::of_row).ok_or_else(|| no_such_policy(arn))
     }
 

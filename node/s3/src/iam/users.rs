@@ -58,8 +58,8 @@ impl Call<'_> {
     pub async fn get_user(&self) -> Result<String, IamError> {
         if self.form.text("UserName").is_none() {
             let identity = &self.principal.identity;
-            self.may("iam:GetUser", &identity.arn())?;
             if identity.is_account() {
+                self.may("iam:GetUser", &identity.arn())?;
                 let created = time(identity.created_unix_ms);
                 let parts = [
                     element("Path", "/"),
