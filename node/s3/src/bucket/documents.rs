@@ -8,6 +8,7 @@
 use std::collections::HashSet;
 
 use http::StatusCode;
+use md5::{Digest, Md5};
 use meridian_object::{BucketRow, DefaultEncryption, DocumentKind};
 use s3s::dto;
 use s3s::xml::Deserialize;
@@ -150,6 +151,16 @@ responses! {
 
 fn kept<T: for<'xml> Deserialize<'xml>>(row: &BucketRow, kind: DocumentKind) -> S3Result<Option<T>> {
     row.settings.document(kind).map(from_text).transpose()
+}
+
+/// Sixteen hex digits that depend only on `parts`, in every release. Generated ids of rules are made of them.
+pub(crate) fn fingerprint<'p>(parts: impl IntoIterator<Item = &'p str>) -> String {
+    let mut hasher = Md5::new();
+    for part in parts {
+        hasher.update((part.len() as u64).to_be_bytes());
+        hasher.update(part);
+    }
+    hasher.finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Creates an error with status 404. Use this function if s3s does not know `code`, or maps `code` to another status.
@@ -336,5 +347,12 @@ mod tests {
         assert_eq!(tagging(&["a", "a"]).unwrap_err().code().as_str(), "InvalidTag");
         let many: Vec<String> = (0..51).map(|number| number.to_string()).collect();
         assert!(tagging(&many.iter().map(String::as_str).collect::<Vec<_>>()).is_err());
+    }
+
+    /// The cursor of a webhook is stored under the id of its rule, so these values must never change.
+    #[test]
+    fn golden_fingerprint() {
+        assert_eq!(fingerprint(["ab", "c"]), "fa4f70db448765d5");
+        assert_ne!(fingerprint(["a", "bc"]), fingerprint(["ab", "c"]));
     }
 }

@@ -7,7 +7,6 @@
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketLifecycleConfiguration.html>
 
 use std::collections::HashSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use meridian_object::DocumentKind;
 use s3s::dto;
@@ -15,7 +14,7 @@ use s3s::dto::TimestampFormat;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::gateway::Gateway;
-use crate::bucket::documents::check_tag_texts;
+use crate::bucket::documents::{check_tag_texts, fingerprint};
 use crate::protocol::document_xml::{from_text, to_text};
 use crate::protocol::errors::{error, invalid_request, malformed_xml};
 use crate::protocol::wire_values::format_timestamp;
@@ -263,9 +262,7 @@ fn positive(what: &str, days: Option<i32>) -> S3Result<()> {
 /// Generates an id for a rule that has none. The id is a hash of the rule, so the same rule gets the same id.
 fn made_id(rule: &dto::LifecycleRule) -> S3Result<String> {
     let lifecycle = dto::BucketLifecycleConfiguration { rules: vec![rule.clone()] };
-    let mut hasher = DefaultHasher::new();
-    to_text(&lifecycle)?.hash(&mut hasher);
-    Ok(format!("rule-{:016x}", hasher.finish()))
+    Ok(format!("rule-{}", fingerprint([to_text(&lifecycle)?.as_str()])))
 }
 
 fn invalid(text: &str) -> S3Error {

@@ -5,13 +5,12 @@
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_PutBucketNotificationConfiguration.html>
 
-use std::hash::{DefaultHasher, Hash, Hasher};
-
 use meridian_object::{EventRule, event_rules};
 use s3s::dto;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::gateway::{Gateway, failed};
+use crate::bucket::documents::fingerprint;
 use crate::protocol::errors::{error, malformed_xml, not_implemented};
 
 /// The parts of the ARN before and after the name of a webhook.
@@ -88,9 +87,7 @@ fn rule_of(queue: dto::QueueConfiguration) -> S3Result<EventRule> {
 /// Generates an id for a rule without one. The id is a hash of the rule. If a client sends the same configuration
 /// again, the rule keeps its id, and the delivery of events to the webhook continues from the same position.
 fn made_id(rule: &EventRule) -> String {
-    let mut hasher = DefaultHasher::new();
-    (&rule.webhook, &rule.events, &rule.prefix, &rule.suffix).hash(&mut hasher);
-    format!("{:016x}", hasher.finish())
+    fingerprint([&rule.webhook, &rule.prefix, &rule.suffix].into_iter().chain(&rule.events).map(String::as_str))
 }
 
 fn queue_of(rule: EventRule) -> dto::QueueConfiguration {
