@@ -83,8 +83,8 @@ class TestReplication:
             "Status": "Enabled",
             "Priority": 1,
             "Filter": {"Prefix": ""},
-            "DeleteMarkerReplication": {"Status": "Disabled"},
-            "Destination": {"Bucket": "arn:aws:s3:::other"},
+            "DeleteMarkerReplication": {"Status": "Enabled"},
+            "Destination": {"Bucket": f"arn:aws:s3:::{bucket}"},
             **changes,
         }
         rules = [
@@ -105,12 +105,20 @@ class TestReplication:
             ({"Prefix": "x"}, "MalformedXML"),
             ({"Filter": None}, "MalformedXML"),
             ({"Destination": {"Bucket": "other"}}, "InvalidArgument"),
+            ({"Destination": {"Bucket": "arn:aws:s3:::other"}}, "InvalidRequest"),
+            ({"DeleteMarkerReplication": {"Status": "Disabled"}}, "InvalidRequest"),
+            ({"ExistingObjectReplication": {"Status": "Disabled"}}, "InvalidRequest"),
         ],
     )
     def test_invalid_replication_rules_are_refused(self, s3, versioned, changes, code):
         self.put(s3, versioned)
         with refused(400, code):
             self.put(s3, versioned, **changes)
+
+    @pytest.mark.parametrize("more", [{"StorageClass": "GLACIER"}, {"Metrics": {"Status": "Enabled"}}])
+    def test_a_destination_that_would_have_no_effect_is_refused(self, s3, versioned, more):
+        with refused(501, "NotImplemented"):
+            self.put(s3, versioned, Destination={"Bucket": f"arn:aws:s3:::{versioned}", **more})
 
     def test_versioning_cannot_be_suspended_with_replication(self, s3, versioned):
         self.put(s3, versioned)
@@ -257,7 +265,7 @@ def test_documents_have_their_namespace(s3, raw, locked, query, root):
         Bucket=locked,
         ReplicationConfiguration={
             "Role": "r",
-            "Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::other"}}],
+            "Rules": [{"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": f"arn:aws:s3:::{locked}"}}],
         },
     )
     statement = {

@@ -13,7 +13,7 @@ use meridian_tests::{Cluster, ClusterOptions, ReplicationScreen, S3, Shape, set_
 const CONFIGURATION: &str = "<ReplicationConfiguration><Role>arn:aws:iam::admin:role/replication</Role>\
     <Rule><ID>all</ID>\
     <Status>Enabled</Status><Priority>1</Priority><Filter><Prefix>kept/</Prefix></Filter><DeleteMarkerReplication>\
-    <Status>Disabled</Status></DeleteMarkerReplication><Destination><Bucket>arn:aws:s3:::photos</Bucket></Destination>\
+    <Status>Enabled</Status></DeleteMarkerReplication><Destination><Bucket>arn:aws:s3:::photos</Bucket></Destination>\
     </Rule></ReplicationConfiguration>";
 
 async fn status(s3: &S3, path: &str) -> Result<Option<String>> {

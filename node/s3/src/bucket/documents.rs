@@ -16,8 +16,9 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::gateway::Gateway;
 use crate::object::attributes::is_tag_char;
+use crate::object::replication_status::names_own_bucket;
 use crate::protocol::document_xml::{from_text, to_text};
-use crate::protocol::errors::{error, error_with_status, invalid_request, malformed_xml};
+use crate::protocol::errors::{error, error_with_status, invalid_request, malformed_xml, not_implemented};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::sse::{configuration_of, default_of};
 use crate::protocol::xml::Document;
@@ -64,8 +65,6 @@ documents! {
     on_delete_bucket_encryption, DeleteBucketEncryptionInput, DeleteBucketEncryptionOutput, Encryption,
         |input, row| None;
     on_delete_bucket_lifecycle, DeleteBucketLifecycleInput, DeleteBucketLifecycleOutput, Lifecycle, |input, row| None;
-    on_put_bucket_replication, PutBucketReplicationInput, PutBucketReplicationOutput, Replication,
-        |input, row| Some(to_text(&checked_replication(&row, input.replication_configuration)?)?);
     on_delete_bucket_replication, DeleteBucketReplicationInput, DeleteBucketReplicationOutput, Replication,
         |input, row| None;
     on_put_bucket_website, PutBucketWebsiteInput, PutBucketWebsiteOutput, Website,
@@ -76,6 +75,26 @@ documents! {
         |input, row| Some(to_text(&checked_accelerate(&row, input.accelerate_configuration)?)?);
     on_put_bucket_request_payment, PutBucketRequestPaymentInput, PutBucketRequestPaymentOutput, RequestPayment,
         |input, row| Some(to_text(&checked_payment(input.request_payment_configuration)?)?);
+}
+
+impl Gateway {
+    pub(crate) async fn on_put_bucket_replication(
+        &self,
+        request: S3Request<dto::PutBucketReplicationInput>,
+    ) -> S3Result<S3Response<dto::PutBucketReplicationOutput>> {
+        let S3Request { input, extensions, .. } = request;
+        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let replication = checked_replication(&row, input.replication_configuration)?;
+        replication.rules.iter().try_for_each(|rule| check_effect(&row, rule))?;
+        if !self.objects.keeps_copies_elsewhere(&row) {
+            return Err(invalid_request(
+                "The replica code of this bucket keeps no copy in another datacenter. Change it with `meridian bucket \
+                 set` first.",
+            ));
+        }
+        self.set_document(&extensions, &row.name, DocumentKind::Replication, Some(to_text(&replication)?)).await?;
+        Ok(S3Response::new(dto::PutBucketReplicationOutput::default()))
+    }
 }
 
 macro_rules! responses {
@@ -235,8 +254,7 @@ pub(crate) fn checked_tagging(tagging: dto::Tagging) -> S3Result<dto::Tagging> {
     Ok(tagging)
 }
 
-/// Validates an S3 replication configuration. The rules are accepted, but they do not control replication: every bucket
-/// is replicated as its replica code requires.
+/// Validates a replication configuration as S3 does.
 fn checked_replication(
     row: &BucketRow,
     replication: dto::ReplicationConfiguration,
@@ -276,6 +294,58 @@ fn checked_replication(
         }
     }
     Ok(replication)
+}
+
+/// Refuses a rule that asks for something that Meridian's replication does not do (rule `accepted-has-effect`). That
+/// replication copies every change of a bucket, unchanged, to the same bucket in the other datacenters.
+fn check_effect(row: &BucketRow, rule: &dto::ReplicationRule) -> S3Result<()> {
+    // No `..`, so that a field which s3s adds later has to be judged here.
+    let dto::Destination {
+        bucket,
+        access_control_translation,
+        account,
+        encryption_configuration,
+        metrics,
+        replication_time,
+        storage_class,
+    } = &rule.destination;
+    if !names_own_bucket(rule, row.name.as_str()) {
+        return Err(invalid_request(format!(
+            "Objects are not replicated to another bucket, such as {bucket}. A bucket is replicated to the bucket of \
+             the same name in the other datacenters: name arn:aws:s3:::{} as the destination.",
+            row.name
+        )));
+    }
+    let sources = rule.source_selection_criteria.as_ref();
+    let always_on = [
+        (
+            "DeleteMarkerReplication",
+            rule.delete_marker_replication.as_ref().and_then(|it| Some(it.status.as_ref()?.as_str())),
+        ),
+        ("ExistingObjectReplication", rule.existing_object_replication.as_ref().map(|it| it.status.as_str())),
+        ("ReplicaModifications", sources.and_then(|it| it.replica_modifications.as_ref()).map(|it| it.status.as_str())),
+        (
+            "SseKmsEncryptedObjects",
+            sources.and_then(|it| it.sse_kms_encrypted_objects.as_ref()).map(|it| it.status.as_str()),
+        ),
+    ];
+    if let Some((name, _)) = always_on.iter().find(|(_, status)| status.is_some_and(|status| status != "Enabled")) {
+        return Err(invalid_request(format!(
+            "{name} must be Enabled, because every change of a bucket is replicated."
+        )));
+    }
+    let missing = [
+        ("AccessControlTranslation", access_control_translation.is_some()),
+        ("Account", account.is_some()),
+        ("EncryptionConfiguration", encryption_configuration.is_some()),
+        ("Metrics", metrics.as_ref().is_some_and(|it| it.status.as_str() != "Disabled")),
+        ("ReplicationTime", replication_time.as_ref().is_some_and(|it| it.status.as_str() != "Disabled")),
+        ("StorageClass", storage_class.is_some()),
+    ];
+    match missing.iter().find(|(_, is_asked)| *is_asked) {
+        Some((name, _)) => Err(not_implemented(&format!("{name} in the destination of a replication rule"))),
+        None => Ok(()),
+    }
 }
 
 fn checked_website(website: dto::WebsiteConfiguration) -> S3Result<dto::WebsiteConfiguration> {

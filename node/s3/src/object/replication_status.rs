@@ -21,7 +21,7 @@ pub(crate) fn replication_status(
 ) -> Option<dto::ReplicationStatus> {
     let (bucket, durable) = (bucket?, durable?);
     let text = bucket.settings.document(DocumentKind::Replication)?;
-    if !objects.keeps_copies_elsewhere(bucket) || !covers(text, info) {
+    if !objects.keeps_copies_elsewhere(bucket) || !covers(text, bucket.name.as_str(), info) {
         return None;
     }
     let status = if info.stamp.datacenter != objects.datacenter() {
@@ -34,10 +34,16 @@ pub(crate) fn replication_status(
     Some(dto::ReplicationStatus::from_static(status))
 }
 
-/// Whether any enabled rule applies to an object.
-fn covers(text: &str, info: &ObjectInfo) -> bool {
+/// Whether the destination of a rule is the bucket `own` itself. Nothing is replicated to other buckets, but an older
+/// release may have stored a rule that names one.
+pub(crate) fn names_own_bucket(rule: &dto::ReplicationRule, own: &str) -> bool {
+    rule.destination.bucket.strip_prefix("arn:aws:s3:::") == Some(own)
+}
+
+/// Whether any enabled rule of the bucket `own` applies to an object.
+fn covers(text: &str, own: &str, info: &ObjectInfo) -> bool {
     let Ok(document) = from_text::<dto::ReplicationConfiguration>(text) else { return false };
-    let rules = document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled");
+    let rules = document.rules.iter().filter(|rule| rule.status.as_str() == "Enabled" && names_own_bucket(rule, own));
     rules.into_iter().any(|rule| {
         let tag = |tag: &dto::Tag| (tag.key.clone().unwrap_or_default(), tag.value.clone().unwrap_or_default());
         let (prefix, tags): (Option<String>, Vec<_>) = match &rule.filter {
@@ -91,8 +97,9 @@ mod tests {
             (format!("{on}{tag}"), true),
             (format!("{on}{}", tag.replace(">v<", ">w<")), false),
         ] {
-            assert_eq!(covers(&document(&rule), &info("a/x", &[("k", "v")])), expected, "{rule}");
+            assert_eq!(covers(&document(&rule), "b", &info("a/x", &[("k", "v")])), expected, "{rule}");
         }
-        assert!(!covers("<", &info("a/x", &[])));
+        assert!(!covers("<", "b", &info("a/x", &[])));
+        assert!(!covers(&document(&format!("{on}<Prefix/>")), "other", &info("a/x", &[])), "a rule for another bucket");
     }
 }
