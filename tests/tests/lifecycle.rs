@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use http::Method;
-use meridian_tests::{Cluster, ClusterOptions, S3, Shape, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, LinkedCluster, S3, Shape, sever, wait_until};
 
 /// How long a test waits for an expiration. The value allows for a busy machine. An object is due after at most two of
 /// the shortened days.
@@ -116,6 +116,42 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
     for s3 in [&a, &b] {
         wait_until("removal in both", SOON, async || versions(s3, "versioned").await.is_ok_and(|it| it == (1, 1)))
             .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expiry_during_a_cut_leaves_the_newer_write_of_another_datacenter() -> Result<()> {
+    let options =
+        ClusterOptions { datacenters: 2, lifecycle_day_seconds: Some(2), ..ClusterOptions::new(Shape::Nodes) };
+    let linked = LinkedCluster::start(options).await?;
+    let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
+    let tag = "<Tag><Key>due</Key><Value>yes</Value></Tag>";
+    let rule = rules(&format!("<Rule><Filter>{tag}</Filter>{ON}<Expiration><Days>1</Days></Expiration></Rule>"));
+    let buckets = ["plain", "versioned"];
+    for bucket in buckets {
+        a.create_bucket(bucket).await?;
+    }
+    put(&a, "/versioned?versioning", &format!("<VersioningConfiguration>{ON}</VersioningConfiguration>")).await?;
+    for path in ["/plain/k", "/versioned/k"] {
+        a.call(Method::PUT, path, &[("x-amz-tagging", "due=yes")], "old").await?.ok()?;
+    }
+    // Expiry begins when the datacenters have learned each other's release. A first expiry shows that they have.
+    a.create_bucket("first").await?;
+    put(&a, "/first?lifecycle", &rule).await?;
+    a.call(Method::PUT, "/first/k", &[("x-amz-tagging", "due=yes")], "old").await?.ok()?;
+    wait_until("the first expiry", SOON, async || a.get("first", "k").await.is_ok_and(|it| it.is_none())).await?;
+    linked.cluster.wait_replicated("dc-b", &[])?;
+    sever(linked.all_links());
+    for bucket in buckets {
+        b.put(bucket, "k", "new").await?;
+        put(&a, &format!("/{bucket}?lifecycle"), &rule).await?;
+        wait_until("the expiry", SOON, async || a.get(bucket, "k").await.is_ok_and(|it| it.is_none())).await?;
+    }
+    linked.heal();
+    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
+    for (s3, bucket) in [&a, &b].into_iter().flat_map(|s3| buckets.map(|bucket| (s3, bucket))) {
+        assert_eq!(s3.get(bucket, "k").await?, Some(Bytes::from("new")), "{bucket} at {}", s3.endpoint());
     }
     Ok(())
 }

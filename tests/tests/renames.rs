@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
-use meridian_chaos::link_proxy::Direction;
+use meridian_chaos::link_proxy::{Direction, Flow};
 use meridian_tests::{
     Cluster, ClusterOptions, LinkedCluster, Random, S3, Shape, describing_body, forget, object_path, plain_get, sever,
     volumes, wait_until,
@@ -45,8 +45,8 @@ async fn start() -> Result<LinkedCluster> {
         s3.put(BUCKET, &names(number)[0], body(number)).await?;
     }
     linked.cluster.wait_replicated("dc-b", &[])?;
-    // Until both datacenters are known to support renaming without a copy, every rename copies the bytes. Wait until a
-    // trial rename writes no bytes.
+    // Renames need both datacenters to be known to support them. Wait until a trial rename succeeds and writes no
+    // bytes.
     let is_offered = async || {
         let written = async {
             s3.put(BUCKET, "first", "x").await?;
@@ -198,6 +198,37 @@ async fn a_datacenter_that_lost_its_disks_completes_its_renames_before_it_delete
             ensure!(shown[number] == [new.as_str()], "{:?} at {}", shown[number], s3.endpoint());
             ensure!(s3.get(BUCKET, &new).await? == Some(body(number)), "{new} is damaged at {}", s3.endpoint());
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_old_names_return_if_the_copies_of_renamed_objects_are_lost() -> Result<()> {
+    let mut linked =
+        LinkedCluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    let [a, b] = ["dc-a", "dc-b"].map(|datacenter| linked.cluster.s3(datacenter));
+    b.create_bucket(BUCKET).await?;
+    for number in 0..OBJECTS {
+        b.put(BUCKET, &names(number)[0], body(number)).await?;
+    }
+    b.put(BUCKET, "first", "x").await?;
+    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
+    let is_renamed = async || {
+        let renamed =
+            a.call(Method::PUT, "/renamed/second?renameObject", &[("x-amz-rename-source", "first")], "").await;
+        renamed.is_ok_and(|reply| reply.status.is_success())
+    };
+    wait_until("the datacenters to learn each other's release", DEADLINE, is_renamed).await?;
+    // dc-a did not write the objects, so it copies them. Only the rows of the copies reach dc-b.
+    linked.bulk_links_to("dc-a").for_each(|link| link.set_flow(Direction::Backward, Flow::Held));
+    rename_all(&a).await?;
+    let has_rows = async || b.list(BUCKET, "old/").await.is_ok_and(|keys| keys.is_empty());
+    wait_until("the renames in dc-b", DEADLINE, has_rows).await?;
+    linked.cluster.kill("dc-a")?;
+    forget(&linked.cluster, "dc-b", &["dc-a"]).await?;
+    for (number, names) in shown(&b).await?.into_iter().enumerate() {
+        ensure!(names.len() == 1, "object {number} has the names {names:?}");
+        ensure!(b.get(BUCKET, &names[0]).await? == Some(body(number)), "{} is damaged", names[0]);
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ mod adopt;
 mod catalog;
 mod correct;
 mod datacenters;
+mod derived;
 mod events;
 mod fall_backs;
 mod imports;

@@ -336,13 +336,75 @@ pub enum Operation {
         name: OldName,
         chunks: Vec<ChunkRef>,
     },
+    /// Deletes the current object if it has the stamp `read`. The delete is ordered directly after that object (see
+    /// the module `derived`). From feature level 3 on, like the next seven operations.
+    DeleteRead {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        read: Stamp,
+    },
+    /// Permanently removes a noncurrent version, or a delete marker that hides nothing, if it has the stamp `read`.
+    RemoveRead {
+        bucket: BucketId,
+        key: ObjectKey,
+        version: VersionId,
+        read: Stamp,
+    },
+    /// Like `DeleteRead`, but replaces the object with `body`.
+    ReplaceRead {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        body: Box<ObjectBody>,
+        read: Stamp,
+    },
+    /// Like `LendChunks`, for an object whose bytes were copied to `chunks`.
+    ClaimName {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        read: Stamp,
+        to: (BucketId, ObjectKey),
+        chunks: Vec<ChunkRef>,
+    },
+    /// Like `TakeChunks`, for the loan of a `ClaimName`. `from` is the old name and its bucket.
+    TakeCopy {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        body: Box<ObjectBody>,
+        condition: Condition,
+        name: LoanName,
+        from: Box<(BucketId, OldName)>,
+    },
+    /// Like `RemoveOldName`, for an object that was copied to `chunks`. `after` is the position of the removal.
+    RemoveCopiedName {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        after: Stamp,
+        chunks: Vec<ChunkRef>,
+    },
+    /// Undoes the removal of an old name at the position `after`, because the copy under the new name is lost.
+    RestoreCopiedName {
+        bucket: BucketId,
+        key: ObjectKey,
+        after: Stamp,
+    },
+    /// The retry of an operation whose first attempt, if it was applied, has a stamp above `above`. The outcome is
+    /// `TookTooLong` if the partition may have forgotten that attempt (retry-under-request-id).
+    Repeated {
+        above: Timestamp,
+        operation: Box<Operation>,
+    },
 }
 
 impl Operation {
-    /// The operation without its trace context.
+    /// The operation without its trace context, and without the note that it is a retry.
     pub fn untraced(&self) -> &Operation {
         match self {
-            Self::Traced { operation, .. } => operation,
+            Self::Traced { operation, .. } | Self::Repeated { operation, .. } => operation.untraced(),
             other => other,
         }
     }
@@ -360,6 +422,8 @@ impl Operation {
                 | Self::Import { .. }
                 | Self::TakeChunksV1 { .. }
                 | Self::TakeChunks { .. }
+                | Self::ReplaceRead { .. }
+                | Self::TakeCopy { .. }
         )
     }
 }
@@ -585,6 +649,23 @@ pub enum Mutation {
         key: ObjectKey,
         body: Box<ObjectBody>,
         old_names: Vec<OldName>,
+    },
+    /// A row that is ordered directly after the version that it replaces (see the module `derived`). With `mark`, the
+    /// change can be undone until every datacenter has its bytes; for a rename, `mark` lists the chunks of the copy.
+    /// From feature level 3 on, like the next mutation.
+    Derived {
+        bucket: BucketId,
+        key: ObjectKey,
+        row: Box<ObjectVersion>,
+        mark: Option<Vec<ChunkRef>>,
+    },
+    /// Like `Renamed`, for an object whose bytes were copied. `from` is the old name and its bucket.
+    Copied {
+        bucket: BucketId,
+        key: ObjectKey,
+        mode: VersionMode,
+        body: Box<ObjectBody>,
+        from: Box<(BucketId, OldName)>,
     },
 }
 

@@ -231,6 +231,18 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let written = event(EventKind::Written, bucket, key, VersionId::Null)?;
             Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
         }
+        Mutation::Copied { bucket, key, mode, body, .. } => {
+            let written = event(EventKind::Written, bucket, key, mode.version_id(stamp))?;
+            Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
+        }
+        Mutation::Derived { bucket, key, row, .. } => match row.kind {
+            VersionKind::Object(body) => {
+                let written = event(EventKind::Written, bucket, key, row.version)?;
+                Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
+            }
+            VersionKind::DeleteMarker => event(EventKind::Marked, bucket, key, row.version),
+            VersionKind::Tombstone => event(EventKind::Removed, bucket, key, row.version),
+        },
         // For the old name of a renamed object, the event is a removal.
         Mutation::Moved { bucket, key, .. } => event(EventKind::Removed, bucket, key, VersionId::Null),
         Mutation::Annotated { bucket, key, row } => {

@@ -24,6 +24,7 @@ mod conflict_losers;
 mod convergence_tests;
 mod copy_rows;
 mod datacenter_rows;
+mod derived;
 mod encryption;
 mod error;
 mod etag;
@@ -76,6 +77,7 @@ pub use datacenter_rows::{
     DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt,
     merge_datacenter,
 };
+pub use derived::{directly_after, is_derived};
 pub use encryption::{Encryption, EncryptionMethod};
 pub use error::IndexError;
 pub use events::{EventBacklog, EventKind, EventMove, EventPage, EventTarget, ObjectEvent};
@@ -87,7 +89,7 @@ pub use machine::{
     UPLOADS_REMEMBERED_MAX,
 };
 pub use merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};
-pub use moves::{DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
+pub use moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
 pub use needle_owners::{NeedleOwner, needle_owners};
 pub use object_chunks::{ObjectChunks, object_chunks};
 pub use old_names::{OldName, OpenRename, RemovedName, RenameRow};

@@ -229,13 +229,16 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         Mutation::Renamed { bucket, key, body, .. } => {
             Some((bucket, key, new(VersionId::Null, None, VersionKind::Object(*body))))
         }
+        Mutation::Copied { bucket, key, mode, body, .. } => {
+            Some((bucket, key, new(mode.version_id(stamp), None, VersionKind::Object(*body))))
+        }
         Mutation::Removed { bucket, key, version } => {
             Some((bucket, key, new(VersionId::Stamp(version), None, VersionKind::Tombstone)))
         }
         // These mutations contain the whole row.
-        Mutation::Annotated { bucket, key, row } | Mutation::Moved { bucket, key, row, .. } => {
-            Some((bucket, key, *row))
-        }
+        Mutation::Annotated { bucket, key, row }
+        | Mutation::Moved { bucket, key, row, .. }
+        | Mutation::Derived { bucket, key, row, .. } => Some((bucket, key, *row)),
         Mutation::Bucket(_) | Mutation::User(_) | Mutation::Group(_) | Mutation::Datacenter(_) => None,
     }
 }

@@ -14,6 +14,7 @@ use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp, Timestamp};
 
 use crate::chunks::ChunkRef;
+use crate::derived::{is_derived, is_void_removal, lost_renames};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
@@ -49,7 +50,7 @@ pub struct LostPage {
 }
 
 /// Finds the versions that have a lost chunk, according to `is_lost`. Scans at most `rows_max` rows after the row key
-/// `after`.
+/// `after`. Also finds the removals of old names whose objects were renamed by a copy that is lost (see `derived`).
 ///
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
@@ -59,6 +60,16 @@ pub fn lost_versions(
     rows_max: usize,
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<LostPage, IndexError> {
+    // The marks of renames sort before the objects, so the search begins with them.
+    let mut old_names = Vec::new();
+    if after.is_none_or(|after| after < keys::OBJECTS) {
+        let page = lost_renames(kv, after, rows_max, is_lost)?;
+        if page.next.is_some() {
+            return Ok(page);
+        }
+        old_names = page.versions;
+    }
+    let after = after.filter(|after| *after >= keys::OBJECTS);
     let start = after.map_or_else(|| keys::OBJECTS.to_vec(), |after| [after, &[0]].concat());
     let (mut lost, mut last, mut rows) = (Vec::new(), None, 0);
     scan(kv, &start, &keys::successor(keys::OBJECTS.to_vec()), |row, value| {
@@ -80,7 +91,7 @@ pub fn lost_versions(
         };
         Ok(LostVersion { bucket, key, version, falls_back_to })
     });
-    let versions = versions.collect::<Result<Vec<_>, IndexError>>()?;
+    let versions = old_names.into_iter().map(Ok).chain(versions).collect::<Result<Vec<_>, IndexError>>()?;
     Ok(LostPage { versions, next: last.filter(|_| rows == rows_max) })
 }
 
@@ -111,10 +122,14 @@ fn fall_back_of(
     for row in found {
         // The bytes of a version that was renamed belong to another key.
         let is_elsewhere = match stamp_of(&row) {
-            Some(version) => is_elsewhere(kv, bucket, key, version)?,
+            Some(version) => !is_derived(version) && is_elsewhere(kv, bucket, key, version)?,
             None => false,
         };
-        if !is_elsewhere {
+        let is_void = match &row.row {
+            ReclaimRow::Version(version) => is_void_removal(kv, (bucket, key), version, is_lost)?,
+            ReclaimRow::Part { .. } => false,
+        };
+        if !is_elsewhere && !is_void {
             kept.push(row);
         }
     }

@@ -7,10 +7,13 @@
 //! never decided by their stamps, but by their cursors, which record how far the writing datacenter had applied the
 //! other logs (concurrency-without-clocks).
 
+use std::cmp::Ordering;
+
 use meridian_replicator::{CursorVector, OriginCursor, Precedence, is_concurrent, precedence};
 use meridian_types::{Plant, Planted, Stamp};
 
 use crate::catalog_rows::{BucketRow, SettingName, StoredBucket};
+use crate::derived::is_derived;
 use crate::rows::{ObjectVersion, VersionKind};
 use crate::user_rows::{GroupRow, UserRow, join};
 
@@ -56,8 +59,20 @@ pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &Obj
     match winner {
         Precedence::Incoming => Merge::Incoming { concurrent: lost(incoming, existing) },
         Precedence::Existing => Merge::Existing { concurrent: lost(existing, incoming) },
+        // Two datacenters may derive different rows from one version, and these rows have the same stamp.
+        Precedence::Same if is_derived(incoming.stamp) => match derived_rank(incoming).cmp(&derived_rank(existing)) {
+            Ordering::Greater => Merge::Incoming { concurrent: false },
+            Ordering::Less => Merge::Existing { concurrent: false },
+            Ordering::Equal => join_annotations(existing, incoming),
+        },
         Precedence::Same => join_annotations(existing, incoming),
     }
+}
+
+/// Orders derived rows with the same stamp (see the module `derived`). An object wins against a delete.
+fn derived_rank(row: &ObjectVersion) -> impl Ord {
+    let object = row.body().map(|body| (body.chunks.first().map(|it| (it.fid.volume, it.fid.key)), body.etag.clone()));
+    (object, row.kind == VersionKind::DeleteMarker)
 }
 
 fn join_annotations(existing: &ObjectVersion, incoming: &ObjectVersion) -> Merge {

@@ -21,6 +21,9 @@
 //! the new partition. If there is no decision yet, the new partition decides "not taken", so that a late `TakeChunks`
 //! is refused (`one-owner-after-a-move`, docs/rules.md).
 //!
+//! If the bytes can't stay in place, they are copied first, and the same three steps hand over the copy (`ClaimName`,
+//! `TakeCopy`, `EndLoan`). The old version then keeps its own chunks (see `derived`).
+//!
 //! Loans and decisions exist only in the datacenter that renames. If that datacenter is lost, the other datacenters
 //! complete its renames. For this purpose, the log entry of the new name lists the old names (see `old_names`).
 //!
@@ -32,7 +35,8 @@
 //!   version, or can still receive such a row from another datacenter.
 
 use meridian_replicator::OriginCursor;
-use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, Timestamp};
+use meridian_types::{BucketId, ObjectKey, PartitionId, RecordError, RecordKind, Stamp, Timestamp};
+use meridian_types::{decode_record, encode_record};
 use serde::{Deserialize, Serialize};
 
 use crate::chunks::ChunkRef;
@@ -41,18 +45,32 @@ use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::queries::{collect, decode, read, scan};
 use crate::reclaim::horizon;
-use crate::rows::row;
+use crate::rows::{Row, VersionMode, row};
 
 /// A version whose chunks another partition may take. This row exists only in the datacenter that performs the rename.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoanRow {
     /// The stamp at which the version was lent. It identifies the loan.
     pub lent: Stamp,
-    /// The new key, in the same bucket.
+    /// The new key. It is in the same bucket, unless `copy` names another one.
     pub to: ObjectKey,
     /// The position of the version in the replication log of the datacenter that wrote it.
     pub origin: OriginCursor,
+    /// The chunks that the new key gets.
     pub chunks: Vec<ChunkRef>,
+    /// Set if `chunks` are a copy of the version's bytes. Version 2 of the record stores it after the other fields.
+    #[serde(skip)]
+    pub copy: Option<CopyLoan>,
+}
+
+/// The part of a loan that only a rename with a copy has (see the module `derived`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyLoan {
+    /// The bucket of the new key.
+    pub to_bucket: BucketId,
+    /// The position and the mode of the delete that removes the old name.
+    pub after: Stamp,
+    pub mode: VersionMode,
 }
 
 /// A mark that a version was renamed, so that its chunks now belong to another key.
@@ -77,7 +95,26 @@ pub struct DecisionRow {
 /// unavailable for up to this period, and still end the loan afterwards.
 const DECISIONS_KEPT_MS: u64 = 30 * 24 * 3_600_000;
 
-row!(LoanRow, LoanRow, 1);
+impl Row for LoanRow {
+    const KIND: RecordKind = RecordKind::LoanRow;
+    const VERSION: u8 = 2;
+
+    fn to_record(&self) -> Vec<u8> {
+        match &self.copy {
+            None => encode_record(Self::KIND, 1, self),
+            Some(copy) => encode_record(Self::KIND, Self::VERSION, &(self, copy)),
+        }
+    }
+
+    fn from_record(bytes: &[u8]) -> Result<Self, RecordError> {
+        if bytes.get(1) != Some(&Self::VERSION) {
+            return decode_record(Self::KIND, Self::VERSION, bytes);
+        }
+        let (row, copy): (Self, CopyLoan) = decode_record(Self::KIND, Self::VERSION, bytes)?;
+        Ok(Self { copy: Some(copy), ..row })
+    }
+}
+
 row!(MovedRow, MovedRow, 1);
 row!(DecisionRow, DecisionRow, 1);
 
@@ -233,7 +270,6 @@ pub(crate) fn decisions_forgotten(horizon: Timestamp) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::Row;
     use crate::testing::{chunk, key, place, stamp};
 
     const GOLDEN: [&str; 4] = [
@@ -246,7 +282,7 @@ mod tests {
     #[test]
     fn golden_bytes() {
         let chunks = vec![chunk(1, 1001)];
-        let loan = LoanRow { lent: stamp(300, 1), to: key("b"), origin: place(7), chunks: chunks.clone() };
+        let loan = LoanRow { lent: stamp(300, 1), to: key("b"), origin: place(7), chunks: chunks.clone(), copy: None };
         let moved = MovedRow { moved: stamp(300, 1), chunks };
         let [taken, not_taken] = [Some(stamp(300, 1)), None].map(|taken| DecisionRow { taken });
         assert_eq!(LoanRow::from_record(&loan.to_record()).unwrap(), loan);
@@ -254,5 +290,13 @@ mod tests {
         assert_eq!(DecisionRow::from_record(&taken.to_record()).unwrap(), taken);
         let found = [loan.to_record(), moved.to_record(), taken.to_record(), not_taken.to_record()].map(hex::encode);
         assert_eq!(found, GOLDEN);
+        let copy = CopyLoan { to_bucket: BucketId([1; 16]), after: stamp(200, 2), mode: VersionMode::Versioned };
+        let loan = LoanRow { chunks: Vec::new(), copy: Some(copy), ..loan };
+        let record = loan.to_record();
+        assert_eq!(LoanRow::from_record(&record).unwrap(), loan);
+        assert_eq!(
+            hex::encode(&record[..record.len() - 4]),
+            format!("5b02ac02010162000700{}c8010201", "01".repeat(16))
+        );
     }
 }

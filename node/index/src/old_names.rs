@@ -24,6 +24,7 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Plan
 use serde::{Deserialize, Serialize};
 
 use crate::chunks::ChunkRef;
+use crate::derived::is_derived;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
@@ -39,6 +40,8 @@ const OLD_NAMES_MAX: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldName {
     pub key: ObjectKey,
+    /// The stamp of the version. If the bytes were copied, it is the position of the delete that follows the version
+    /// (`directly_after`).
     pub version: Stamp,
     /// The position of the version in its log.
     pub origin: OriginCursor,
@@ -103,13 +106,17 @@ pub fn old_names_planted(
     let earlier = read::<RenameRow>(kv, &keys::rename(version.stamp))?;
     let earlier = earlier.filter(|_| !plant.has(Planted::EarlierNamesForgotten));
     let mut names = earlier.map_or_else(Vec::new, |row| row.old_names);
+    // A name from before a copy shares no bytes with this object, and may be in another bucket.
+    names.retain(|name| !is_derived(name.version));
     names.push(OldName { key: key.clone(), version: version.stamp, origin: version.origin });
     Ok((names.len() <= OLD_NAMES_MAX).then_some(names))
 }
 
 /// Whether a log entry or a copied row with this stamp can have these old names.
 pub(crate) fn are_valid(names: &[OldName], stamp: Stamp) -> bool {
-    let is_older = |name: &OldName| name.version.datacenter == stamp.datacenter && name.version < stamp;
+    let is_older = |name: &OldName| {
+        (name.version.datacenter == stamp.datacenter || is_derived(name.version)) && name.version < stamp
+    };
     names.len() <= OLD_NAMES_MAX && names.iter().all(is_older)
 }
 

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::apply::ENTRIES_TRIMMED_MAX;
 use crate::chunks::ChunkRef;
+use crate::derived::directly_after;
 use crate::error::IndexError;
 use crate::events::EventHold;
 use crate::keys;
@@ -122,7 +123,7 @@ pub fn reclaimable_planted(plant: impl Plant, kv: &dyn KvRead, limit: usize) -> 
 
 /// Like `reclaimable`, but starts after a row, and returns only rows whose successors are stamped at or below
 /// `through`. Omits versions whose rename may still be undone: those that are being renamed (their chunks are lent to
-/// the new key), and those that were renamed after `through`. See `moves` and `old_names`.
+/// the new key), and those that were renamed after `through`. See `moves`, `old_names` and `derived`.
 ///
 /// # Errors
 /// As `reclaimable`.
@@ -135,8 +136,11 @@ pub fn reclaimable_after(
     let has_moves = has_moves(kv)?;
     let may_come_back = |row: &Reclaimable| match &row.row {
         ReclaimRow::Version(version) if has_moves => {
-            let mark: Option<MovedRow> = read(kv, &keys::moved(row.bucket, &row.key, version.stamp))?;
-            let is_recent = mark.is_some_and(|mark| mark.moved.timestamp > through);
+            let mut is_recent = false;
+            for marked in [version.stamp, directly_after(version)] {
+                let mark: Option<MovedRow> = read(kv, &keys::moved(row.bucket, &row.key, marked))?;
+                is_recent |= mark.is_some_and(|mark| mark.moved.timestamp > through);
+            }
             Ok(is_recent || loan(kv, row.bucket, &row.key, version.stamp)?.is_some())
         }
         ReclaimRow::Version(_) | ReclaimRow::Part { .. } => Ok(false),

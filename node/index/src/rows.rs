@@ -308,7 +308,7 @@ pub(crate) fn place_of(stamp: Stamp, version: VersionId, original_ms: Option<u64
 const RANK_BITS: u32 = 14;
 /// The greatest modification time that a place can encode, in the year 2109.
 const PLACED_MS_MAX: u64 = (1 << 42) - 1;
-const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
+pub(crate) const IMPORTED_PLACES_END: Timestamp = Timestamp::from_raw((PLACED_MS_MAX + 1) << RANK_BITS);
 
 /// The place of an imported version that was last modified at `modified_ms`, in milliseconds since 1970. `rank` orders
 /// the versions of one key that have the same time; the oldest has rank 1. The place is deterministic, so a retried

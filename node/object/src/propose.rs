@@ -23,6 +23,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// A feature level says which formats a release understands. At this level or higher, every datacenter understands log
 /// entries with a trace context.
 const TRACED_LEVEL: FeatureLevel = FeatureLevel(2);
+/// At this level or higher, every datacenter understands derived changes (`derived-follows-read`) and guarded retries.
+pub(crate) const DERIVED_LEVEL: FeatureLevel = FeatureLevel(3);
 
 /// The result of a proposal.
 pub(crate) struct Proposed {
@@ -38,7 +40,9 @@ impl Inner {
     pub(crate) async fn propose(&self, partition: PartitionId, operation: Operation, seen: Timestamp) -> Proposed {
         match &operation {
             Operation::Put { body, .. } => self.trace.note_chunks(&body.chunks),
-            Operation::TakeChunks { body, .. } => self.trace.note_chunks(&body.chunks),
+            Operation::TakeChunks { body, .. }
+            | Operation::TakeCopy { body, .. }
+            | Operation::ReplaceRead { body, .. } => self.trace.note_chunks(&body.chunks),
             _ => {}
         }
         if let Some(reason) = self.remote.write_refusal() {
@@ -58,7 +62,14 @@ impl Inner {
         let mut delay = RETRY_DELAY_MIN;
         let mut certain = true;
         loop {
-            let attempt = self.meta.propose(partition, request, operation.clone(), seen);
+            // An attempt that was applied has a stamp above `seen`. The partition refuses the retry if it may have
+            // forgotten such an attempt, because two rows would then have the same chunks.
+            let is_guarded = !certain && seen > Timestamp::ZERO && self.buckets.feature_level() >= DERIVED_LEVEL;
+            let sent = match is_guarded {
+                true => Operation::Repeated { above: seen, operation: Box::new(operation.clone()) },
+                false => operation.clone(),
+            };
+            let attempt = self.meta.propose(partition, request, sent, seen);
             let error = match tokio::time::timeout_at(deadline, attempt).await {
                 Ok(Ok(outcome)) => {
                     self.note_outcome(partition, &outcome).await;

@@ -49,6 +49,13 @@ pub struct PutOutcome {
     pub encryption: Option<Box<Encryption>>,
 }
 
+/// A write whose bytes are durable, and whose row is not proposed yet.
+pub(crate) struct Staged {
+    pub(crate) key: ObjectKey,
+    pub(crate) condition: Condition,
+    pub(crate) body: ObjectBody,
+}
+
 impl Objects {
     /// Stores an object of at most 5 GiB (`PART_SIZE_MAX`).
     ///
@@ -80,41 +87,55 @@ impl Objects {
         let inner = &self.inner;
         check_attributes(&request.attributes)?;
         let bucket = inner.bucket_for_write(&request.bucket).await?;
-        self.mark_if_expiring(&bucket, &request.attributes).await?;
-        inner.check_condition_early(&bucket, &request.key, &request.condition).await?;
-        if let Some(size) = request.length {
-            inner.check_quota(&bucket, &request.key, Addition::Object { size }).await?;
+        let Staged { key, condition, body } = self.stage(&bucket, size_max, request, requested).await?;
+        let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
+        let encryption = body.attributes.encryption.clone();
+        let committed = inner.commit_object(&bucket, &key, body, &condition).await;
+        if let Err(ObjectError::PreconditionFailed(_)) = committed {
+            // The condition held before the body arrived. Check again, to distinguish a deleted object from a changed
+            // one.
+            inner.check_condition_early(&bucket, &key, &condition).await?;
         }
-        let mut attributes = with_default_lock(&bucket, request.attributes, inner.clock.wall().unix_ms())?;
-        let new = inner.new_encryption(&bucket, &request.key, &requested)?;
-        let encryption = new.as_ref().map(|new| new.encryption.clone());
-        attributes.encryption.clone_from(&encryption);
-        let code = inner.code_of(&bucket);
+        let (stamp, version, replaced) = committed?;
+        let version = shown_version(&bucket, version);
+        Ok(PutOutcome { etag, stamp, version, size, checksums, replaced, encryption })
+    }
+
+    /// Checks a write and stores its bytes, but proposes no row. The caller must commit or discard the chunks.
+    pub(crate) async fn stage(
+        &self,
+        bucket: &BucketRow,
+        size_max: u64,
+        request: PutRequest,
+        requested: RequestedEncryption,
+    ) -> Result<Staged, ObjectError> {
+        let inner = &self.inner;
+        self.mark_if_expiring(bucket, &request.attributes).await?;
+        inner.check_condition_early(bucket, &request.key, &request.condition).await?;
+        if let Some(size) = request.length {
+            inner.check_quota(bucket, &request.key, Addition::Object { size }).await?;
+        }
+        let mut attributes = with_default_lock(bucket, request.attributes, inner.clock.wall().unix_ms())?;
+        let new = inner.new_encryption(bucket, &request.key, &requested)?;
+        attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
+        let code = inner.code_of(bucket);
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
         let stored = store_body(inner, code, request.body, request.length, size_max, cipher).await?;
         check_md5(request.content_md5, stored.md5)?;
         let checksums = request.finish.map_or(Ok(Vec::new()), |finish| finish())?;
         let (size, etag) = (stored.size, NewEncryption::etag(new.as_ref(), stored.md5));
         // Other clients may have written while the body was received.
-        inner.check_quota(&bucket, &request.key, Addition::Object { size }).await?;
+        inner.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         let body = ObjectBody {
             size,
-            etag: etag.clone(),
+            etag,
             attributes,
             chunks: stored.chunks.release(),
             parts: Vec::new(),
-            checksums: checksums.clone(),
+            checksums,
             annotations: None,
         };
-        let committed = inner.commit_object(&bucket, &request.key, body, &request.condition).await;
-        if let Err(ObjectError::PreconditionFailed(_)) = committed {
-            // The condition held before the body arrived. Check again, to distinguish a deleted object from a changed
-            // one.
-            inner.check_condition_early(&bucket, &request.key, &request.condition).await?;
-        }
-        let (stamp, version, replaced) = committed?;
-        let version = shown_version(&bucket, version);
-        Ok(PutOutcome { etag, stamp, version, size, checksums, replaced, encryption })
+        Ok(Staged { key: request.key, condition: request.condition, body })
     }
 }
 

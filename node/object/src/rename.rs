@@ -1,48 +1,47 @@
-//! Renames an object within its bucket, without moving its bytes. `moves` in `meridian_index` describes the protocol.
+//! Renames an object, if possible without moving its bytes. `moves` in `meridian_index` describes the protocol.
 //!
-//! The bytes can stay in place only in buckets without versioning, and only for objects that were written in this
-//! datacenter (ADR 0226). All other objects are copied and deleted. A rename in place has three steps: the partition of
-//! the old key lends the object's chunks (the stored pieces of its bytes), the partition of the new key takes them, and
-//! the loan ends. The node that runs these steps is the coordinator.
+//! A rename has three steps: the partition of the old key lends the object's chunks (the stored pieces of its bytes),
+//! the partition of the new key takes them, and the loan ends. The node that runs these steps is the coordinator. The
+//! bytes can stay in place only in buckets without versioning, and only for objects that were written in this
+//! datacenter (ADR 0226). All other objects are copied first, and the same steps then hand over the copy (ADR 0230).
 //!
-//! Invariants: at any time, the complete object exists under at least one of its names. The partition of the new key
-//! decides whether the rename succeeded. If the coordinator fails, another node ends the rename according to that
-//! decision (`finish_left_renames`). The response reports that decision, even if a step has failed.
+//! Invariants: at any time, the complete object exists under at least one of its names. A version has at most one loan,
+//! so only one of several renames succeeds. The partition of the new key decides whether the rename succeeded. If the
+//! coordinator fails, another node ends the rename according to that decision (`finish_left_renames`). The response
+//! reports that decision, even if a step has failed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::FutureExt;
+use meridian_env::entropy;
 use meridian_index::{
-    Attributes, BucketRow, Condition, EncryptionMethod, LoanDecision, LoanName, ObjectBody, ObjectVersion, OldName,
-    OpenLoan, Operation, Outcome, VersionMode, Wanted, queries,
+    Attributes, BucketRow, Condition, LoanDecision, LoanName, ObjectBody, ObjectVersion, OldName, OpenLoan, Operation,
+    Outcome, VersionMode, directly_after, queries,
 };
-use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp};
 
-use crate::bytes_in::greatest_stamp;
+use crate::bytes_in::{ProposedChunks, greatest_stamp};
 use crate::expiring::expires_unix_ms;
 use crate::objects::Inner;
 use crate::old_store::is_importing;
-use crate::propose::{meta_error, refusal, unexpected};
+use crate::propose::{DERIVED_LEVEL, meta_error, refusal, unexpected};
 use crate::read_row::index_error;
-use crate::{
-    CopyRequest, CopySource, DeleteItem, Directive, EtagMatch, GetRequest, ObjectError, ObjectInfo, Objects,
-    Preconditions, RequestedEncryption,
-};
+use crate::{ObjectError, Objects, Preconditions};
 
 /// The lowest feature level (version of the data formats) at which every datacenter understands renames.
 const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
 /// The maximum number of attempts. A rename is retried if another request has replaced the object or is renaming it.
-const ATTEMPTS_MAX: u32 = 8;
-/// The pause before a retry if another request is renaming the object. It doubles with each attempt.
-const RENAMED_PAUSE: Duration = Duration::from_millis(10);
+const ATTEMPTS_MAX: u32 = 10;
+/// The longest pause before the first retry, in milliseconds. It doubles with each attempt. The pause is random, so
+/// that two renames that wait for each other do not meet again.
+const RENAMED_PAUSE_MS: u64 = 20;
 /// The time between two searches (rounds) for renames whose coordinators have failed.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 /// The age at which a rename counts as abandoned.
 const LEFT_AFTER_MS: u64 = 20_000;
 /// The maximum number of loans that are ended per partition in one round.
 const LOANS_IN_ROUND_MAX: usize = 512;
-const REPLACED: &str = "the object was replaced while it was renamed";
 
 #[derive(Debug, Clone)]
 pub struct RenameRequest {
@@ -61,114 +60,129 @@ pub struct RenameOutcome {
     pub etag: String,
     pub stamp: Stamp,
     pub is_copied: bool,
-    /// A client wrote to the old key during the copy, so the old key was not deleted.
-    pub is_written: bool,
+}
+
+/// A rename, with the rows of its buckets.
+struct Rename<'r> {
+    request: &'r RenameRequest,
+    from_bucket: &'r BucketRow,
+    to_bucket: &'r BucketRow,
+}
+
+impl Rename<'_> {
+    /// The attributes that a copy gets from its source. Object locks are not copied, because setting a lock needs other
+    /// permissions than a rename does. The owner and the ACL are kept only within a bucket.
+    fn copied_attributes(&self, source: Attributes) -> Attributes {
+        let kept = Attributes { retention: None, legal_hold: None, ..source };
+        if self.from_bucket.id == self.to_bucket.id { kept } else { Attributes { owner: None, acl: None, ..kept } }
+    }
+}
+
+/// The bytes of a version, stored a second time for the new key. No row refers to them yet.
+struct StoredCopy {
+    /// The stamp of the version.
+    version: Stamp,
+    body: ObjectBody,
+    chunks: ProposedChunks,
 }
 
 impl Objects {
-    /// Renames an object. If its bytes can't stay in place, the object is copied to the new key, and the old key is
-    /// deleted.
+    /// Renames an object within its bucket. If its bytes can't stay in place, they are copied.
     ///
     /// # Errors
-    /// `NoSuchBucket`, `NoSuchKey`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`; those of `copy`.
+    /// `NoSuchBucket`, `NoSuchKey`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`; those of `copy`. After
+    /// `Unavailable` the object may have been renamed. After any other error it was not.
     pub async fn rename(&self, request: RenameRequest) -> Result<RenameOutcome, ObjectError> {
-        if let Some(renamed) = self.rename_in_place(request.clone()).await? {
-            return Ok(renamed);
-        }
-        let RenameRequest { bucket, from, to, condition, source } = request;
-        let (key, preconditions) = (from.clone(), Preconditions::default());
-        let read =
-            GetRequest { bucket: bucket.clone(), key, version: None, range: None, part_number: None, preconditions };
-        let ObjectInfo { mut attributes, etag, last_modified_unix_ms, .. } = self.head(read).await?.info;
-        source.check_source(&etag, last_modified_unix_ms)?;
-        // If the object under the old key is replaced meanwhile, the new content must not get this version's ACL and
-        // encryption.
-        let preconditions = Preconditions { if_match: Some(EtagMatch::OneOf(vec![etag])), ..Preconditions::default() };
-        let encryption = match attributes.encryption.take().map(|encryption| encryption.method) {
-            Some(EncryptionMethod::Managed { .. }) => RequestedEncryption::Managed,
-            Some(EncryptionMethod::Kms { key_id, context, bucket_key, .. }) => {
-                RequestedEncryption::Kms { key_id: Some(key_id), context, bucket_key: Some(bucket_key) }
-            }
-            Some(EncryptionMethod::Customer) | None => RequestedEncryption::BucketDefault,
-        };
-        let copy = CopyRequest {
-            source: CopySource { bucket: bucket.clone(), key: from.clone(), version: None, preconditions },
-            bucket: bucket.clone(),
-            key: to,
-            metadata: Directive::Copy,
-            tags: Directive::Copy,
-            // Object locks are not copied, because setting a lock needs other permissions than a rename does.
-            attributes: Attributes { retention: None, legal_hold: None, ..attributes },
-            condition,
-            changes: false,
-            digest: None,
-        };
-        let (new, copied) =
-            self.copy_up_to(OBJECT_SIZE_MAX, copy, None, encryption).await.map_err(|error| match error {
-                ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => ObjectError::Busy(REPLACED),
-                error => error,
-            })?;
-        // Match by ETag, not by stamp (timestamp): an object that is being imported gets another stamp when it is
-        // stored here.
-        let condition = Condition::Matches(Wanted { etag: Some(copied.etag), ..Wanted::default() });
-        let old = DeleteItem { key: from, version: None, condition, bypass_governance: false };
-        let is_written = match self.delete(&bucket, old).await {
-            Ok(_) | Err(ObjectError::NoSuchKey { .. }) => false,
-            Err(ObjectError::PreconditionFailed(_)) => true,
-            Err(error) => return Err(error),
-        };
-        Ok(RenameOutcome { etag: new.etag, stamp: new.stamp, is_copied: true, is_written })
+        let bucket = request.bucket.clone();
+        self.move_to(request, &bucket).await
     }
 
-    /// Renames an object without moving its bytes. If the object has to be copied instead, changes nothing and returns
-    /// `None`.
-    async fn rename_in_place(&self, request: RenameRequest) -> Result<Option<RenameOutcome>, ObjectError> {
-        let inner = &self.inner;
-        let RenameRequest { bucket, from, to, condition, source } = request;
-        let bucket = inner.bucket_for_write(&bucket).await?;
-        let has_level = inner.buckets.feature_level() >= RENAME_LEVEL;
-        // In a bucket that is being imported, the object may not be here yet.
-        let is_plain = bucket.settings.version_mode() == VersionMode::Null && !is_importing(&bucket);
-        if !has_level || !is_plain || from == to {
-            return Ok(None);
+    /// Like `rename`, but the new key is in `to_bucket`. In another bucket the object loses its owner and its ACL.
+    ///
+    /// # Errors
+    /// Those of `rename`.
+    pub async fn move_to(&self, request: RenameRequest, to_bucket: &BucketName) -> Result<RenameOutcome, ObjectError> {
+        let from_bucket = self.inner.bucket_for_write(&request.bucket).await?;
+        let to_bucket = self.inner.bucket_for_write(to_bucket).await?;
+        if from_bucket.id == to_bucket.id && request.from == request.to {
+            return Err(ObjectError::CopyOntoItself);
         }
-        let mut is_lent = false;
+        let (rename, mut copy) = (Rename { request: &request, from_bucket: &from_bucket, to_bucket: &to_bucket }, None);
+        let outcome = self.rename_with_retries(&rename, &mut copy).boxed().await;
+        if let Some(unused) = copy {
+            unused.chunks.discard();
+        }
+        outcome
+    }
+
+    /// Leaves in `copy` the bytes that were copied and never offered to the new key.
+    async fn rename_with_retries(
+        &self,
+        rename: &Rename<'_>,
+        copy: &mut Option<StoredCopy>,
+    ) -> Result<RenameOutcome, ObjectError> {
+        let (inner, Rename { request, from_bucket, to_bucket }) = (&self.inner, rename);
+        let (bucket, partition) = (from_bucket.id, inner.partition(from_bucket.id, &request.from));
         for attempt in 0..ATTEMPTS_MAX {
-            let Some((version, old_names)) = inner.stored_version(&bucket, &from).await? else {
-                return Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: from });
-            };
-            let Some(body) = version.body().filter(|_| old_names.is_some()) else { return Ok(None) };
-            source.check_source(&body.etag, version.modified_ms())?;
-            let attributes = body.attributes_now();
-            let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= inner.now_unix_ms());
-            // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new
-            // name without the customer's key.
-            if is_expired || inner.sealed_for(&bucket, (&from, &to), &attributes)?.is_none() {
-                return Ok(None);
+            if attempt > 0 {
+                tokio::time::sleep(Duration::from_millis(entropy::below(RENAMED_PAUSE_MS << (attempt - 1)))).await;
             }
-            let (partition, operation) = (
-                inner.partition(bucket.id, &from),
-                Operation::LendChunks { bucket: bucket.id, key: from.clone(), version: version.stamp, to: to.clone() },
-            );
+            let (key, to) = (request.from.clone(), request.to.clone());
+            let (version, operation) = if let Some(version) = inner.version_to_lend(rename).await? {
+                if let Some(stale) = copy.take() {
+                    stale.chunks.discard();
+                }
+                (version, Operation::LendChunks { bucket, key, version, to })
+            } else {
+                let current = self.copy_current(rename, copy).await?;
+                let (read, chunks) = (current.version, current.body.chunks.clone());
+                let mode = from_bucket.settings.version_mode();
+                (read, Operation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
+            };
             match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
                 Outcome::Lent { at: Some(lent) } => {
-                    let loan = Loan { partition, bucket: bucket.id, key: from, version: version.stamp, lent };
-                    return inner.take(&bucket, loan, to, condition).await;
+                    let loan = Loan { partition, bucket, key: request.from.clone(), version, lent };
+                    if let Some(renamed) = inner.take(rename, &loan, copy).await? {
+                        return Ok(renamed);
+                    }
                 }
-                // The chunks are lent to another rename. That rename ends soon unless its coordinator has failed, so
-                // wait and retry.
-                Outcome::Lent { at: None } => {
-                    is_lent = true;
-                    tokio::time::sleep(RENAMED_PAUSE * 2_u32.pow(attempt)).await;
-                }
-                // The object was replaced meanwhile, so retry with the new version.
-                Outcome::NoSuchVersion => is_lent = false,
+                // The object was replaced meanwhile, or it is lent to another rename. That rename ends soon unless its
+                // coordinator has failed.
+                Outcome::NoSuchVersion | Outcome::Lent { at: None } => {}
                 outcome => {
-                    return Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a loan", &outcome)));
+                    return Err(refusal(&outcome, &from_bucket.name).unwrap_or_else(|| unexpected("a loan", &outcome)));
                 }
             }
         }
-        if is_lent { Err(ObjectError::Busy("the object is being renamed")) } else { Ok(None) }
+        Err(ObjectError::Busy("other requests keep renaming or replacing the object"))
+    }
+
+    /// Copies the bytes of the object under the old key into `copy`, unless `copy` has them already.
+    async fn copy_current<'c>(
+        &self,
+        rename: &Rename<'_>,
+        copy: &'c mut Option<StoredCopy>,
+    ) -> Result<&'c mut StoredCopy, ObjectError> {
+        let (inner, Rename { request, from_bucket, to_bucket }) = (&self.inner, rename);
+        inner.require_level(DERIVED_LEVEL, "rename this object safely").await?;
+        // During an import, the object may exist only in the source store.
+        inner.bring(from_bucket, &request.from, None).await?;
+        let row = inner.row_here(from_bucket, &request.from, None).await?;
+        request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
+        let version = row.info.stamp;
+        if let Some(stale) = copy.take_if(|copy| copy.version != version) {
+            stale.chunks.discard();
+        }
+        let current = match copy.take() {
+            Some(current) => current,
+            None => {
+                let attributes = rename.copied_attributes(row.info.attributes.clone());
+                let (to, condition) = ((*to_bucket, request.to.clone()), request.condition.clone());
+                let body = self.stage_again((from_bucket.id, &row), to, attributes, condition).await?.body;
+                StoredCopy { version, chunks: ProposedChunks::new(inner, body.chunks.clone()), body }
+            }
+        };
+        Ok(copy.insert(current))
     }
 
     /// Periodically ends the renames whose coordinators have failed. Runs until `stop` completes.
@@ -216,68 +230,130 @@ impl Inner {
         Ok(Some((version, old_names)))
     }
 
-    /// Stores the object under its new key and ends the loan.
+    /// The stamp of the object under the old key, if it can be renamed without a copy.
+    async fn version_to_lend(&self, rename: &Rename<'_>) -> Result<Option<Stamp>, ObjectError> {
+        let Rename { request, from_bucket: bucket, to_bucket } = rename;
+        // In a bucket that is being imported, the object may not be here yet.
+        let is_plain = bucket.settings.version_mode() == VersionMode::Null && !is_importing(bucket);
+        if self.buckets.feature_level() < RENAME_LEVEL || !is_plain || bucket.id != to_bucket.id {
+            return Ok(None);
+        }
+        let Some((version, old_names)) = self.stored_version(bucket, &request.from).await? else {
+            return Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: request.from.clone() });
+        };
+        let Some(body) = version.body().filter(|_| old_names.is_some()) else { return Ok(None) };
+        request.source.check_source(&body.etag, version.modified_ms())?;
+        let attributes = body.attributes_now();
+        let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= self.now_unix_ms());
+        // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new name
+        // without the customer's key.
+        let is_lendable = !is_expired && self.sealed_for(bucket, (&request.from, &request.to), &attributes)?.is_some();
+        Ok(is_lendable.then_some(version.stamp))
+    }
+
+    /// Stores the object under its new key and ends the loan. Returns `None` if the rename must be tried again.
     async fn take(
         &self,
-        bucket: &BucketRow,
-        loan: Loan,
-        to: ObjectKey,
-        condition: Condition,
+        rename: &Rename<'_>,
+        loan: &Loan,
+        copy: &mut Option<StoredCopy>,
     ) -> Result<Option<RenameOutcome>, ObjectError> {
-        // Read the version again, because its tags and locks may have changed before the loan began. They do not change
-        // while the object is lent, so the new name gets their latest state.
-        let found = self.stored_version(bucket, &loan.key).await?.filter(|(found, _)| found.stamp == loan.version);
-        let found = found.and_then(|(version, old_names)| Some((version.body()?.clone(), old_names?)));
-        let etag = found.as_ref().map(|(body, _)| body.etag.clone()).unwrap_or_default();
-        let target = self.partition(bucket.id, &to);
-        let taken = match found {
-            None => Err(ObjectError::Busy(REPLACED)),
-            Some(found) => self.take_body(bucket, &loan, (target, to), condition, found).await,
+        let target = self.partition(rename.to_bucket.id, &rename.request.to);
+        let prepared = self.taking(rename, loan, copy.as_ref().map(|copy| &copy.body)).await;
+        let Ok(Some((operation, etag, seen))) = prepared else {
+            // Nothing was proposed to the new key, so the loan can end without its decision.
+            let ended = self.end(loan, None).await;
+            return prepared.and(ended).map(|()| None);
         };
+        let chunks = copy.take().map(|copy| copy.chunks);
+        let taken = self.propose(target, operation, seen).await.outcome.and_then(|outcome| match outcome {
+            Outcome::Stored { stamp, .. } | Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Ok(stamp),
+            Outcome::LoanDecided(_) => Err(ObjectError::Busy("the rename took too long")),
+            outcome => {
+                Err(refusal(&outcome, &rename.to_bucket.name).unwrap_or_else(|| unexpected("a rename", &outcome)))
+            }
+        });
         let stamp = match taken {
             Ok(stamp) => {
                 // The rename has already succeeded. If ending the loan fails, `finish_left_renames` ends it later.
-                if let Err(error) = self.end(&loan, Some(stamp)).await {
+                if let Err(error) = self.end(loan, Some(stamp)).await {
                     tracing::info!(%error, "the old name of a renamed object will be removed later");
                 }
                 stamp
             }
-            // `TakeChunks` may have been committed despite the error, so ask the partition of the new key for its
+            // The operation may have been committed despite the error, so ask the partition of the new key for its
             // decision.
-            Err(error) => match self.settle(&loan, target).await {
+            Err(error) => match self.settle(loan, target).await {
                 Ok(Some(stamp)) => stamp,
-                Ok(None) => return Err(error),
+                Ok(None) => {
+                    if let Some(chunks) = chunks {
+                        chunks.discard();
+                    }
+                    return Err(error);
+                }
                 Err(unsettled) => {
                     tracing::info!(error = %unsettled, "a failed rename will be undone or finished later");
                     return Err(error);
                 }
             },
         };
-        Ok(Some(RenameOutcome { etag, stamp, is_copied: false, is_written: false }))
+        let is_copied = chunks.map(ProposedChunks::committed).is_some();
+        Ok(Some(RenameOutcome { etag, stamp, is_copied }))
     }
 
-    /// Stores the object under its new key. Returns the stamp of that write.
-    async fn take_body(
+    /// Returns the operation that stores the object under its new key, the object's ETag, and a timestamp that the
+    /// stamp of the operation must exceed. Returns `None` if another request is in the way.
+    async fn taking(
         &self,
-        bucket: &BucketRow,
+        rename: &Rename<'_>,
         loan: &Loan,
-        (target, to): (PartitionId, ObjectKey),
-        condition: Condition,
-        (body, old_names): (ObjectBody, Vec<OldName>),
-    ) -> Result<Stamp, ObjectError> {
-        let attributes = self.sealed_for(bucket, (&loan.key, &to), &body.attributes_now())?;
-        let attributes = attributes.ok_or(ObjectError::Busy("the object was changed while it was renamed"))?;
-        let body = Box::new(ObjectBody { attributes, annotations: None, ..body });
+        copied: Option<&ObjectBody>,
+    ) -> Result<Option<(Operation, String, Timestamp)>, ObjectError> {
+        let Rename { request, from_bucket, to_bucket } = rename;
+        // Do not replace an object that is itself being renamed. Two crossed renames would exchange their objects,
+        // which no order of the two renames does. Each looks after its own loan has begun, so one sees the other.
+        if self.is_being_renamed(to_bucket.id, &request.to).await? {
+            return Ok(None);
+        }
+        // Read the version again, because its tags and locks may have changed before the loan began. They do not change
+        // while the object is lent, so the new name gets their latest state.
+        let found = self.stored_version(from_bucket, &loan.key).await?.filter(|(found, _)| found.stamp == loan.version);
+        let Some((version, old_names)) = found else { return Ok(None) };
+        let Some(source) = version.body() else { return Ok(None) };
+        let attributes = match copied {
+            Some(copied) => {
+                let Attributes { retention, legal_hold, encryption, .. } = copied.attributes.clone();
+                Some(Attributes {
+                    retention,
+                    legal_hold,
+                    encryption,
+                    ..rename.copied_attributes(source.attributes_now())
+                })
+            }
+            None => self.sealed_for(from_bucket, (&loan.key, &request.to), &source.attributes_now())?,
+        };
+        let Some(attributes) = attributes else { return Ok(None) };
+        let body = Box::new(ObjectBody { attributes, annotations: None, ..copied.unwrap_or(source).clone() });
         // This step must get a greater stamp than the loan, because the background search for unreferenced chunks
         // relies on that order.
-        let seen = greatest_stamp(&body.chunks).max(loan.lent.timestamp);
-        let (bucket_id, name) = (bucket.id, loan.name());
-        let operation = Operation::TakeChunks { bucket: bucket_id, key: to, body, condition, name, old_names };
-        match self.propose(target, operation, seen).await.outcome? {
-            Outcome::Stored { stamp, .. } | Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Ok(stamp),
-            Outcome::LoanDecided(_) => Err(ObjectError::Busy("the rename took too long")),
-            outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a rename", &outcome))),
-        }
+        let (etag, seen) = (body.etag.clone(), greatest_stamp(&body.chunks).max(loan.lent.timestamp));
+        let (bucket, key, condition, name) = (to_bucket.id, request.to.clone(), request.condition.clone(), loan.name());
+        let operation = match (copied, old_names) {
+            (Some(_), _) => {
+                let old = OldName { key: loan.key.clone(), version: directly_after(&version), origin: version.origin };
+                let (mode, from) = (to_bucket.settings.version_mode(), Box::new((from_bucket.id, old)));
+                Operation::TakeCopy { bucket, key, mode, body, condition, name, from }
+            }
+            (None, Some(old_names)) => Operation::TakeChunks { bucket, key, body, condition, name, old_names },
+            (None, None) => return Ok(None),
+        };
+        Ok(Some((operation, etag, seen)))
+    }
+
+    async fn is_being_renamed(&self, bucket: BucketId, key: &ObjectKey) -> Result<bool, ObjectError> {
+        let view = self.read(self.partition(bucket, key)).await?;
+        let Some(version) = queries::object(&view, bucket, key).map_err(index_error)? else { return Ok(false) };
+        Ok(queries::loan(&view, bucket, key, version.stamp).map_err(index_error)?.is_some())
     }
 
     /// Ends a loan according to the decision of `target`, the partition of the new key. If that partition has not
@@ -329,7 +405,7 @@ impl Inner {
             });
             let now = self.clock.wall();
             for OpenLoan { bucket, key, version, row } in loans {
-                let target = self.partition(bucket, &row.to);
+                let target = self.partition(row.copy.map_or(bucket, |copy| copy.to_bucket), &row.to);
                 if now.ms_since(row.lent.timestamp) < LEFT_AFTER_MS || silent.contains(&target) {
                     continue;
                 }

@@ -73,6 +73,8 @@ fn name_of(mutation: &Mutation) -> Option<String> {
         | Mutation::Annotated { .. }
         | Mutation::Imported { .. }
         | Mutation::Renamed { .. }
+        | Mutation::Copied { .. }
+        | Mutation::Derived { .. }
         | Mutation::Moved { .. } => None,
     }
 }

@@ -312,9 +312,13 @@ fn described(mutation: Mutation, name_of: impl Fn(BucketId) -> String) -> DrillW
             VersionKind::DeleteMarker | VersionKind::Tombstone => write("delete", name_of(bucket), key.to_string()),
         },
         Mutation::Removed { bucket, key, .. } => write("delete version", name_of(bucket), key.to_string()),
-        Mutation::Renamed { bucket, key, body, .. } => {
+        Mutation::Renamed { bucket, key, body, .. } | Mutation::Copied { bucket, key, body, .. } => {
             with_body(write("write", name_of(bucket), key.to_string()), &body)
         }
+        Mutation::Derived { bucket, key, row, .. } => match row.body() {
+            Some(body) => with_body(write("write", name_of(bucket), key.to_string()), body),
+            None => write("delete", name_of(bucket), key.to_string()),
+        },
         Mutation::Moved { bucket, key, .. } => write("rename", name_of(bucket), key.to_string()),
         Mutation::Annotated { bucket, key, .. } => write("change", name_of(bucket), key.to_string()),
         Mutation::Bucket(row) => write("bucket", row.name.to_string(), String::new()),

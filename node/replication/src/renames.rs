@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use meridian_index::kv::KvRead;
-use meridian_index::{OpenRename, Operation, Outcome, RemovedName, queries};
+use meridian_index::{OpenRename, Operation, Outcome, RemovedName, VersionMode, is_derived, queries};
 use meridian_meta::ReadView;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
 
@@ -97,7 +97,7 @@ impl Inner {
                     self.remove_old_names(&renames, Timestamp::MAX, Timestamp::ZERO).await?;
                     for OpenRename { row, .. } in &renames {
                         let names = row.old_names.iter();
-                        renamed.extend(names.map(|name| (self.partition_of(row.bucket, &name.key), name.version)));
+                        renamed.extend(names.map(|name| (row.bucket, name.key.clone(), name.version)));
                     }
                 }
             }
@@ -113,7 +113,8 @@ impl Inner {
                 let names = queries::removed_names(&view, lost, after, RENAMES_IN_BATCH).map_err(in_words)?;
                 let Some(last) = names.last() else { break };
                 after = last.removed.timestamp;
-                let left = names.into_iter().filter(|name| !renamed.contains(&(partition, name.version)));
+                let left =
+                    names.into_iter().filter(|name| !renamed.contains(&(name.bucket, name.key.clone(), name.version)));
                 try_join_all(left.map(|name| self.restore_old_name(partition, name))).await?;
             }
         }
@@ -128,6 +129,12 @@ impl Inner {
 
     fn partition_of(&self, bucket: BucketId, key: &ObjectKey) -> PartitionId {
         partition_of(bucket, key, self.meta.partition_count())
+    }
+
+    async fn version_mode_of(&self, bucket: BucketId) -> Result<VersionMode, String> {
+        let catalog = self.meta.read(PartitionId::CATALOG).await.map_err(in_words)?;
+        let row = queries::bucket_by_id(&catalog, bucket).map_err(in_words)?;
+        Ok(row.map_or(VersionMode::Null, |row| row.settings.version_mode()))
     }
 
     async fn restore_old_name(&self, partition: PartitionId, name: RemovedName) -> Result<(), String> {
@@ -166,7 +173,12 @@ impl Inner {
                     continue;
                 }
                 let (bucket, chunks) = (row.bucket, row.chunks.clone());
-                let operation = Operation::RemoveOldName { bucket, name: name.clone(), chunks };
+                let operation = if is_derived(name.version) {
+                    let (key, mode) = (name.key.clone(), self.version_mode_of(bucket).await?);
+                    Operation::RemoveCopiedName { bucket, key, mode, after: name.version, chunks }
+                } else {
+                    Operation::RemoveOldName { bucket, name: name.clone(), chunks }
+                };
                 removals.push(async move {
                     let request = meridian_env::entropy::request_id();
                     match self.meta.propose(partition, request, operation, stamp.timestamp).await.map_err(in_words)? {

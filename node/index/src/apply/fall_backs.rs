@@ -12,6 +12,7 @@ use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 use crate::apply::Apply;
 use crate::apply::moves::{end_of_loan, is_end_of_loan};
 use crate::command::{Mutation, Operation, Outcome};
+use crate::derived::{is_derived, position_of};
 use crate::lost_versions::{LostVersion, replacement, superseded_by};
 use crate::machine::MachineError;
 use crate::old_names::RemovedName;
@@ -22,6 +23,11 @@ use crate::rows::{ObjectVersion, ReclaimRow, VersionId, VersionKind};
 impl Operation {
     /// Replaces a lost version with the newest complete version of the same key.
     pub fn fall_back(lost: &LostVersion) -> Self {
+        if !lost.version.kind.is_visible() {
+            let replaced = lost.falls_back_to.as_ref().map(|replaced| replaced.superseding);
+            let after = replaced.unwrap_or_else(|| position_of(&lost.version));
+            return Self::RestoreCopiedName { bucket: lost.bucket, key: lost.key.clone(), after };
+        }
         Self::FallBack {
             bucket: lost.bucket,
             key: lost.key.clone(),
@@ -35,6 +41,9 @@ impl Operation {
     /// other datacenters have received the removal of the old name but not the new name. Changes nothing if the old
     /// name has been written again since the rename.
     pub fn restore_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
+        if is_derived(version) {
+            return Self::RestoreCopiedName { bucket, key, after: version };
+        }
         let lost = end_of_loan(version);
         let to = ReclaimName { superseding: lost, bucket, key: key.clone(), superseded: Superseded::Version(version) };
         Self::FallBack { bucket, key, version: VersionId::Null, lost, to: Some(Box::new(to)) }

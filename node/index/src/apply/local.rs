@@ -5,20 +5,24 @@
 //! - The outcome of an applied proposal is remembered in the same write set as its changes (retry-under-request-id).
 //! - A proposal that is refused before it is applied changes nothing, and its outcome is not remembered. The outcome of
 //!   such a proposal is `Restamp` (its stamp is too low), `Incomplete` (the partition is still being copied from
-//!   another datacenter) or `Misdirected` (it was sent to the wrong datacenter or raft group).
+//!   another datacenter), `Misdirected` (it was sent to the wrong datacenter or raft group) or `TookTooLong` (it is a
+//!   retry, and its first attempt may have been forgotten).
 
-use meridian_types::{Plant, Planted, RequestId, UploadId};
+use meridian_types::{Plant, Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::apply::Apply;
-use crate::apply::objects::New;
+use crate::apply::objects::{New, Source};
 use crate::apply::uploads::Choice;
 use crate::catalog_rows::SettingChange;
 use crate::command::{Operation, Outcome, Proposal};
 use crate::keys;
 use crate::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
 use crate::queries;
-use crate::rows::{Row, UploadRow, VersionKind, row};
+use crate::rows::{Row, UploadRow, VersionKind, VersionMode, row};
+
+/// How many of the oldest remembered outcomes a retry reads to find one with a stamp.
+const OLDEST_OUTCOMES_READ_MAX: u64 = 1024;
 
 /// A value that is stored to deduplicate retries of requests and of completed uploads. Discriminants are on disk: never
 /// reuse one.
@@ -43,6 +47,10 @@ impl<P: Plant> Apply<'_, '_, P> {
 
     fn propose(&mut self, proposal: Proposal) -> Result<Outcome, MachineError> {
         let Proposal { request, stamp, operation } = proposal;
+        let (operation, first_above) = match operation {
+            Operation::Repeated { above, operation } => (*operation, Some(above)),
+            other => (other, None),
+        };
         let (operation, trace) = match operation {
             Operation::Traced { trace, operation } => (*operation, Some(trace)),
             other => (other, None),
@@ -54,6 +62,12 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         if stamp.datacenter != self.datacenter() || operation.is_for_catalog() != self.machine.partition.is_catalog() {
             return Ok(Outcome::Misdirected);
+        }
+        // If the first attempt was applied and then forgotten, the retry would write a second row with the same chunks.
+        if let Some(above) = first_above
+            && !self.remembers_all_above(above)?
+        {
+            return Ok(Outcome::TookTooLong);
         }
         // stamps-only-rise: a stamp can be too low for three reasons. Proposals may commit in a different order than
         // they were stamped, a new leader's clock may be slow, and a newer remote row may have been merged since the
@@ -108,13 +122,34 @@ impl<P: Plant> Apply<'_, '_, P> {
             Operation::FallBack { bucket, key, version, lost, to } => {
                 self.fall_back(stamp, (bucket, key), (version, lost), to.map(|to| *to))?
             }
-            Operation::Traced { .. } => Outcome::Misdirected, // an operation has at most one trace context
+            // An operation is wrapped in each of these at most once.
+            Operation::Traced { .. } | Operation::Repeated { .. } => Outcome::Misdirected,
             Operation::LendChunks { bucket, key, version, to } => self.lend_chunks(stamp, bucket, &key, version, to)?,
             Operation::TakeChunksV1 { bucket, key, body, condition, name } => {
-                self.take_chunks(stamp, (bucket, key), *body, &condition, (name, Vec::new()))?
+                self.take_chunks(stamp, (bucket, key), (VersionMode::Null, *body), &condition, (name, Source::Written))?
             }
             Operation::TakeChunks { bucket, key, body, condition, name, old_names } => {
-                self.take_chunks(stamp, (bucket, key), *body, &condition, (name, old_names))?
+                let from = (name, Source::Renamed(old_names));
+                self.take_chunks(stamp, (bucket, key), (VersionMode::Null, *body), &condition, from)?
+            }
+            Operation::TakeCopy { bucket, key, mode, body, condition, name, from } => {
+                self.take_chunks(stamp, (bucket, key), (mode, *body), &condition, (name, Source::Copied(from)))?
+            }
+            Operation::DeleteRead { bucket, key, mode, read } => self.delete_read(stamp, (bucket, key), mode, read)?,
+            Operation::RemoveRead { bucket, key, version, read } => {
+                self.remove_read(stamp, (bucket, key), version, read)?
+            }
+            Operation::ReplaceRead { bucket, key, mode, body, read } => {
+                self.replace_read(stamp, (bucket, key), (mode, *body), read)?
+            }
+            Operation::ClaimName { bucket, key, mode, read, to, chunks } => {
+                self.claim_name(stamp, (bucket, key), (mode, read), to, chunks)?
+            }
+            Operation::RemoveCopiedName { bucket, key, mode, after, chunks } => {
+                self.complete_copied_name(stamp, (bucket, key), (after, mode), chunks)?
+            }
+            Operation::RestoreCopiedName { bucket, key, after } => {
+                self.restore_copied_name(stamp, (bucket, key), after)?
             }
             Operation::RemoveOldName { bucket, name, chunks } => self.remove_old_name(stamp, bucket, name, chunks)?,
             Operation::DecideLoan { name } => self.decide_loan(stamp, name)?,
@@ -139,6 +174,25 @@ impl<P: Plant> Apply<'_, '_, P> {
             Some(Remembered::Outcome(outcome)) => Ok(Some(outcome)),
             Some(other) => Err(MachineError::Invariant(format!("expected a remembered outcome, found {other:?}"))),
         }
+    }
+
+    /// Whether the partition certainly remembers every request that was applied with a stamp above `above`. Stamps
+    /// rise, so this is true if a remembered outcome has a stamp at or below `above`.
+    fn remembers_all_above(&self, above: Timestamp) -> Result<bool, MachineError> {
+        if self.state.requests <= REQUESTS_REMEMBERED_MAX {
+            return Ok(true);
+        }
+        // The next slot of a full ring holds the oldest request.
+        for count in self.state.requests..self.state.requests + OLDEST_OUTCOMES_READ_MAX {
+            let slot = keys::request_slot(ring_slot(count, REQUESTS_REMEMBERED_MAX));
+            if let Some(Remembered::Request(request)) = queries::read(self.view, &slot)?
+                && let Some(Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. }) =
+                    self.remembered(&keys::request(request))?
+            {
+                return Ok(stamp.timestamp <= above);
+            }
+        }
+        Ok(false)
     }
 
     fn remember_request(&mut self, request: RequestId, outcome: &Outcome) -> Result<(), MachineError> {
@@ -194,6 +248,13 @@ impl Operation {
             | Operation::TakeChunksV1 { .. }
             | Operation::TakeChunks { .. }
             | Operation::RemoveOldName { .. }
+            | Operation::DeleteRead { .. }
+            | Operation::RemoveRead { .. }
+            | Operation::ReplaceRead { .. }
+            | Operation::ClaimName { .. }
+            | Operation::TakeCopy { .. }
+            | Operation::RemoveCopiedName { .. }
+            | Operation::RestoreCopiedName { .. }
             | Operation::DecideLoan { .. }
             | Operation::EndLoan { .. }
             | Operation::Annotate { .. } => false,
@@ -205,7 +266,7 @@ impl Operation {
             | Operation::ChangeGroup { .. }
             | Operation::ChangeDatacenter { .. }
             | Operation::UnderWriteFreeze { .. } => true,
-            Operation::Traced { operation, .. } => operation.is_for_catalog(),
+            Operation::Traced { operation, .. } | Operation::Repeated { operation, .. } => operation.is_for_catalog(),
         }
     }
 }

@@ -10,7 +10,7 @@ use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
-use crate::apply::objects::New;
+use crate::apply::objects::{New, Source};
 use crate::attributes::check_removal;
 use crate::chunks::ChunkRef;
 use crate::command::{Condition, Mutation, Outcome};
@@ -19,7 +19,7 @@ use crate::keys;
 use crate::kv::KvRead;
 use crate::lost_versions::FALL_BACK_DATACENTER;
 use crate::machine::MachineError;
-use crate::moves::{DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten};
+use crate::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten};
 use crate::moves::{is_moved, loan};
 use crate::old_names::{OldName, RenameRow, old_names};
 use crate::queries;
@@ -52,7 +52,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if !is_movable || is_moved(self.view, bucket, key, version)? {
             return Ok(Outcome::NoSuchVersion);
         }
-        let row = LoanRow { lent: stamp, to, origin, chunks: body.chunks };
+        let row = LoanRow { lent: stamp, to, origin, chunks: body.chunks, copy: None };
         self.view.put(keys::loan(bucket, key, version), row.to_record());
         self.stamped(stamp);
         Ok(Outcome::Lent { at: Some(stamp) })
@@ -62,9 +62,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         &mut self,
         stamp: Stamp,
         (bucket, key): (BucketId, ObjectKey),
-        body: ObjectBody,
+        (mode, body): (VersionMode, ObjectBody),
         condition: &Condition,
-        (name, old_names): (LoanName, Vec<OldName>),
+        (name, from): (LoanName, Source),
     ) -> Result<Outcome, MachineError> {
         let decision = keys::decision(name.lent, name.from);
         if let Some(decided) = queries::read::<DecisionRow>(self.view, &decision)? {
@@ -79,17 +79,20 @@ impl<P: Plant> Apply<'_, '_, P> {
         if let Some(refusal) = self.refusal(bucket)? {
             return Ok(refusal);
         }
+        if matches!(from, Source::Copied(_)) && self.is_behind_horizon(&body.chunks) {
+            return Ok(Outcome::TookTooLong);
+        }
         let before = self.before(bucket, &key)?;
         if !before.meets(condition) {
             return Ok(Outcome::PreconditionFailed);
         }
         let replaced = before.is_visible();
-        let new = New::of(VersionMode::Null, VersionKind::Object(body));
-        if !self.store_named(stamp, (bucket, key), new, before, old_names)? {
+        let new = New::of(mode, VersionKind::Object(body));
+        if !self.store_named(stamp, (bucket, key), new, before, from)? {
             return Ok(Outcome::TooLarge);
         }
         self.view.put(decision, DecisionRow { taken: Some(stamp) }.to_record());
-        Ok(Outcome::Stored { stamp, version: VersionId::Null, replaced })
+        Ok(Outcome::Stored { stamp, version: mode.version_id(stamp), replaced })
     }
 
     /// Records the old names of a renamed object. `stamp` is the stamp of the rename, which may have happened here or
@@ -133,6 +136,10 @@ impl<P: Plant> Apply<'_, '_, P> {
         let Some(row) = loan(self.view, bucket, &key, version)?.filter(|row| row.lent == lent) else {
             return Ok(Outcome::LoanEnded); // another node ended the loan first
         };
+        if is_taken && let Some(CopyLoan { after, mode, .. }) = row.copy {
+            self.view.delete(keys::loan(bucket, &key, version));
+            return self.remove_copied_name(stamp, (bucket, key), (after, mode), row.chunks);
+        }
         if is_taken {
             return self.remove_old_name(stamp, bucket, OldName { key, version, origin: row.origin }, row.chunks);
         }

@@ -29,6 +29,15 @@ impl New {
     }
 }
 
+/// Where the bytes of a new version come from.
+pub(super) enum Source {
+    Written,
+    /// The object was renamed and keeps its chunks. Contains its earlier names.
+    Renamed(Vec<OldName>),
+    /// The object was renamed by a copy. Contains its old name and the bucket of that name.
+    Copied(Box<(BucketId, OldName)>),
+}
+
 /// The state of a key before a mutation.
 pub(super) struct Before {
     /// The row of the null version (S3's version id `null`), even if it is a tombstone. A new null version supersedes
@@ -277,28 +286,31 @@ impl<P: Plant> Apply<'_, '_, P> {
         new: New,
         before: Before,
     ) -> Result<bool, MachineError> {
-        self.store_named(stamp, (bucket, key), new, before, Vec::new())
+        self.store_named(stamp, (bucket, key), new, before, Source::Written)
     }
 
-    /// Like `store`. If the object was renamed, `old_names` lists its earlier names; otherwise it is empty.
+    /// Like `store`, for an object that may have had another name.
     pub(super) fn store_named(
         &mut self,
         stamp: Stamp,
         (bucket, key): (BucketId, ObjectKey),
         new: New,
         before: Before,
-        old_names: Vec<OldName>,
+        source: Source,
     ) -> Result<bool, MachineError> {
         let New { mode, kind, original } = new;
         if kind.body().is_some_and(|body| body.chunks.len() > CHUNKS_IN_ROW_MAX) {
             return Ok(false);
         }
-        let mutation = match (original, kind) {
-            (None, VersionKind::Object(body)) if !old_names.is_empty() => {
+        let mutation = match (original, kind, source) {
+            (None, VersionKind::Object(body), Source::Copied(from)) => {
+                Mutation::Copied { bucket, key, mode, body: Box::new(body), from }
+            }
+            (None, VersionKind::Object(body), Source::Renamed(old_names)) if !old_names.is_empty() => {
                 Mutation::Renamed { bucket, key, body: Box::new(body), old_names }
             }
-            (None, kind) => Mutation::Object { bucket, key, mode, kind },
-            (Some(original), kind) => Mutation::Imported { bucket, key, mode, kind, original },
+            (None, kind, _) => Mutation::Object { bucket, key, mode, kind },
+            (Some(original), kind, _) => Mutation::Imported { bucket, key, mode, kind, original },
         };
         let encoded = mutation.encode();
         if encoded.len() > MUTATION_SIZE_MAX {
@@ -309,6 +321,11 @@ impl<P: Plant> Apply<'_, '_, P> {
             Mutation::Imported { key, kind, original, .. } => (key, kind, Some(original)),
             Mutation::Renamed { key, body, old_names, .. } => {
                 self.note_rename((stamp, self.state.incarnation), bucket, old_names, &body);
+                (key, VersionKind::Object(*body), None)
+            }
+            Mutation::Copied { key, body, from, .. } => {
+                let (from_bucket, old_name) = *from;
+                self.note_rename((stamp, self.state.incarnation), from_bucket, vec![old_name], &body);
                 (key, VersionKind::Object(*body), None)
             }
             _ => unreachable!("made above"),

@@ -20,6 +20,7 @@ use crate::apply::moves::is_end_of_loan;
 use crate::apply::users::{is_valid_group, is_valid_user};
 use crate::catalog_rows::StoredBucket;
 use crate::command::{Mutation, RemoteOutcome};
+use crate::derived;
 use crate::keys;
 use crate::logged::version_of;
 use crate::machine::MachineError;
@@ -129,7 +130,17 @@ impl<P: Plant> Apply<'_, '_, P> {
             Mutation::Renamed { old_names, .. } if !are_valid(old_names, entry.stamp) => {
                 Err("its old names are not earlier writes of the same datacenter".to_owned())
             }
+            Mutation::Derived { row, .. } if !derived::is_valid(row, entry.stamp) => {
+                Err("its row does not directly follow an older version".to_owned())
+            }
+            Mutation::Copied { mode, from, .. }
+                if matches!(mode, VersionMode::At(_)) || !are_valid(std::slice::from_ref(&from.1), entry.stamp) =>
+            {
+                Err("it is not a valid copy of an older version".to_owned())
+            }
             Mutation::Object { .. }
+            | Mutation::Derived { .. }
+            | Mutation::Copied { .. }
             | Mutation::Renamed { .. }
             | Mutation::Moved { .. }
             | Mutation::Removed { .. }
@@ -171,7 +182,11 @@ impl<P: Plant> Apply<'_, '_, P> {
         if let Mutation::Renamed { bucket, body, old_names, .. } = &mutation {
             self.note_rename((stamp, entry.incarnation), *bucket, old_names.clone(), body);
         }
+        if let Mutation::Copied { body, from, .. } = &mutation {
+            self.note_rename((stamp, entry.incarnation), from.0, vec![from.1.clone()], body);
+        }
         match mutation {
+            Mutation::Derived { bucket, key, row, mark } => self.place_derived(stamp, (bucket, &key), *row, mark),
             Mutation::Annotated { bucket, key, row } => {
                 let existing = queries::version_row(self.view, bucket, &key, row.version)?;
                 // If the version's stamp is at or below `StableTimes::settled`, every datacenter has applied the write

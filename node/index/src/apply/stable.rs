@@ -24,7 +24,7 @@ use crate::keys;
 use crate::kv::Step;
 use crate::machine::MachineError;
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::rows::{Row, StableRow, VersionKind, VersionMode};
+use crate::rows::{Row, StableRow, VersionId, VersionKind, VersionMode};
 
 /// The maximum number of log entries that one command processes.
 pub const RELEASES_IN_COMMAND_MAX: usize = 512;
@@ -191,6 +191,7 @@ fn target(entry: &LogEntry) -> Target {
         Ok(
             Mutation::Object { bucket, key, mode: VersionMode::Null | VersionMode::Suspended, .. }
             | Mutation::Imported { bucket, key, mode: VersionMode::Null | VersionMode::Suspended, .. }
+            | Mutation::Copied { bucket, key, mode: VersionMode::Null | VersionMode::Suspended, .. }
             | Mutation::Renamed { bucket, key, .. },
         ) => Target::Null { bucket, key },
         Ok(
@@ -202,11 +203,16 @@ fn target(entry: &LogEntry) -> Target {
             Target::Lost { bucket, key, stamp: row.stamp }
         }
         Ok(Mutation::Moved { bucket, key, row, .. }) => Target::Lost { bucket, key, stamp: row.stamp },
+        Ok(Mutation::Derived { bucket, key, row, .. }) if row.version == VersionId::Null => {
+            Target::Lost { bucket, key, stamp: row.stamp }
+        }
         // Nothing is released for a version with its own id. Its row is kept, and later annotations, such as tags, are
         // merged into that row.
         Ok(
             Mutation::Object { mode: VersionMode::Versioned | VersionMode::At(_), .. }
             | Mutation::Imported { mode: VersionMode::Versioned | VersionMode::At(_), .. }
+            | Mutation::Copied { mode: VersionMode::Versioned | VersionMode::At(_), .. }
+            | Mutation::Derived { .. }
             | Mutation::Annotated { .. }
             | Mutation::User(_)
             | Mutation::Group(_)

@@ -3,6 +3,7 @@
 mod adopt;
 mod catalog;
 mod datacenters;
+mod derived;
 mod homes;
 mod imports;
 mod local;

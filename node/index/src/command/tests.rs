@@ -239,6 +239,46 @@ fn old_names_have_fixed_bytes() {
 }
 
 #[test]
+fn derived_changes_have_fixed_bytes() {
+    let (bucket, mode, read, loan) = (BUCKET, VersionMode::Suspended, stamp(7, 1), stamp(9, 1));
+    let (name, condition, body) = (LoanName { from: PartitionId(3), lent: loan }, Condition::Absent, Box::default);
+    let from = || Box::new((bucket, crate::OldName { key: key("b"), version: read, origin: crate::testing::place(7) }));
+    let operations = [
+        Operation::DeleteRead { bucket, key: key("a"), mode, read },
+        Operation::RemoveRead { bucket, key: key("a"), version: VersionId::Null, read },
+        Operation::ReplaceRead { bucket, key: key("a"), mode, body: body(), read },
+        Operation::ClaimName { bucket, key: key("a"), mode, read, to: (bucket, key("b")), chunks: Vec::new() },
+        Operation::TakeCopy { bucket, key: key("a"), mode, body: body(), condition, name, from: from() },
+        Operation::RemoveCopiedName { bucket, key: key("a"), mode, after: read, chunks: Vec::new() },
+        Operation::RestoreCopiedName { bucket, key: key("a"), after: read },
+        Operation::Repeated { above: read.timestamp, operation: Box::new(delete("a")) },
+    ];
+    let row = Box::new(crate::testing::version(read, 1, &[], crate::VersionKind::Tombstone));
+    let mutations = [
+        Mutation::Derived { bucket, key: key("a"), row, mark: Some(Vec::new()) },
+        Mutation::Copied { bucket, key: key("a"), mode, body: body(), from: from() },
+    ];
+    // `B` stands for the bucket id, and `E` for an empty body.
+    let empty = hex::encode(postcard::to_extend(&*body(), Vec::new()).unwrap());
+    let short = |bytes: &[u8]| hex::encode(bytes).replace(&"b7".repeat(16), "B").replace(&empty, "E");
+    assert_eq!(
+        operations.map(|operation| short(&postcard::to_extend(&operation, Vec::new()).unwrap())),
+        [
+            "1bB0161020701",
+            "1cB0161000701",
+            "1dB016102E0701",
+            "1eB0161020701B016200",
+            "1fB016102E01030901B016207010007",
+            "20B016102070100",
+            "21B01610701",
+            "220701B01610000",
+        ]
+    );
+    let encoded = mutations.map(|mutation| short(&mutation.encode()));
+    assert_eq!(encoded, ["010aB0161070100020001000100", "010bB016102EB016207010007"]);
+}
+
+#[test]
 fn traced_operations_have_fixed_bytes() {
     let trace = TraceContext { trace: [0xab; 16], span: [0xcd; 8] };
     let operation = Operation::Traced { trace, operation: Box::new(delete("a")) };

@@ -6,7 +6,7 @@
 //! older versions while one is still in transit from another datacenter. Removing the marker would make that version
 //! visible. So such a marker is removed only when every datacenter has all earlier writes.
 
-use meridian_index::VersionId;
+use meridian_index::{VersionId, is_derived};
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 
 use super::{LifecycleRule, at, due_unix_ms};
@@ -22,12 +22,15 @@ pub(crate) struct Clock {
     pub own: DatacenterId,
     /// All datacenters have every write stamped at or below this time.
     pub everywhere: Timestamp,
+    /// This datacenter has every write of the others up to this time.
+    pub received: Timestamp,
 }
 
 impl Clock {
     /// Whether this datacenter now removes a version that is due at `due_unix_ms`.
     fn is_due(&self, stamp: Stamp, due_unix_ms: u64) -> bool {
-        let grace_ms = if stamp.datacenter == self.own { 0 } else { self.grace_ms };
+        // A row with a derived stamp has no writer. All datacenters derive the same delete from it, so none waits.
+        let grace_ms = if stamp.datacenter == self.own || is_derived(stamp) { 0 } else { self.grace_ms };
         self.now_unix_ms >= due_unix_ms.saturating_add(grace_ms)
     }
 }
@@ -138,7 +141,9 @@ fn is_noncurrent_due(rule: &LifecycleRule, seen: &Seen, since_unix_ms: u64, plac
         None => seen.key.starts_with(&rule.filter.prefix) && !rule.filter.needs_object(),
     };
     let due = due_unix_ms(since_unix_ms, noncurrent.days, clock.day_ms);
-    covers && place >= noncurrent.keep && clock.is_due(seen.stamp, due)
+    // Another datacenter may have made the version current again before it was due, by removing the newer versions.
+    let is_known = clock.received.unix_ms() >= due;
+    covers && is_known && place >= noncurrent.keep && clock.is_due(seen.stamp, due)
 }
 
 #[cfg(test)]
@@ -158,7 +163,7 @@ mod tests {
     fn clock(days: u64) -> Clock {
         let everywhere = Timestamp::from_unix_ms(BASE + days * DAY);
         let own = DatacenterId::new(1).unwrap();
-        Clock { now_unix_ms: BASE + days * DAY, day_ms: DAY, grace_ms: 3 * DAY, own, everywhere }
+        Clock { now_unix_ms: BASE + days * DAY, day_ms: DAY, grace_ms: 3 * DAY, own, everywhere, received: everywhere }
     }
 
     fn object(key: &str, stamp: Stamp, is_latest: bool) -> Seen {
@@ -252,6 +257,16 @@ mod tests {
         assert_eq!(walk(&versions, &rule(2, 0), clock(10)), ["remove a 4", "remove a 1"]);
         assert_eq!(walk(&versions, &rule(2, 2), clock(10)), ["remove a 1"]);
         assert_eq!(walk(&versions, &rule(2, 0), clock(11)), ["remove a 8", "remove a 4", "remove a 1"]);
+    }
+
+    #[test]
+    fn a_noncurrent_version_stays_until_all_writes_up_to_its_due_date_have_arrived() {
+        let versions = [marker("a", stamp(4, 1), true), object("a", stamp(1, 1), false)];
+        let rule =
+            LifecycleRule { noncurrent: Some(NoncurrentExpiry { days: 2, keep: 0 }), ..LifecycleRule::default() };
+        let received = |days| Clock { received: stamp(days, 2).timestamp, ..clock(9) };
+        assert!(walk(&versions, &rule, received(5)).is_empty());
+        assert_eq!(walk(&versions, &rule, received(6)), ["remove a 1"]);
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! The background task that applies lifecycle rules in this datacenter. In each partition that this node leads, it
 //! reads the rows of every bucket with rules, page by page. One scan of all these rows is a round.
 //!
-//! Each decision to delete a version becomes an ordinary mutation (a change of the object index), conditional on the
-//! version that was read. The mutation fails if the key was written again, the version is locked or the bucket was
-//! deleted. So a stale decision destroys no data. The task reads `PAGE_ROWS` rows at a time, runs at most
-//! `ACTIONS_IN_FLIGHT_MAX` mutations at a time, and pauses after each page. A round that is interrupted by a change of
-//! leader starts over at the next interval.
+//! Each decision to delete a version becomes a mutation (a change of the object index) that names the version that was
+//! read, and is ordered directly after it (`derived-follows-read`). The mutation fails if the key was written again,
+//! the version is locked or the bucket was deleted. It loses against a newer write that arrives later. So a stale
+//! decision destroys no data. The task reads `PAGE_ROWS` rows at a time, runs at most `ACTIONS_IN_FLIGHT_MAX` mutations
+//! at a time, and pauses after each page. A round that is interrupted by a change of leader starts over at the next
+//! interval.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,8 +15,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use meridian_index::{
-    BucketRow, Condition, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, Wanted,
-    queries,
+    BucketRow, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, queries,
 };
 use meridian_types::{ObjectKey, PartitionId, Timestamp};
 
@@ -24,7 +24,7 @@ use crate::expiring::expires_unix_ms;
 use crate::list::on_blocking_thread;
 use crate::objects::Inner;
 use crate::old_store::is_importing;
-use crate::propose::meta_error;
+use crate::propose::{DERIVED_LEVEL, meta_error};
 use crate::read_row::index_error;
 use crate::{ObjectError, Objects};
 
@@ -159,8 +159,10 @@ impl Worker<'_> {
         rules: &[LifecycleRule],
     ) -> Result<(), ObjectError> {
         let prefix = if has_expiring(bucket) { String::new() } else { common_prefix(rules) };
-        if bucket.settings.home.is_some_and(|home| home != self.inner.config.datacenter) {
-            // Only the bucket's home may delete objects (home-takes-all-writes). Local uploads are still aborted here.
+        let is_elsewhere = bucket.settings.home.is_some_and(|home| home != self.inner.config.datacenter);
+        if is_elsewhere || self.inner.buckets.feature_level() < DERIVED_LEVEL {
+            // Only the bucket's home may delete objects (home-takes-all-writes), and only once every datacenter
+            // understands such deletes. Local uploads are still aborted here.
             return self.abort_uploads(partition, bucket, rules, &prefix).await;
         }
         let mut query = VersionListQuery { prefix: prefix.clone(), delimiter: None, after: None, limit: PAGE_ROWS };
@@ -197,14 +199,19 @@ impl Worker<'_> {
     ) -> Result<(VersionListPage, Clock), ObjectError> {
         let view = self.inner.meta.local_view(partition).map_err(meta_error)?;
         let (bucket, query) = (bucket.id, query.clone());
-        let (page, stable) = on_blocking_thread(move || {
+        let others = self.inner.buckets.members();
+        let (page, stable, received) = on_blocking_thread(move || {
+            let mut received = Timestamp::MAX;
+            for (other, _) in others {
+                received = received.min(queries::cursor(&view, other).map_err(index_error)?.applied_through);
+            }
             let stable = queries::stable(&view).map_err(index_error)?;
-            Ok((queries::list_versions(&view, bucket, &query).map_err(index_error)?, stable))
+            Ok((queries::list_versions(&view, bucket, &query).map_err(index_error)?, stable, received))
         })
         .await?;
         // A cluster of one datacenter does not wait for others.
         let everywhere = if self.inner.buckets.others_count() > 0 { stable.meta } else { Timestamp::MAX };
-        Ok((page, self.clock(everywhere)))
+        Ok((page, Clock { received, ..self.clock(everywhere) }))
     }
 
     fn clock(&self, everywhere: Timestamp) -> Clock {
@@ -215,6 +222,7 @@ impl Worker<'_> {
             grace_ms: millis(self.config.day.max(GRACE_MIN)),
             own: self.inner.config.datacenter,
             everywhere,
+            received: everywhere,
         }
     }
 
@@ -282,17 +290,15 @@ type Counter = fn(&LifecycleCounts) -> &AtomicU64;
 
 /// Converts a decision to a mutation. The mutation applies only to the version that the worker has read.
 fn operation(bucket: &BucketRow, action: Action) -> Option<(Operation, Counter)> {
-    let only = |stamp| Condition::Matches(Wanted::stamped(stamp));
     let id = bucket.id;
     Some(match action {
         Action::Expire { key, stamp } => {
             let (key, mode) = (key.parse::<ObjectKey>().ok()?, bucket.settings.version_mode());
-            (Operation::Delete { bucket: id, key, mode, condition: only(stamp) }, |counts| &counts.expired)
+            (Operation::DeleteRead { bucket: id, key, mode, read: stamp }, |counts| &counts.expired)
         }
         Action::Remove { key, version, stamp } => {
-            let (key, condition) = (key.parse::<ObjectKey>().ok()?, only(stamp));
-            let removal = Operation::DeleteVersion { bucket: id, key, version, condition, bypass_governance: false };
-            (removal, |counts| &counts.removed)
+            let key = key.parse::<ObjectKey>().ok()?;
+            (Operation::RemoveRead { bucket: id, key, version, read: stamp }, |counts| &counts.removed)
         }
     })
 }

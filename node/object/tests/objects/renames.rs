@@ -1,6 +1,6 @@
-//! Tests that objects are renamed without copying their bytes.
+//! Tests that renames are atomic, and copy no bytes where they need not.
 
-use meridian_object::{Condition, ObjectError, RenameOutcome, RenameRequest};
+use meridian_object::{BucketSettings, Condition, ObjectError, RenameOutcome, RenameRequest, Versioning};
 use meridian_types::BucketName;
 
 use crate::stack::{Stack, key};
@@ -46,14 +46,54 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
     stack.stop().await;
 }
 
+/// A bucket in which renames leave the bytes in place, and one in which they copy them.
+async fn buckets(stack: &Stack) -> [BucketName; 2] {
+    let buckets = [stack.bucket("plain").await, stack.bucket("versioned").await];
+    let settings = BucketSettings { versioning: Versioning::Enabled, ..BucketSettings::default() };
+    stack.objects.update_bucket(&buckets[1], settings).await.unwrap();
+    buckets
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crossed_renames_leave_exactly_one_name() {
+    let directory = tempfile::tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    for bucket in buckets(&stack).await.iter().cycle().take(10) {
+        for name in ["x", "y"] {
+            stack.put(bucket, name, b"equal bytes").await.unwrap();
+        }
+        let renames = [("x", "y"), ("y", "x")].map(|(from, to)| rename(&stack, bucket, from, to, Condition::None));
+        let outcomes = futures::future::join_all(renames).await;
+        assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+        assert_ne!(stack.get(bucket, "x").await.is_ok(), stack.get(bucket, "y").await.is_ok(), "in {bucket}");
+    }
+    stack.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_object_moves_to_another_bucket_unless_its_condition_fails() {
+    let directory = tempfile::tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    let [plain, versioned] = buckets(&stack).await;
+    stack.put(&plain, "a", b"moved").await.unwrap();
+    stack.put(&versioned, "a", b"older").await.unwrap();
+    for (condition, is_moved) in [(Condition::Absent, false), (Condition::None, true)] {
+        let (bucket, source) = (plain.clone(), Default::default());
+        let request = RenameRequest { bucket, from: key("a"), to: key("a"), condition, source };
+        assert_eq!(stack.objects.move_to(request, &versioned).await.is_ok(), is_moved);
+        assert_eq!(stack.get(&plain, "a").await.is_err(), is_moved);
+    }
+    assert_eq!(stack.get(&versioned, "a").await.unwrap(), b"moved");
+    stack.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn exactly_one_of_several_concurrent_renames_succeeds() {
     let directory = tempfile::tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
-    let bucket = stack.bucket("raced").await;
-    for _ in 0..5 {
-        stack.put(&bucket, "a", b"bytes").await.unwrap();
-        let renames = ["b", "c", "d"].map(|to| rename(&stack, &bucket, "a", to, Condition::None));
+    for bucket in buckets(&stack).await.iter().cycle().take(10) {
+        stack.put(bucket, "a", b"bytes").await.unwrap();
+        let renames = ["b", "c", "d"].map(|to| rename(&stack, bucket, "a", to, Condition::None));
         let outcomes = futures::future::join_all(renames).await;
         assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1, "{outcomes:?}");
         let is_gone = |outcome: &Result<_, _>| matches!(outcome, Ok(_) | Err(ObjectError::NoSuchKey { .. }));

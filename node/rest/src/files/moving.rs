@@ -1,7 +1,7 @@
 //! Copying, moving and deleting files and whole directories.
 //!
 //! A directory is moved file by file. A file is renamed without copying its bytes if the store can do that (ADR 0226).
-//! Otherwise the file is copied, and the source is then deleted unless it has changed since the copy. During the move,
+//! Otherwise its bytes are copied first. In both cases the move of one file is atomic (ADR 0230). During the move,
 //! readers find some files in the old directory and some in the new one. After an error, the files that were already
 //! moved stay in the new directory, and the client can repeat the request.
 //!
@@ -55,12 +55,11 @@ pub(super) async fn transfer(
 }
 
 async fn transfer_file(objects: &Objects, from: &FileName, to: FileName, is_move: bool) -> Result<(), ObjectError> {
-    let changed = || refused("Conflict", format!("{} was changed while it was moved: it is in both places", from.key));
-    if is_move && from.bucket == to.bucket {
+    if is_move {
         let (bucket, condition) = (from.bucket.clone(), Condition::None);
         let (from, source) = (from.key.clone(), Preconditions::default());
-        let renamed = objects.rename(RenameRequest { bucket, from, to: to.key, condition, source }).await?;
-        return if renamed.is_written { Err(changed()) } else { Ok(()) };
+        let request = RenameRequest { bucket, from, to: to.key, condition, source };
+        return objects.move_to(request, &to.bucket).await.map(drop);
     }
     let source = CopySource {
         bucket: from.bucket.clone(),
@@ -79,16 +78,7 @@ async fn transfer_file(objects: &Objects, from: &FileName, to: FileName, is_move
         changes: false,
         digest: None,
     };
-    let (_, copied) = objects.copy(request).await?;
-    if !is_move {
-        return Ok(());
-    }
-    let item = delete_item(from.key.clone(), Condition::Etag(copied.etag));
-    match objects.delete(&from.bucket, item).await {
-        Ok(_) | Err(ObjectError::NoSuchKey { .. }) => Ok(()),
-        Err(ObjectError::PreconditionFailed(_)) => Err(changed()),
-        Err(error) => Err(error),
-    }
+    objects.copy(request).await.map(drop)
 }
 
 async fn transfer_directory(

@@ -1,0 +1,305 @@
+//! Applies the changes that Meridian derives from a version that it has read. The module `crate::derived` describes how
+//! they are ordered.
+//!
+//! Invariants (`derived-follows-read`): each operation names the version by its stamp, and changes nothing if the key
+//! no longer has that version. The replaced version stays in the reclaim queue until every datacenter has the change
+//! and its bytes, although the row of the change has an old stamp.
+
+use meridian_replicator::OriginCursor;
+use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
+use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
+
+use crate::apply::Apply;
+use crate::apply::objects::New;
+use crate::attributes::check_removal;
+use crate::chunks::ChunkRef;
+use crate::command::{Condition, Mutation, Outcome, Wanted};
+use crate::derived::{Undoable, directly_after, position_of, undoable};
+use crate::keys;
+use crate::kv::KvRead;
+use crate::lost_versions::replacement;
+use crate::machine::MachineError;
+use crate::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
+use crate::queries;
+use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
+
+impl<P: Plant> Apply<'_, '_, P> {
+    /// Deletes the current object, which must have the stamp `read`.
+    pub(super) fn delete_read(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        mode: VersionMode,
+        read: Stamp,
+    ) -> Result<Outcome, MachineError> {
+        let (current, mode) = match self.still_current(stamp, (bucket, &key), mode, read)? {
+            Ok(found) => found,
+            Err(refusal) => return Ok(refusal),
+        };
+        let row = self.removal(stamp, directly_after(&current), mode);
+        let marker = row.kind == VersionKind::DeleteMarker;
+        let outcome = Outcome::Deleted { stamp, existed: true, version: marker.then_some(row.version), marker };
+        self.write_derived(stamp, (bucket, key), row, None)?;
+        Ok(outcome)
+    }
+
+    /// Permanently removes a noncurrent version, or a delete marker that hides nothing.
+    pub(super) fn remove_read(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        version: VersionId,
+        read: Stamp,
+    ) -> Result<Outcome, MachineError> {
+        if let Some(refusal) = self.refusal(bucket)? {
+            return Ok(refusal);
+        }
+        let row = queries::object_version(self.view, bucket, &key, version)?;
+        let Some(row) = row.filter(|row| row.stamp == read) else { return Ok(Outcome::PreconditionFailed) };
+        // A client may have made the version current since it was read, by removing the newer versions.
+        if queries::object_row(self.view, bucket, &key)?.is_some_and(|current| current.version == version) {
+            let null = queries::object_version(self.view, bucket, &key, VersionId::Null)?;
+            let hides = null.is_some_and(|null| null.version != version)
+                || queries::newest_version_without(self.view, bucket, &key, version)?.is_some();
+            if hides || row.kind.is_visible() {
+                return Ok(Outcome::PreconditionFailed);
+            }
+        }
+        if version != VersionId::Null {
+            // No other write has this id, so an ordinary removal affects only the version that was read.
+            return self.delete_version(stamp, bucket, key, version, &Condition::Matches(Wanted::stamped(read)), false);
+        }
+        if let Some(refusal) = self.refusal_to_follow(stamp, (bucket, &key), &row, VersionMode::Null)? {
+            return Ok(refusal);
+        }
+        let tombstone = self.removal(stamp, directly_after(&row), VersionMode::Null);
+        self.write_derived(stamp, (bucket, key), tombstone, None)?;
+        let existed = row.kind.is_visible();
+        Ok(Outcome::Deleted { stamp, existed, version: Some(version), marker: !existed })
+    }
+
+    /// Replaces the current object, which must have the stamp `read`.
+    pub(super) fn replace_read(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        (mode, body): (VersionMode, ObjectBody),
+        read: Stamp,
+    ) -> Result<Outcome, MachineError> {
+        let (current, mode) = match self.still_current(stamp, (bucket, &key), mode, read)? {
+            Ok(found) => found,
+            Err(refusal) => return Ok(refusal),
+        };
+        if mode == VersionMode::Versioned {
+            // A version with its own id replaces no other write.
+            return self.put(stamp, bucket, key, New::of(mode, VersionKind::Object(body)), &Condition::None);
+        }
+        if self.is_behind_horizon(&body.chunks) {
+            return Ok(Outcome::TookTooLong);
+        }
+        if body.chunks.len() > CHUNKS_IN_ROW_MAX {
+            return Ok(Outcome::TooLarge);
+        }
+        let kind = VersionKind::Object(body);
+        let row = ObjectVersion { kind, ..self.removal(stamp, directly_after(&current), mode) };
+        // With a mark, the key can fall back to the replaced version if the new bytes are lost.
+        Ok(match self.write_derived(stamp, (bucket, key), row, Some(Vec::new()))? {
+            true => Outcome::Stored { stamp, version: VersionId::Null, replaced: true },
+            false => Outcome::TooLarge,
+        })
+    }
+
+    /// Begins a rename whose bytes were copied. The loan excludes other renames of the version until it ends.
+    pub(super) fn claim_name(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        (mode, read): (VersionMode, Stamp),
+        (to_bucket, to): (BucketId, ObjectKey),
+        chunks: Vec<ChunkRef>,
+    ) -> Result<Outcome, MachineError> {
+        let (current, mode) = match self.still_current(stamp, (bucket, &key), mode, read)? {
+            Ok(found) => found,
+            Err(Outcome::PreconditionFailed) => return Ok(Outcome::NoSuchVersion),
+            Err(refusal) => return Ok(refusal),
+        };
+        let copy = Some(CopyLoan { to_bucket, after: directly_after(&current), mode });
+        let row = LoanRow { lent: stamp, to, origin: current.origin, chunks, copy };
+        self.view.put(keys::loan(bucket, &key, read), row.to_record());
+        self.stamped(stamp);
+        Ok(Outcome::Lent { at: Some(stamp) })
+    }
+
+    /// Removes the old name of an object that was copied to `chunks`. Like `remove_old_name`, this is never refused.
+    pub(super) fn remove_copied_name(
+        &mut self,
+        stamp: Stamp,
+        name: (BucketId, ObjectKey),
+        (after, mode): (Stamp, VersionMode),
+        chunks: Vec<ChunkRef>,
+    ) -> Result<Outcome, MachineError> {
+        if after >= stamp {
+            return Ok(Outcome::NoSuchVersion);
+        }
+        let row = self.removal(stamp, after, mode);
+        Ok(if self.write_derived(stamp, name, row, Some(chunks))? { Outcome::LoanEnded } else { Outcome::TooLarge })
+    }
+
+    /// Like `remove_copied_name`, for a datacenter that has received only the new name. `mode` is that of the bucket.
+    pub(super) fn complete_copied_name(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        (after, mode): (Stamp, VersionMode),
+        chunks: Vec<ChunkRef>,
+    ) -> Result<Outcome, MachineError> {
+        if is_moved(self.view, bucket, &key, after)? {
+            return Ok(Outcome::LoanEnded);
+        }
+        let renamed = queries::object_row(self.view, bucket, &key)?.filter(|row| directly_after(row) == after);
+        let mode = renamed.map_or(mode, |renamed| mode_after(&renamed, mode));
+        self.remove_copied_name(stamp, (bucket, key), (after, mode), chunks)
+    }
+
+    /// Undoes `remove_copied_name`, because the new name or its bytes were lost with a datacenter.
+    pub(super) fn restore_copied_name(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        after: Stamp,
+    ) -> Result<Outcome, MachineError> {
+        // The bucket's home is ignored, because it may be the lost datacenter.
+        match self.refusal(bucket)? {
+            None | Some(Outcome::HomeElsewhere { .. }) => {}
+            Some(refusal) => return Ok(refusal),
+        }
+        let Some(Undoable { removal, replaced }) = undoable(self.view, (bucket, &key), after)? else {
+            return Ok(Outcome::NoSuchVersion);
+        };
+        let version = removal.version;
+        if let Some(ReclaimRow::Version(returned)) = replaced.map(|replaced| replaced.row) {
+            let row = replacement(&removal, Some(&returned));
+            self.append_log(
+                stamp,
+                Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode(),
+            );
+            self.place_whole(bucket, &key, row, Some(removal))?;
+        } else {
+            let (origin, cursors, kind) = (self.next_place(), self.state.cursors.clone(), VersionKind::Tombstone);
+            self.append_log(stamp, Mutation::Removed { bucket, key: key.clone(), version: after }.encode());
+            let tombstone = ObjectVersion { stamp, version, original: None, kind, origin, cursors };
+            self.place(bucket, &key, tombstone, Some(removal))?;
+        }
+        Ok(Outcome::Stored { stamp, version, replaced: true })
+    }
+
+    /// Merges the row of a derived change. `logged` is the stamp of its log entry.
+    pub(super) fn place_derived(
+        &mut self,
+        logged: Stamp,
+        (bucket, key): (BucketId, &ObjectKey),
+        row: ObjectVersion,
+        mark: Option<Vec<ChunkRef>>,
+    ) -> Result<(), MachineError> {
+        let (position, stamp) = (position_of(&row), row.stamp);
+        let existing = queries::version_row(self.view, bucket, key, row.version)?;
+        let replaced = existing.as_ref().filter(|_| row.version == VersionId::Null).map(|existing| existing.stamp);
+        self.place(bucket, key, row, existing)?;
+        // `place` has queued the replaced version under an old stamp, so its bytes could be deleted at once. A version
+        // with a mark is held back by the mark, and a fall-back looks for it under the stamp of its successor.
+        let superseding = if mark.is_some() { position } else { logged };
+        if let Some(replaced) = replaced {
+            let queued = keys::reclaim_version(stamp.max(replaced), bucket, key, replaced);
+            if let Some(value) = self.view.get(&queued)? {
+                self.view.delete(queued);
+                self.view.put(keys::reclaim_version(superseding, bucket, key, replaced), value);
+            }
+        }
+        let Some(chunks) = mark else { return Ok(()) };
+        // A version is renamed a second time if its delete marker was removed, or if two datacenters rename it.
+        let place = keys::moved(bucket, key, position);
+        if let Some(known) = queries::read::<MovedRow>(self.view, &place)? {
+            if known.moved >= logged {
+                return Ok(());
+            }
+            self.view.delete(keys::moved_at(known.moved, &place));
+        }
+        self.put_moved(bucket, key, position, &MovedRow { moved: logged, chunks });
+        Ok(())
+    }
+
+    /// Writes a derived change to the log and to its row. Returns false and writes nothing if it is too large.
+    fn write_derived(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        row: ObjectVersion,
+        mark: Option<Vec<ChunkRef>>,
+    ) -> Result<bool, MachineError> {
+        let mutation = Mutation::Derived { bucket, key: key.clone(), row: Box::new(row.clone()), mark: mark.clone() };
+        let encoded = mutation.encode();
+        if encoded.len() > MUTATION_SIZE_MAX {
+            return Ok(false);
+        }
+        self.append_log(stamp, encoded);
+        self.place_derived(stamp, (bucket, &key), row, mark)?;
+        Ok(true)
+    }
+
+    /// The row that deletes an object at the position `after`.
+    fn removal(&self, stamp: Stamp, after: Stamp, mode: VersionMode) -> ObjectVersion {
+        // The row's stamp names no datacenter, so its cursors must show that it has seen this datacenter's own writes.
+        let mut cursors = self.state.cursors.clone();
+        cursors.advance(self.datacenter(), self.next_place());
+        let (stamp, version, kind) = match mode {
+            VersionMode::Null => (after, VersionId::Null, VersionKind::Tombstone),
+            VersionMode::Suspended => (after, VersionId::Null, VersionKind::DeleteMarker),
+            VersionMode::Versioned | VersionMode::At(_) => (stamp, VersionId::Stamp(after), VersionKind::DeleteMarker),
+        };
+        let origin = if version == VersionId::Null { OriginCursor::ZERO } else { self.next_place() };
+        ObjectVersion { stamp, version, original: None, kind, origin, cursors }
+    }
+
+    /// Returns the current object and the mode of a change that follows it, or the outcome that refuses the change.
+    fn still_current(
+        &self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, &ObjectKey),
+        mode: VersionMode,
+        read: Stamp,
+    ) -> Result<Result<(ObjectVersion, VersionMode), Outcome>, MachineError> {
+        if let Some(refusal) = self.refusal(bucket)? {
+            return Ok(Err(refusal));
+        }
+        let Some(current) = queries::object(self.view, bucket, key)?.filter(|row| row.stamp == read) else {
+            return Ok(Err(Outcome::PreconditionFailed));
+        };
+        let mode = mode_after(&current, mode);
+        Ok(self.refusal_to_follow(stamp, (bucket, key), &current, mode)?.map_or(Ok((current, mode)), Err))
+    }
+
+    /// Why no change in this mode may follow the version now.
+    fn refusal_to_follow(
+        &self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, &ObjectKey),
+        version: &ObjectVersion,
+        mode: VersionMode,
+    ) -> Result<Option<Outcome>, MachineError> {
+        if self.is_lent(bucket, key, version.stamp)? {
+            return Ok(Some(Outcome::Lent { at: None }));
+        }
+        let destroyed = version.body().filter(|_| mode != VersionMode::Versioned);
+        if destroyed.is_some_and(|it| check_removal(&it.attributes_now(), stamp.timestamp.unix_ms(), false).is_err()) {
+            return Ok(Some(Outcome::Locked));
+        }
+        // Other datacenters refuse a log entry that is not newer than its row.
+        Ok((directly_after(version) >= stamp).then_some(Outcome::PreconditionFailed))
+    }
+}
+
+/// The mode of a change that follows `version` in a bucket with the mode `mode`. A version with an id is always
+/// followed by a row with an id. Otherwise the change would replace the key's null version, which was not read.
+fn mode_after(version: &ObjectVersion, mode: VersionMode) -> VersionMode {
+    if version.version == VersionId::Null { mode } else { VersionMode::Versioned }
+}
