@@ -8,8 +8,15 @@ use crate::cli::parse_size;
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImportCommand {
-    /// Count the contents of another store, and list what can't be imported. This command changes nothing.
-    Plan(SourceArgs),
+    /// Count the contents of another store, and list what can't be imported and what has another effect here. This
+    /// command changes nothing.
+    Plan {
+        #[command(flatten)]
+        source: SourceArgs,
+        /// The file that `mc admin cluster iam export` has written. The plan then covers the users too.
+        #[arg(long, value_name = "FILE")]
+        users: Option<PathBuf>,
+    },
     /// Begin to import the buckets of another store. The buckets are created here with the same settings, and their
     /// objects are copied. Clients can use the new buckets while the import runs.
     Start(StartArgs),

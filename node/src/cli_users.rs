@@ -36,7 +36,7 @@ pub enum UserCommand {
         name: String,
         /// The action, as in policies, such as s3:GetObject.
         action: String,
-        /// BUCKET, or BUCKET/KEY for actions on objects.
+        /// BUCKET, or BUCKET/KEY for actions on objects. It is ignored for s3:ListAllMyBuckets.
         resource: String,
     },
     /// Manage the access keys of a user.

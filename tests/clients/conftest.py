@@ -72,11 +72,11 @@ class Cluster:
         self.datacenters = {dc["name"]: dc for dc in ready["datacenters"]}
         self.admin = (ready["access_key"], ready["secret_key"])
 
-    def cli(self, *words):
+    def cli(self, *words, codes=(0,)):
         done = subprocess.run(
             [self.program, *words, "--ready-file", str(self.ready_file)], capture_output=True, text=True
         )
-        assert done.returncode == 0, f"{words}: {done.stdout} {done.stderr}"
+        assert done.returncode in codes, f"{words}: {done.stdout} {done.stderr}"
         return done.stdout
 
     def settle(self):

@@ -5,6 +5,7 @@ tests that need it are skipped.
 
 With FULL=1, the tests import 50,000 objects and compare the speed of an import with the speed of rclone."""
 
+import base64
 import contextlib
 import datetime
 import hashlib
@@ -246,6 +247,7 @@ def working_clients(s3, bucket, objects):
 def minio(tmp_path):
     port = free_ports()
     env = {"MINIO_ROOT_USER": KEYS[0], "MINIO_ROOT_PASSWORD": KEYS[1]}
+    env["MINIO_KMS_SECRET_KEY"] = "old-key:" + base64.b64encode(os.urandom(32)).decode()
     words = [
         program("minio"),
         "server",
@@ -261,6 +263,21 @@ def minio(tmp_path):
         yield store
     finally:
         store.stop()
+
+
+def mc_of(minio, tmp_path):
+    """Returns a function that runs MinIO's client in `tmp_path`, with the alias `old` for the store."""
+
+    def mc(*words):
+        env = {
+            **os.environ,
+            "HOME": str(tmp_path),
+            "MC_HOST_old": minio.endpoint.replace("://", f"://{KEYS[0]}:{KEYS[1]}@"),
+        }
+        done = subprocess.run([program("mc"), *map(str, words)], capture_output=True, text=True, env=env, cwd=tmp_path)
+        assert done.returncode == 0, f"{words}: {done.stdout} {done.stderr}"
+
+    return mc
 
 
 def test_an_import_from_minio_keeps_access_keys_and_all_versions(cluster, minio, tmp_path):
@@ -303,15 +320,7 @@ def test_an_import_from_minio_keeps_access_keys_and_all_versions(cluster, minio,
         parts.append({"PartNumber": number, "ETag": etag})
     root.complete_multipart_upload(Bucket=plain, Key="parts", UploadId=upload, MultipartUpload={"Parts": parts})
 
-    def mc(*words):
-        env = {
-            **os.environ,
-            "HOME": str(tmp_path),
-            "MC_HOST_old": minio.endpoint.replace("://", f"://{KEYS[0]}:{KEYS[1]}@"),
-        }
-        done = subprocess.run([program("mc"), *map(str, words)], capture_output=True, text=True, env=env, cwd=tmp_path)
-        assert done.returncode == 0, f"{words}: {done.stdout} {done.stderr}"
-
+    mc = mc_of(minio, tmp_path)
     user = (fresh_name(), "user-secret")
     policy = tmp_path / "policy.json"
     allowed = {"Effect": "Allow", "Action": ["s3:*"], "Resource": [f"arn:aws:s3:::{plain}", f"arn:aws:s3:::{plain}/*"]}
@@ -463,7 +472,8 @@ def move(cluster, store, bucket):
         assert_moved(client_of(cluster, cluster.admin, datacenter), bucket, listed, objects, clients.written)
 
 
-def test_a_bucket_is_imported_from_seaweedfs(cluster, tmp_path):
+@pytest.fixture
+def seaweedfs(tmp_path):
     port = free_ports()
     identity = {
         "name": "admin",
@@ -477,6 +487,8 @@ def test_a_bucket_is_imported_from_seaweedfs(cluster, tmp_path):
         "server",
         f"-dir={tmp_path / 'data'}",
         "-ip=127.0.0.1",
+        "-master.volumeSizeLimitMB=1024",
+        "-volume.max=50",
         f"-master.port={port}",
         f"-volume.port={port + 1}",
         "-filer",
@@ -493,11 +505,15 @@ def test_a_bucket_is_imported_from_seaweedfs(cluster, tmp_path):
     store = Store(words, f"http://127.0.0.1:{port + 3}", tmp_path)
     try:
         store.wait()
-        bucket = fresh_name()
-        store.client().create_bucket(Bucket=bucket)
-        move(cluster, store, bucket)
+        yield store
     finally:
         store.stop()
+
+
+def test_a_bucket_is_imported_from_seaweedfs(cluster, seaweedfs):
+    bucket = fresh_name()
+    seaweedfs.client().create_bucket(Bucket=bucket)
+    move(cluster, seaweedfs, bucket)
 
 
 def test_a_bucket_is_imported_from_garage(cluster, tmp_path):

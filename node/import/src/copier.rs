@@ -12,17 +12,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use http::{HeaderName, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use meridian_object::{
-    Attributes, BodyFinish, BucketRow, ByteStream, ChecksumAlgorithm, GetRequest, Hasher, ImportOutcome, ImportedBody,
-    ImportedRow, ImportedSlot, ImportedVersion, ListVersionsRequest, ObjectError, Objects, PartSize, VersionId,
-    VersionInfo, VersionName,
+    Attributes, BodyFinish, BucketRow, ByteStream, ChecksumAlgorithm, EncryptionMethod, GetRequest, Hasher,
+    ImportOutcome, ImportedBody, ImportedRow, ImportedSlot, ImportedVersion, ListVersionsRequest, MANAGED_KEY_ID,
+    ObjectError, Objects, PartSize, RetentionMode, VersionId, VersionInfo, VersionName, key_name,
 };
 use meridian_types::ObjectKey;
 
 use crate::job::Done;
-use crate::object_head::{ObjectHead, WRITTEN_BACK};
+use crate::object_head::{KMS_KEY_ID, ObjectHead, WRITTEN_BACK, encode_words};
 use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
 use crate::source::{Source, SourceError};
@@ -78,6 +79,9 @@ impl Copier {
         };
         done.unwrap_or_else(|error| match error {
             CopyError::Skipped(reason) => Done::Skipped { reason },
+            CopyError::Source(error @ SourceError::Unaddressable) => {
+                Done::Skipped { reason: format!("it is not written back: {error}") }
+            }
             CopyError::Source(error) if error.needs_customer_key() => {
                 let reason = format!("only a client with its key can read it (SSE-C): {error}");
                 Done::Skipped { reason }
@@ -111,7 +115,9 @@ impl Copier {
             match self.import(key, &source, slot).await {
                 Ok(Done::Failed { reason } | Done::Skipped { reason }) => return Err(unavailable(reason)),
                 Ok(_) => {}
-                Err(CopyError::Here(ObjectError::BadDigest)) => return Err(ObjectError::BadDigest),
+                Err(CopyError::Here(ObjectError::BadDigest | ObjectError::ChecksumMismatch { .. })) => {
+                    return Err(ObjectError::BadDigest);
+                }
                 Err(error) => return Err(unavailable(error.to_string())),
             }
         }
@@ -198,7 +204,8 @@ impl Copier {
             attributes,
             bytes,
             size: head.size,
-            md5: md5.filter(|_| !head.etag.contains('-')),
+            md5: head.md5(),
+            encryption: head.encryption,
             etag: head.etag,
             parts: part_sizes(&sizes),
             finish,
@@ -206,7 +213,7 @@ impl Copier {
         Ok(Opened::Body(Box::new(body), is_checked))
     }
 
-    /// The attributes of an object with its tags.
+    /// The attributes of an object with its tags. Fails if the source hides the object's lock.
     async fn attributes(
         &self,
         key: &ObjectKey,
@@ -216,6 +223,19 @@ impl Copier {
         let mut attributes = head.attributes.clone();
         if head.tag_count > 0 {
             attributes.tags = self.source.tags(key.as_str(), id).await?;
+        }
+        // A source omits the headers of a lock if the access key may not read the lock.
+        let locks = [("retention", attributes.retention.is_some()), ("legal-hold", attributes.legal_hold.is_some())];
+        for (lock, is_shown) in locks {
+            if self.bucket.settings.object_lock.is_some()
+                && !is_shown
+                && self.source.denies(key.as_str(), id, lock).await?
+            {
+                return Err(SourceError::Invalid(format!(
+                    "the import's access key may not read its {lock}: allow s3:GetObjectRetention and \
+                     s3:GetObjectLegalHold at the source"
+                )));
+            }
         }
         Ok(attributes)
     }
@@ -253,6 +273,10 @@ impl Copier {
         let found = match self.objects.get(request).await {
             Ok(found) => found,
             Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => return Ok(Done::Unneeded),
+            Err(ObjectError::Refused { code: "InvalidRequest", .. }) => {
+                let text = "it is not written back: only a client with its key can read it (SSE-C)";
+                return Err(CopyError::Skipped(text.to_owned()));
+            }
             Err(error) => return Err(error.into()),
         };
         let stamp = format!("{:x}", found.info.stamp.timestamp.raw());
@@ -264,15 +288,28 @@ impl Copier {
             let text = format!("the object is too large to write back in one request: {} bytes", found.info.size);
             return Err(CopyError::Skipped(text));
         }
-        let headers = headers_of(&found.info.attributes, format!("{}{stamp}", self.mark(key)));
+        let mut headers = headers_of(&found.info.attributes, format!("{}{stamp}", self.mark(key)));
+        if let Some((name, _)) = headers.iter().find(|(name, _)| HeaderName::from_bytes(name.as_bytes()).is_err()) {
+            return Err(CopyError::Skipped(format!("it is not written back: {name:?} is not a valid header name")));
+        }
+        let protections = protections_of(&found.info.attributes, self.objects.now_unix_ms());
+        let is_protected = !protections.is_empty();
+        headers.extend(protections.into_iter().map(|(name, value)| (name.to_owned(), value)));
         let headers: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let frames = found.body.map(|piece| match piece {
             Ok(bytes) => Ok(Frame::data(bytes)),
             Err(error) => Err(Box::<dyn std::error::Error + Send + Sync>::from(error)),
         });
         let body = StreamBody::new(frames).boxed_unsync();
-        self.source.put(key.as_str(), &headers, found.info.size, body).await?;
-        Ok(Done::WrittenBack)
+        match self.source.put(key.as_str(), &headers, found.info.size, body).await {
+            Ok(()) => Ok(Done::WrittenBack),
+            Err(error @ SourceError::Refused { status: StatusCode::BAD_REQUEST | StatusCode::NOT_IMPLEMENTED, .. })
+                if is_protected =>
+            {
+                Err(CopyError::Skipped(format!("it can't be written back with its encryption or lock: {error}")))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Deletes the object at the source, under the same condition as `write_back`.
@@ -420,13 +457,13 @@ fn headers_of(attributes: &Attributes, mark: String) -> Vec<(String, String)> {
         header("content-encoding", &attributes.content_encoding),
         header("content-language", &attributes.content_language),
         header("expires", &attributes.expires),
+        header("x-amz-website-redirect-location", &attributes.website_redirect),
     ]
     .into_iter()
     .flatten()
     .collect();
-    // Metadata that is not ASCII is left out: it is not a valid header value.
-    let metadata = attributes.user_metadata.iter().filter(|(name, value)| (name.clone() + value).is_ascii());
-    headers.extend(metadata.map(|(name, value)| (format!("x-amz-meta-{name}"), value.clone())));
+    let metadata = attributes.user_metadata.iter();
+    headers.extend(metadata.map(|(name, value)| (format!("x-amz-meta-{name}"), encode_words(value))));
     headers.push((format!("x-amz-meta-{WRITTEN_BACK}"), mark));
     if !attributes.tags.is_empty() {
         let encode = crate::source::encode;
@@ -436,6 +473,35 @@ fn headers_of(attributes: &Attributes, mark: String) -> Vec<(String, String)> {
             .map(|(name, value)| format!("{}={}", encode(name, true), encode(value, true)))
             .collect();
         headers.push(("x-amz-tagging".to_owned(), tags.join("&")));
+    }
+    headers
+}
+
+/// The headers of a PUT that give an object the same encryption and lock at the source.
+fn protections_of(attributes: &Attributes, now_unix_ms: u64) -> Vec<(&'static str, String)> {
+    const METHOD: &str = "x-amz-server-side-encryption";
+    let mut headers = Vec::new();
+    match attributes.encryption.as_ref().map(|encryption| &encryption.method) {
+        None => {}
+        Some(EncryptionMethod::Kms { key_id, .. }) => {
+            headers.push((METHOD, "aws:kms".to_owned()));
+            if key_name(key_id) != MANAGED_KEY_ID {
+                headers.push((KMS_KEY_ID, key_id.clone()));
+            }
+        }
+        Some(EncryptionMethod::Managed { .. } | EncryptionMethod::Customer) => {
+            headers.push((METHOD, "AES256".to_owned()));
+        }
+    }
+    if let Some(retention) = attributes.retention.filter(|retention| retention.until_unix_ms > now_unix_ms) {
+        let mode = if retention.mode == RetentionMode::Compliance { "COMPLIANCE" } else { "GOVERNANCE" };
+        let until =
+            i64::try_from(retention.until_unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+        headers.push(("x-amz-object-lock-mode", mode.to_owned()));
+        headers.push(("x-amz-object-lock-retain-until-date", until.unwrap_or(jiff::Timestamp::MAX).to_string()));
+    }
+    if attributes.legal_hold == Some(true) {
+        headers.push(("x-amz-object-lock-legal-hold", "ON".to_owned()));
     }
     headers
 }
@@ -461,6 +527,7 @@ mod tests {
         let expected = [
             pair("content-type", "text/x"),
             pair("x-amz-meta-a", "b"),
+            pair("x-amz-meta-c", "=?UTF-8?B?w6Q=?="),
             pair("x-amz-meta-meridian-written-back", "mark"),
             pair("x-amz-tagging", "t%20u=v"),
         ];

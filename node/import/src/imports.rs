@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use meridian_object::{
-    BucketRow, ByteStream, DocumentKind, Here, ImportedSlot, ImportedVersion, ListPage, ListRequest,
-    ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, OldBytes, OldObject, OldStore, PartSize,
-    There, VersionId, VersionInfo, VersionName, Versioning, VersionsPage, imported_place,
+    BucketRow, ByteStream, Checksum, ChecksumAlgorithm, DocumentKind, Here, ImportedSlot, ImportedVersion, ListPage,
+    ListRequest, ListVersionsRequest, ListedObject, ObjectError, ObjectInfo, Objects, OldBytes, OldObject, OldStore,
+    PartSize, There, VersionId, VersionInfo, VersionName, Versioning, VersionsPage, imported_place,
 };
 use meridian_types::{BucketName, ObjectKey, Stamp};
 use parking_lot::Mutex;
@@ -29,6 +29,7 @@ use crate::object_head::ObjectHead;
 use crate::parts::{Certainty, parts_of};
 use crate::reconcile::{SourceVersion, slots};
 use crate::source::{Source, SourceError};
+use crate::verified::{Expected, verified_to_the_end};
 
 /// A read of an object up to this size waits until the object is imported. Larger objects are streamed from the source.
 const WAIT_SIZE_MAX: u64 = 8 << 20;
@@ -181,12 +182,20 @@ impl OldBytes for OldBody {
         if range.is_empty() {
             return Ok(no_bytes());
         }
-        let opened = self.source.get(&self.key, self.version.as_deref(), Some(&self.etag), Some(range)).await;
+        // The source sends its checksum only with the whole object. A range can't be verified.
+        let range = Some(range).filter(|range| *range != (0..self.size));
+        let is_whole = range.is_none();
+        let opened = self.source.get(&self.key, self.version.as_deref(), Some(&self.etag), range).await;
         let (head, body) = opened.map_err(unavailable)?;
-        match head.etag == self.etag {
-            true => Ok(body),
-            false => Err(unavailable("an object was replaced while it was read")),
+        if head.etag != self.etag || (is_whole && head.size != self.size) {
+            return Err(unavailable("an object was replaced while it was read"));
         }
+        if !is_whole {
+            return Ok(body);
+        }
+        let md5 = |md5: [u8; 16]| Checksum { algorithm: ChecksumAlgorithm::Md5, value: md5.to_vec(), composite: false };
+        let checksum = head.checksum.clone().filter(|checksum| !checksum.composite).or(head.md5().map(md5));
+        Ok(verified_to_the_end(body, Expected { checksum, ..Expected::default() }))
     }
 }
 
@@ -317,8 +326,9 @@ impl OldStore for Imports {
             etag: head.etag.clone(),
             size: head.size,
         };
+        let encryption = head.encryption.clone();
         let info = info_of(bucket, key, head, tags);
-        Ok(There::Object(Box::new(OldObject { info, bytes: Arc::new(body) })))
+        Ok(There::Object(Box::new(OldObject { info, encryption, bytes: Arc::new(body) })))
     }
 
     async fn list(&self, bucket: &BucketRow, request: &ListRequest) -> Result<Option<ListPage>, ObjectError> {

@@ -19,7 +19,8 @@
 //! with imported versions are stored and merged (import-yields).
 //!
 //! Invariants: an import never overrides a client's write or delete here; every imported object is verified against the
-//! source's checksum, if the source has one.
+//! source's checksum, if the source has one; what protects an object or limits a user at the source does so here too,
+//! or the import refuses or reports the difference (import-never-weakens).
 
 mod bandwidth;
 mod copier;
@@ -40,6 +41,6 @@ mod zip;
 
 pub use imports::Imports;
 pub use link::{Amount, ImportFailure, ImportLink};
-pub use minio::{MinioError, MinioGroup, MinioIam, MinioUser, bucket_quotas};
+pub use minio::{MinioError, MinioGroup, MinioIam, MinioUser, bucket_quotas, minio_bucket_policy};
 pub use report::{BucketReport, ChangeRequest, ImportReport, ImportState, StartBucket, StartRequest};
 pub use source::{Source, SourceError, SourcePage};

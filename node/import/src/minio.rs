@@ -8,20 +8,25 @@
 //! imported as a separate user, but only if the key's owner has unrestricted access to objects.
 //!
 //! Invariants: no user gets more rights than before. Anything that can't be expressed in Meridian is omitted and listed
-//! in `left_out`.
+//! in `left_out`. Anything that has another effect here is listed in `changes`.
 
-use std::collections::BTreeMap;
+mod policies;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_policy::{DocumentKind, Policy};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+pub use self::policies::minio_bucket_policy;
+use self::policies::{Rewritten, defaults, statements, texts, user_policy};
 use crate::object_head::unix_ms;
 use crate::zip::{ZipError, files};
 
 const DIRECTORY: &str = "iam-assets/";
-/// The prefixes of the actions that Meridian's policies support.
-const KNOWN_ACTIONS: [&str; 2] = ["s3:", "sts:"];
+/// The policy that every imported user gets. See `defaults`.
+const DEFAULTS_POLICY: &str = "minio-defaults";
 /// The policy of access keys that have all rights of the root user.
 const ROOT_POLICY: &str = "minio-root";
 /// The claims that an access key can have if it belongs to a local user or to the root user. Keys from external
@@ -47,8 +52,12 @@ pub struct MinioIam {
     pub groups: Vec<MinioGroup>,
     /// The documents of all policies that are attached to a user or group, by policy name.
     pub policies: BTreeMap<String, String>,
+    /// The names of the policies that contain a `Deny`. A user must get no access key without all of these.
+    pub denying: BTreeSet<String>,
     /// What is left out, and why.
     pub left_out: Vec<String>,
+    /// What has another effect here than in MinIO.
+    pub changes: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,6 +67,8 @@ pub struct MinioUser {
     /// Names of policies.
     pub policies: Vec<String>,
     pub groups: Vec<String>,
+    /// The user had all administrative rights and unrestricted access to objects.
+    pub admin: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -139,93 +150,194 @@ impl MinioIam {
 
         let mut iam = Self::default();
         for (name, user) in users {
-            let groups = groups.iter().filter(|(_, group)| group.members.contains(&name));
-            let groups = groups.map(|(group, _)| group.clone()).collect();
-            let is_active = user.status != "disabled";
+            let groups: Vec<_> = groups.iter().filter(|(_, group)| group.members.contains(&name)).collect();
+            // MinIO denies everything to the members of a disabled group, whatever other policies they have.
+            let disabled = groups.iter().find(|(_, group)| group.status == "disabled");
+            if let Some((group, _)) = disabled {
+                iam.changes.push(format!("user {name}: its access keys are disabled, because group {group} is"));
+            }
+            let is_active = is_enabled(&user.status) && disabled.is_none();
+            let groups = groups.iter().map(|(group, _)| (*group).clone()).collect();
             let key = MinioKey { access_key: name.clone(), secret_key: user.secret_key, is_active };
             let policies = names(of_users.get(&name));
-            iam.users.push(MinioUser { name, keys: vec![key], policies, groups });
+            iam.users.push(MinioUser { name, keys: vec![key], policies, groups, admin: false });
         }
-        for (name, group) in groups {
-            if group.status == "disabled" {
-                iam.left_out.push(format!("policies of group {name}: it is disabled"));
-                iam.groups.push(MinioGroup { name, policies: Vec::new() });
-                continue;
-            }
-            let policies = names(of_groups.get(&name));
-            iam.groups.push(MinioGroup { name, policies });
+        // A disabled group keeps its policies. They are needed if an operator enables the keys of a member.
+        for name in groups.into_keys() {
+            iam.groups.push(MinioGroup { policies: names(of_groups.get(&name)), name });
         }
+        for place in 0..iam.users.len() {
+            let statements = iam.statements_of(&iam.users[place], &policies);
+            iam.users[place].admin = iam.users[place].keys[0].is_active && is_administrator(&statements);
+        }
+        // The export does not name the root user. It is the only local parent of access keys that is not in the export.
+        let is_user = |name: &String| iam.users.iter().any(|user| user.name == *name);
+        let others = accounts.values().filter(|account| account.is_local() && !is_user(&account.parent));
+        let others: BTreeSet<String> = others.map(|account| account.parent.clone()).collect();
+        let root = others.first().filter(|_| others.len() == 1);
+        let (local_users, mut parents) = (iam.users.len(), BTreeMap::new());
         for account in accounts.into_values() {
-            iam.add_account(account, &mut policies);
+            let place = iam.users[..local_users].iter().position(|user| user.name == account.parent);
+            let (is_of_root, what) =
+                (root == Some(&account.parent), format!("{} of {}", account.access_key, account.parent));
+            if let Err(reason) = iam.add_account(account, (place, is_of_root), &mut policies, &mut parents) {
+                iam.left_out.push(format!("access key {what}: {reason}; create a user for it"));
+            }
         }
-        iam.add_policies(&policies);
+        iam.add_policies(&policies, &parents);
         Ok(iam)
     }
 
     /// Adds a service account, which is MinIO's name for an additional access key of a user (the parent). The key is
-    /// added to the parent, or imported as a separate user.
-    fn add_account(&mut self, account: ServiceAccount, all: &mut BTreeMap<String, Value>) {
+    /// added to the parent, whose position in `users` is `place`, or imported as a separate user. The policy of a
+    /// separate user is added to `all`, and `parents` maps the name of that policy to the parent.
+    ///
+    /// # Errors
+    /// The reason why the key can't be imported.
+    fn add_account(
+        &mut self,
+        account: ServiceAccount,
+        (place, is_of_root): (Option<usize>, bool),
+        all: &mut BTreeMap<String, Value>,
+        parents: &mut BTreeMap<String, String>,
+    ) -> Result<(), &'static str> {
+        let is_local = account.is_local();
         let ServiceAccount { parent, access_key, secret_key, session_policy, claims, status, expiration } = account;
-        let expires = expiration.as_deref().and_then(unix_ms).is_some_and(|expires_ms| expires_ms > 0);
+        if expiration.is_some_and(|date| !date.starts_with("0001-") && unix_ms(&date) != Some(0)) {
+            return Err("it expires");
+        }
         let policy = session_policy.filter(|policy| !policy.is_null());
-        let is_local = claims.keys().all(|claim| LOCAL_CLAIMS.contains(&claim.as_str()));
-        let place = self.users.iter().position(|user| user.name == parent);
+        if policy.is_none() && claims.get("sa-policy").is_some_and(|kind| kind == "embedded-policy") {
+            return Err("the export does not contain its policy");
+        }
+        let user = place.map(|place| &self.users[place]);
         // The access keys of a disabled user are disabled too.
-        let is_active = status != "off" && place.is_none_or(|place| self.users[place].keys[0].is_active);
+        let is_active = is_enabled(&status) && user.is_none_or(|user| user.keys[0].is_active);
         let key = MinioKey { access_key: access_key.clone(), secret_key, is_active };
-        let reason = match (place, policy) {
-            _ if expires => "it expires",
+        let is_of_admin = user.is_none_or(|user| user.admin);
+        match (place, &policy) {
+            // A key is active for a moment when it is created, and an administrator has its rights from the start.
+            (Some(_), None) if is_of_admin && !is_active => return Err("it is a disabled key of an administrator"),
             (Some(place), None) => {
                 self.users[place].keys.push(key);
-                return;
+                return Ok(());
             }
-            (Some(place), Some(_)) if !self.may_everything(place, all) => "its policy restricts the rights of its user",
-            (None, _) if !is_local => "it belongs to an external identity provider",
-            (_, policy) => {
-                let name = if policy.is_some() { format!("{access_key}-policy") } else { ROOT_POLICY.to_owned() };
-                all.insert(name.clone(), policy.unwrap_or_else(everything));
-                self.users.push(MinioUser { name: access_key, keys: vec![key], policies: vec![name], groups: vec![] });
-                return;
+            // MinIO allows a request only if the key's policy and the user's policies allow it. If the user is
+            // unrestricted, the key's policy fully describes the key's rights.
+            (Some(place), Some(_)) if !may_everything(&self.statements_of(&self.users[place], all)) => {
+                return Err("its policy restricts the rights of its user");
             }
-        };
-        self.left_out.push(format!("access key {access_key} of {parent}: {reason}; create a user for it"));
-    }
-
-    /// Whether a user has unrestricted access to objects. In MinIO, an access key can have its own policy. A request
-    /// with that key must be allowed both by the key's policy and by the user's policies. If the user is unrestricted,
-    /// the key's policy fully describes the key's rights.
-    fn may_everything(&self, user: usize, all: &BTreeMap<String, Value>) -> bool {
-        let user = &self.users[user];
-        let groups = self.groups.iter().filter(|group| user.groups.contains(&group.name));
-        let names = user.policies.iter().chain(groups.flat_map(|group| &group.policies));
-        let documents = names.filter_map(|name| all.get(name)).flat_map(statements);
-        let (mut is_allowed, mut is_denied) = (false, false);
-        for statement in documents {
-            let has = |field: &str, any: &[&str]| texts(&statement[field]).iter().any(|text| any.contains(text));
-            is_denied |= statement["Effect"] != "Allow";
-            is_allowed |= has("Action", &["s3:*", "*"])
-                && has("Resource", &["arn:aws:s3:::*", "*"])
-                && statement.get("Condition").is_none();
+            (None, _) if !is_local => return Err("it belongs to an external identity provider"),
+            (None, _) if !is_of_root => return Err("its user is not in the export"),
+            _ => {}
         }
-        is_allowed && !is_denied
+        let name = if policy.is_some() { format!("{access_key}-policy") } else { ROOT_POLICY.to_owned() };
+        let document = policy.unwrap_or_else(everything);
+        let name = if all.get(&name) == Some(&document) { name } else { unused(name, all) };
+        let admin = is_of_admin && is_active && is_administrator(&statements(&document));
+        all.insert(name.clone(), document);
+        parents.insert(name.clone(), parent);
+        self.users.push(MinioUser { name: access_key, keys: vec![key], policies: vec![name], groups: vec![], admin });
+        Ok(())
     }
 
-    /// Adds the policy documents that users and groups need. A document without any S3 action is dropped.
-    fn add_policies(&mut self, all: &BTreeMap<String, Value>) {
-        let of_users = self.users.iter_mut().map(|user| &mut user.policies);
-        for names in of_users.chain(self.groups.iter_mut().map(|group| &mut group.policies)) {
-            names.retain(|name| {
-                let Some(document) = all.get(name).and_then(policy_of) else {
-                    self.left_out.push(format!("policy {name}: it allows no action that Meridian supports"));
-                    return false;
-                };
-                self.policies.insert(name.clone(), document);
-                true
-            });
+    /// The names of the policies of a user and of its groups.
+    fn policies_of<'i>(&'i self, user: &'i MinioUser) -> impl Iterator<Item = &'i String> {
+        let groups = self.groups.iter().filter(move |group| user.groups.contains(&group.name));
+        user.policies.iter().chain(groups.flat_map(|group| &group.policies))
+    }
+
+    fn statements_of(&self, user: &MinioUser, all: &BTreeMap<String, Value>) -> Vec<Value> {
+        self.policies_of(user).filter_map(|name| all.get(name)).flat_map(statements).collect()
+    }
+
+    /// Adds the policy documents that users and groups need. A document without any S3 action is dropped. If a document
+    /// with a `Deny` is not valid here, its users are dropped too.
+    fn add_policies(&mut self, all: &BTreeMap<String, Value>, parents: &BTreeMap<String, String>) {
+        let of_groups = self.groups.iter().flat_map(|group| &group.policies);
+        let used: BTreeSet<String> =
+            self.users.iter().flat_map(|user| &user.policies).chain(of_groups).cloned().collect();
+        let mut lost_denials: BTreeSet<String> = BTreeSet::new();
+        for name in used {
+            let parent = parents.get(&name).map(String::as_str);
+            let Rewritten { document, denies, changes } =
+                all.get(&name).map(|document| user_policy(document, parent)).unwrap_or_default();
+            self.changes.extend(changes.iter().map(|change| format!("policy {name}: {change}")));
+            let Some(document) = document else {
+                self.left_out.push(format!("policy {name}: it allows no action that Meridian supports"));
+                continue;
+            };
+            if let Err(error) = Policy::parse(&document, DocumentKind::Identity) {
+                self.left_out.push(format!("policy {name}: {error}"));
+                lost_denials.extend(denies.then_some(name));
+                continue;
+            }
+            self.denying.extend(denies.then(|| name.clone()));
+            self.policies.insert(name, document);
+        }
+        let defaults_name = unused(DEFAULTS_POLICY.to_owned(), all);
+        for mut user in std::mem::take(&mut self.users) {
+            let lost = self.policies_of(&user).find(|name| lost_denials.contains(*name)).cloned();
+            if let Some(lost) = lost {
+                self.left_out.push(format!("user {}: it would have more rights without policy {lost}", user.name));
+                continue;
+            }
+            let administers = |statement: &Value| {
+                let actions = texts(&statement["Action"]);
+                statement["Effect"] == "Allow" && actions.iter().any(|action| action.starts_with("admin:"))
+            };
+            if !user.admin && self.statements_of(&user, all).iter().any(administers) {
+                self.changes.push(format!("user {}: it keeps none of its administrative rights", user.name));
+            }
+            user.policies.retain(|name| self.policies.contains_key(name));
+            user.policies.push(defaults_name.clone());
+            self.policies.entry(defaults_name.clone()).or_insert_with(defaults);
+            self.users.push(user);
+        }
+        for group in &mut self.groups {
+            group.policies.retain(|name| self.policies.contains_key(name));
         }
         self.left_out.sort();
-        self.left_out.dedup();
+        self.changes.sort();
+        self.changes.dedup();
     }
+}
+
+impl ServiceAccount {
+    fn is_local(&self) -> bool {
+        self.claims.keys().all(|claim| LOCAL_CLAIMS.contains(&claim.as_str()))
+    }
+}
+
+/// An unknown status counts as disabled.
+fn is_enabled(status: &str) -> bool {
+    matches!(status, "" | "enabled" | "on")
+}
+
+/// Whether the statements give unrestricted access to objects.
+fn may_everything(statements: &[Value]) -> bool {
+    let is_for_all = |statement: &Value| {
+        has(statement, "Action", &["s3:*", "*"]) && has(statement, "Resource", &["arn:aws:s3:::*", "*"])
+    };
+    statements.iter().all(|statement| statement["Effect"] == "Allow") && statements.iter().any(is_for_all)
+}
+
+/// Whether the statements allow all that an administrator can do here, to whom no policy applies.
+fn is_administrator(statements: &[Value]) -> bool {
+    may_everything(statements) && statements.iter().any(|statement| has(statement, "Action", &["admin:*"]))
+}
+
+/// Whether a statement has no condition, and has one of these texts in a field.
+fn has(statement: &Value, field: &str, any: &[&str]) -> bool {
+    statement.get("Condition").is_none() && texts(&statement[field]).iter().any(|text| any.contains(text))
+}
+
+/// Extends a name until no policy of the export has it.
+fn unused(mut name: String, all: &BTreeMap<String, Value>) -> String {
+    while all.contains_key(&name) {
+        name.push_str("-imported");
+    }
+    name
 }
 
 fn read<T: DeserializeOwned + Default>(files: &BTreeMap<String, Vec<u8>>, file: &'static str) -> Result<T, MinioError> {
@@ -241,48 +353,7 @@ fn names(mapping: Option<&Mapping>) -> Vec<String> {
 }
 
 fn everything() -> Value {
-    json!({ "Statement": [{ "Effect": "Allow", "Action": "s3:*", "Resource": "arn:aws:s3:::*" }] })
-}
-
-fn statements(document: &Value) -> Vec<Value> {
-    match &document["Statement"] {
-        Value::Array(statements) => statements.clone(),
-        Value::Null => Vec::new(),
-        statement => vec![statement.clone()],
-    }
-}
-
-/// The strings of a JSON field that is either a string or an array of strings.
-fn texts(field: &Value) -> Vec<&str> {
-    match field {
-        Value::Array(texts) => texts.iter().filter_map(Value::as_str).collect(),
-        text => text.as_str().into_iter().collect(),
-    }
-}
-
-/// Returns the policy without its MinIO-specific actions, or `None` if no statement is left.
-fn policy_of(document: &Value) -> Option<String> {
-    let mut kept = Vec::new();
-    for mut statement in statements(document) {
-        let is_known = |action: &&str| {
-            *action == "*" || KNOWN_ACTIONS.iter().any(|known| action.to_ascii_lowercase().starts_with(known))
-        };
-        let actions: Vec<Value> = texts(&statement["Action"]).into_iter().filter(is_known).map(Value::from).collect();
-        // `NotAction` would match a different set of actions here than in MinIO. MinIO's own export refuses such
-        // policies, too.
-        if statement.get("NotAction").is_some() {
-            return None;
-        }
-        let statement = statement.as_object_mut().filter(|_| !actions.is_empty());
-        let Some(statement) = statement else { continue };
-        statement.insert("Action".to_owned(), Value::Array(actions));
-        if !statement.contains_key("NotResource") {
-            statement.entry("Resource").or_insert_with(|| json!("arn:aws:s3:::*"));
-        }
-        kept.push(Value::Object(statement.clone()));
-    }
-    let version = document.get("Version").cloned().unwrap_or_else(|| json!("2012-10-17"));
-    (!kept.is_empty()).then(|| json!({ "Version": version, "Statement": kept }).to_string())
+    json!({ "Statement": [{ "Effect": "Allow", "Action": ["s3:*", "admin:*"], "Resource": "arn:aws:s3:::*" }] })
 }
 
 /// Reads the bucket quotas, in bytes, from the archive of `mc admin cluster bucket export`. Buckets without a quota are
@@ -359,9 +430,14 @@ mod tests {
         let alice = &iam.users[0];
         let keys: Vec<_> = alice.keys.iter().map(|key| (&*key.access_key, &*key.secret_key, key.is_active)).collect();
         assert_eq!(keys, [("alice", "alicealice", true), ("svc1", "s1", true)]);
-        assert_eq!((&alice.policies[..], &alice.groups[..]), (&["plainrw".to_owned()][..], &["devs".to_owned()][..]));
+        assert_eq!(
+            (&alice.policies[..], &alice.groups[..]),
+            (&["plainrw", DEFAULTS_POLICY].map(str::to_owned)[..], &["devs".to_owned()][..])
+        );
         assert_eq!(iam.groups, [MinioGroup { name: "devs".to_owned(), policies: vec!["consoleAdmin".to_owned()] }]);
         assert_eq!(iam.left_out.len(), 3, "expected svc2, svc5 and one policy: {:?}", iam.left_out);
+        let admins: Vec<_> = iam.users.iter().filter(|user| user.admin).map(|user| &*user.name).collect();
+        assert_eq!(admins, ["svc3"]);
         let of_root: Vec<_> = iam.users[1..].iter().map(|user| (&*user.name, &*user.policies[0])).collect();
         assert_eq!(of_root, [("svc3", "minio-root"), ("svc4", "svc4-policy")]);
         assert!(!iam.users[2].keys[0].is_active && iam.policies["svc4-policy"].contains("s3:GetObject"));
@@ -373,6 +449,41 @@ mod tests {
             json!([{ "Effect": "Allow", "Action": ["s3:*"], "Resource": "arn:aws:s3:::*" }])
         );
         assert!(!format!("{iam:?}").contains("alicealice"), "the debug output contains a secret");
+    }
+
+    #[test]
+    fn no_user_gets_more_than_it_had() {
+        let all = json!({ "Effect": "Allow", "Action": ["s3:*"], "Resource": ["arn:aws:s3:::*"] });
+        let admin = json!({ "Effect": "Allow", "Action": ["admin:*"] });
+        let deny = json!({ "Effect": "Deny", "Action": ["s3:GetObject"], "Resource": ["arn:aws:s3:::hr/*"] });
+        let odd =
+            json!({ "Effect": "Deny", "Action": ["s3:*"], "Resource": "*", "Condition": { "Odd": { "a:b": 1 } } });
+        let policies = json!({
+            "admin": { "Statement": [admin, all] }, "no-hr": { "Statement": [deny] }, "odd": { "Statement": [odd] },
+            "minio-root": { "Statement": [deny] },
+        });
+        let user = json!({ "secretKey": "secret", "status": "enabled" });
+        let users = json!({ "boss": user, "limited": user, "locked": user, "member": user });
+        let groups =
+            json!({ "off": { "status": "disabled", "members": ["locked"] }, "odd": { "members": ["member"] } });
+        let [admin, limited] = ["admin", "admin,no-hr,minio-root"].map(|names| json!({ "policy": names }));
+        let of_users = json!({ "boss": admin, "limited": limited, "locked": admin, "member": admin });
+        let accounts = json!({ "key": { "parent": "root", "accessKey": "key", "secretKey": "secret" } });
+        let iam = MinioIam::read(&archive(&[
+            ("iam-assets/users.json", &users.to_string()),
+            ("iam-assets/groups.json", &groups.to_string()),
+            ("iam-assets/policies.json", &policies.to_string()),
+            ("iam-assets/svcaccts.json", &accounts.to_string()),
+            ("iam-assets/user_mappings.json", &of_users.to_string()),
+            ("iam-assets/group_mappings.json", r#"{"odd":{"policy":"odd"}}"#),
+        ]))
+        .unwrap();
+        let found: Vec<_> = iam.users.iter().map(|user| (&*user.name, user.admin, user.keys[0].is_active)).collect();
+        let expected = [("boss", true, true), ("limited", false, true), ("locked", false, false), ("key", true, true)];
+        assert_eq!(found, expected, "{:?}", iam.left_out);
+        assert!(iam.left_out.iter().any(|what| what.starts_with("user member")), "{:?}", iam.left_out);
+        assert!(iam.changes.iter().any(|what| what.starts_with("user limited")), "{:?}", iam.changes);
+        assert_eq!(Vec::from_iter(&iam.denying), ["minio-root", "no-hr"]);
     }
 
     #[test]

@@ -10,12 +10,13 @@ use http::header::{
     EXPIRES, LAST_MODIFIED,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
-use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, Retention, RetentionMode};
+use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, DefaultMethod, Retention, RetentionMode};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
 /// The name of a user metadata field. An import sets this field when it writes an object back, that is, when it copies
 /// the object from Meridian to the source.
 pub const WRITTEN_BACK: &str = "meridian-written-back";
+pub const KMS_KEY_ID: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 const CHECKSUMS: [(&str, ChecksumAlgorithm); 5] = [
     ("x-amz-checksum-crc64nvme", ChecksumAlgorithm::Crc64Nvme),
     ("x-amz-checksum-crc32c", ChecksumAlgorithm::Crc32c),
@@ -43,6 +44,8 @@ pub struct ObjectHead {
     /// True if the ETag is based on MD5: it is either the MD5 of the object's bytes, or the MD5 of the MD5s of the
     /// parts.
     pub has_md5: bool,
+    /// How the source encrypts the object.
+    pub encryption: Option<DefaultMethod>,
     /// The value of the `WRITTEN_BACK` metadata. It is set if a client wrote the object to Meridian and an import then
     /// copied it to the source. It is not included in `attributes`.
     pub written_back: Option<String>,
@@ -86,6 +89,10 @@ impl ObjectHead {
         let modified = modified.and_then(|date| date.duration_since(std::time::UNIX_EPOCH).ok());
         // The ETag is an MD5 only without encryption or with SSE-S3 (`AES256`).
         let encryption = amz("x-amz-server-side-encryption");
+        let method = encryption.as_deref().map(|method| match method.starts_with("aws:kms") {
+            true => DefaultMethod::Kms { key_id: amz(KMS_KEY_ID).filter(|id| !id.is_empty()) },
+            false => DefaultMethod::Managed,
+        });
         Self {
             attributes,
             tag_count: number(amz("x-amz-tagging-count")).unwrap_or_default(),
@@ -96,8 +103,14 @@ impl ObjectHead {
             checksum: CHECKSUMS.iter().find_map(|(name, algorithm)| checksum(*algorithm, &amz(name)?)),
             parts: amz("x-amz-mp-parts-count").and_then(|text| text.parse().ok()),
             has_md5: encryption.is_none_or(|encryption| encryption == "AES256"),
+            encryption: method,
             written_back,
         }
+    }
+
+    /// The MD5 of all bytes, if the ETag is that.
+    pub fn md5(&self) -> Option<[u8; 16]> {
+        hex::decode(&self.etag).ok().and_then(|md5| md5.try_into().ok()).filter(|_| self.has_md5)
     }
 }
 
@@ -127,6 +140,14 @@ fn checksum(algorithm: ChecksumAlgorithm, text: &str) -> Option<Checksum> {
         None => (text, false),
     };
     Some(Checksum { algorithm, value: BASE64.decode(value).ok()?, composite })
+}
+
+/// A metadata value in a form that a header can carry. `decode_words` reverses it.
+pub fn encode_words(value: &str) -> String {
+    match value.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
+        true => value.to_owned(),
+        false => format!("=?UTF-8?B?{}?=", BASE64.encode(value)),
+    }
 }
 
 /// Decodes `=?UTF-8?B?…?=` and `=?UTF-8?Q?…?=` (RFC 2047). S3 returns non-ASCII metadata in these forms.

@@ -5,7 +5,9 @@
 //! `ListObjectsV2`.
 //!
 //! Invariants: every request has a deadline, and reading a body fails if no byte arrives for `IDLE_MAX`; a page of a
-//! listing contains all versions of each of its keys.
+//! listing contains all versions of each of its keys; a key never names another object (see `addressing`).
+
+mod addressing;
 
 use std::ops::Range;
 use std::path::Path;
@@ -32,6 +34,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::Instant;
 
+use self::addressing::{Address, LiteralForms};
 use crate::bandwidth::Bandwidth;
 use crate::link::ImportLink;
 use crate::object_head::{ObjectHead, percent_decoded, unix_ms, unquoted};
@@ -74,6 +77,9 @@ pub enum SourceError {
     Malformed(#[from] XmlError),
     #[error("{0}")]
     Invalid(String),
+    /// The source has no object with this key, and the key was not sent to it.
+    #[error("the source may treat a key with `..`, `.`, `//`, `\\` or a leading `/` as the name of another object")]
+    Unaddressable,
 }
 
 impl SourceError {
@@ -81,6 +87,7 @@ impl SourceError {
     /// bucket may have another name, or its disk may not be mounted.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, code, .. } if code != "NoSuchBucket")
+            || matches!(self, Self::Unaddressable)
     }
 
     /// The requested version is a delete marker.
@@ -139,6 +146,7 @@ pub struct Traits {
     pub has_versions: bool,
     /// If true, keys are listed in directory order (`b/1` before `b-1`). If false, they are listed in byte order.
     pub is_tree_ordered: bool,
+    pub is_minio: bool,
 }
 
 /// A client for one bucket.
@@ -151,6 +159,7 @@ pub struct Source {
     scope: Scope,
     /// The cached `Traits` of the bucket, with the time when they were requested.
     traits: Mutex<Option<(Traits, Instant)>>,
+    literal: Mutex<LiteralForms>,
     bandwidth: Bandwidth,
 }
 
@@ -171,6 +180,7 @@ impl Source {
             credentials: Credentials { access_key: link.access_key.clone(), secret_key: SecretKey::new(secret_key) },
             scope: Scope::new(link.region.clone(), "s3"),
             traits: Mutex::new(None),
+            literal: Mutex::default(),
             bandwidth: Bandwidth::new(link.bytes_per_second),
         })
     }
@@ -179,7 +189,7 @@ impl Source {
     async fn send(
         &self,
         method: Method,
-        key: &str,
+        key: Address<'_>,
         query: &str,
         headers: &[(&str, &str)],
     ) -> Result<Response<Incoming>, SourceError> {
@@ -191,13 +201,13 @@ impl Source {
     async fn send_body(
         &self,
         method: Method,
-        key: &str,
+        key: Address<'_>,
         query: &str,
         headers: &[(&str, &str)],
         (claim, body): (PayloadClaim, RequestBody),
         wait: Duration,
     ) -> Result<Response<Incoming>, SourceError> {
-        let path = if key.is_empty() { String::new() } else { format!("/{}", encode(key, false)) };
+        let path = key.path();
         let query = if query.is_empty() { String::new() } else { format!("?{query}") };
         let mut request =
             Request::builder().method(method).uri(format!("{}/{}{path}{query}", self.endpoint, self.bucket));
@@ -230,16 +240,16 @@ impl Source {
         Err(SourceError::Refused { status, code, message })
     }
 
-    async fn document(&self, key: &str, query: &str) -> Result<Element, SourceError> {
-        Ok(Element::parse(&self.text(key, query).await?)?)
+    async fn document(&self, key: Address<'_>, query: &str) -> Result<Element, SourceError> {
+        Ok(Element::parse(&read_text(self.send(Method::GET, key, query, &[]).await?).await?)?)
     }
 
-    /// The response to a GET as text.
+    /// The document of one of the bucket's settings, such as `policy`.
     ///
     /// # Errors
     /// `SourceError`.
-    pub async fn text(&self, key: &str, query: &str) -> Result<String, SourceError> {
-        read_text(self.send(Method::GET, key, query, &[]).await?).await
+    pub async fn setting(&self, name: &str) -> Result<String, SourceError> {
+        read_text(self.send(Method::GET, Address::BUCKET, name, &[]).await?).await
     }
 
     /// The names of all buckets. The client must have been created with an empty bucket name.
@@ -247,7 +257,7 @@ impl Source {
     /// # Errors
     /// `SourceError`.
     pub async fn buckets(&self) -> Result<Vec<String>, SourceError> {
-        let document = self.document("", "").await?;
+        let document = self.document(Address::BUCKET, "").await?;
         let Some(buckets) = document.child("Buckets") else { return Ok(Vec::new()) };
         Ok(buckets.all("Bucket").map(|bucket| bucket.text_of("Name").to_owned()).collect())
     }
@@ -263,16 +273,19 @@ impl Source {
         {
             return Ok(known);
         }
-        let traits = match self.send(Method::GET, "", "versioning", &[]).await {
+        let traits = match self.send(Method::GET, Address::BUCKET, "versioning", &[]).await {
             Ok(response) => {
                 let server = response.headers().get(SERVER).and_then(|server| server.to_str().ok());
                 let is_tree_ordered = server.is_some_and(|server| server.starts_with("SeaweedFS"));
+                let is_minio = server.is_some_and(|server| server.starts_with("MinIO"));
                 let has_versions = !Element::parse(&read_text(response).await?)?.text_of("Status").is_empty();
                 // SeaweedFS skips keys between the pages of a version listing, but its object listings are complete.
                 // Treat its buckets as unversioned, so that the object listing is used.
-                Traits { has_versions: has_versions && !is_tree_ordered, is_tree_ordered }
+                Traits { has_versions: has_versions && !is_tree_ordered, is_tree_ordered, is_minio }
             }
-            Err(error) if error.is_unknown_request() => Traits { has_versions: false, is_tree_ordered: false },
+            Err(error) if error.is_unknown_request() => {
+                Traits { has_versions: false, is_tree_ordered: false, is_minio: false }
+            }
             Err(error) => return Err(error),
         };
         *self.traits.lock() = Some((traits, Instant::now()));
@@ -292,7 +305,7 @@ impl Source {
     /// # Errors
     /// `SourceError`.
     pub async fn has_bucket(&self) -> Result<bool, SourceError> {
-        match self.send(Method::HEAD, "", "", &[]).await {
+        match self.send(Method::HEAD, Address::BUCKET, "", &[]).await {
             Ok(_) => Ok(true),
             Err(SourceError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(false),
             // The access key may be denied access to the bucket itself and still be allowed to read its objects.
@@ -343,7 +356,10 @@ impl Source {
     /// A page of versions that ends at a key boundary.
     async fn list_versions(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<SourcePage, SourceError> {
         let mut keys: Vec<(String, Vec<SourceVersion>)> = Vec::new();
-        let mut marker = after.map(|after| (after.to_owned(), String::new()));
+        if !self.takes_prefix(prefix).await? {
+            return Ok(SourcePage::default());
+        }
+        let mut marker = self.marker(after).await?.map(|after| (after, String::new()));
         loop {
             let mut query = format!("encoding-type=url&max-keys={limit}&prefix={}&versions", encode(prefix, true));
             if let Some((key, version)) = &marker {
@@ -352,7 +368,7 @@ impl Source {
                     query.push_str(&format!("&version-id-marker={}", encode(version, true)));
                 }
             }
-            let document = self.document("", &query).await?;
+            let document = self.document(Address::BUCKET, &query).await?;
             let is_encoded = document.text_of("EncodingType") == "url";
             let entries = document.children.iter().filter(|entry| ["Version", "DeleteMarker"].contains(&&*entry.name));
             for entry in entries {
@@ -367,6 +383,7 @@ impl Source {
                     None => keys.push((key, vec![version])),
                 }
             }
+            self.literal.lock().learn(prefix, keys.iter().map(|(key, _)| key));
             if document.text_of("IsTruncated") != "true" {
                 return Ok(SourcePage { keys, next: None });
             }
@@ -391,17 +408,20 @@ impl Source {
     /// `SourceError`.
     pub async fn list_current(&self, selection: &Selection) -> Result<CurrentPage, SourceError> {
         let Selection { prefix, delimiter, after, token, limit } = selection;
+        if !self.takes_prefix(prefix).await? {
+            return Ok(CurrentPage::default());
+        }
         let mut query = format!("encoding-type=url&list-type=2&max-keys={limit}&prefix={}", encode(prefix, true));
         if let Some(delimiter) = delimiter {
             query.push_str(&format!("&delimiter={}", encode(delimiter, true)));
         }
-        if let Some(after) = after {
-            query.push_str(&format!("&start-after={}", encode(after, true)));
+        if let Some(after) = self.marker(after.as_deref()).await? {
+            query.push_str(&format!("&start-after={}", encode(&after, true)));
         }
         if let Some(token) = token {
             query.insert_str(0, &format!("continuation-token={}&", encode(token, true)));
         }
-        let document = self.document("", &query).await?;
+        let document = self.document(Address::BUCKET, &query).await?;
         let is_encoded = document.text_of("EncodingType") == "url";
         let mut page = CurrentPage { truncated: document.text_of("IsTruncated") == "true", ..CurrentPage::default() };
         for entry in document.all("Contents") {
@@ -411,6 +431,7 @@ impl Source {
         for prefix in document.all("CommonPrefixes") {
             page.common_prefixes.push(decoded(prefix.exact_text_of("Prefix"), is_encoded)?);
         }
+        self.literal.lock().learn(prefix, page.objects.iter().map(|(key, _)| key));
         if page.truncated {
             page.token = Some(document.text_of("NextContinuationToken").to_owned()).filter(|token| !token.is_empty());
             if page.objects.is_empty() && page.common_prefixes.is_empty() {
@@ -425,6 +446,7 @@ impl Source {
     /// `SourceError`. If `version` is `None` and the current version is a delete marker, the error's `is_missing` is
     /// true.
     pub async fn head(&self, key: &str, version: Option<&str>) -> Result<ObjectHead, SourceError> {
+        let key = self.address(key, version).await?;
         let response = self.send(Method::HEAD, key, &version_query(version, ""), &[]).await?;
         Ok(ObjectHead::of(response.headers()))
     }
@@ -434,6 +456,7 @@ impl Source {
     /// # Errors
     /// `SourceError`.
     pub async fn head_part(&self, key: &str, version: Option<&str>, part: u16) -> Result<ObjectHead, SourceError> {
+        let key = self.address(key, version).await?;
         let query = version_query(version, &format!("partNumber={part}"));
         Ok(ObjectHead::of(self.send(Method::HEAD, key, &query, &[]).await?.headers()))
     }
@@ -443,10 +466,25 @@ impl Source {
     /// # Errors
     /// `SourceError`.
     pub async fn tags(&self, key: &str, version: Option<&str>) -> Result<Vec<(String, String)>, SourceError> {
+        let key = self.address(key, version).await?;
         let document = self.document(key, &version_query(version, "tagging")).await?;
         let Some(set) = document.child("TagSet") else { return Ok(Vec::new()) };
         let text = |tag: &Element, name| tag.child(name).map(|element| element.text.clone()).unwrap_or_default();
         Ok(set.all("Tag").map(|tag| (text(tag, "Key"), text(tag, "Value"))).collect())
+    }
+
+    /// Whether the access key is denied a subresource of an object, such as `retention`.
+    ///
+    /// # Errors
+    /// `SourceError`, unless the source responds that the object has no such subresource.
+    pub async fn denies(&self, key: &str, version: Option<&str>, subresource: &str) -> Result<bool, SourceError> {
+        let key = self.address(key, version).await?;
+        match self.send(Method::GET, key, &version_query(version, subresource), &[]).await {
+            Ok(_) => Ok(false),
+            Err(SourceError::Refused { status, .. }) if status.is_client_error() => Ok(status == StatusCode::FORBIDDEN),
+            Err(error) if error.is_unknown_request() => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Opens an object, or a range of it. If `etag` is given, the request succeeds only if the object still has that
@@ -461,6 +499,7 @@ impl Source {
         etag: Option<&str>,
         range: Option<Range<u64>>,
     ) -> Result<(ObjectHead, ByteStream), SourceError> {
+        let key = self.address(key, version).await?;
         let length = range.as_ref().map(|range| range.end - range.start);
         let range = range.map(|range| format!("bytes={}-{}", range.start, range.end.saturating_sub(1)));
         let etag = etag.map(|etag| format!("\"{etag}\""));
@@ -487,6 +526,7 @@ impl Source {
         size: u64,
         body: RequestBody,
     ) -> Result<(), SourceError> {
+        let key = self.address(key, None).await?;
         let length = size.to_string();
         let mut headers = headers.to_vec();
         headers.push(("content-length", &length));
@@ -500,7 +540,7 @@ impl Source {
     /// # Errors
     /// `SourceError`.
     pub async fn delete(&self, key: &str) -> Result<(), SourceError> {
-        self.send(Method::DELETE, key, "", &[]).await.map(drop)
+        self.send(Method::DELETE, self.address(key, None).await?, "", &[]).await.map(drop)
     }
 }
 

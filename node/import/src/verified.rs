@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
-use futures::TryStreamExt;
-use meridian_object::{BodyFinish, ByteStream, Checksum, ChecksumAlgorithm, Hasher, ObjectError};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use meridian_object::{BodyFinish, ByteStream, Checksum, ChecksumAlgorithm, Hasher, ObjectError, StreamError};
 use parking_lot::Mutex;
 
 /// Computes the ETag of a multipart object while its bytes are streamed.
@@ -108,11 +109,28 @@ pub fn verified(body: ByteStream, expected: Expected) -> (ByteStream, BodyFinish
     (body, finish)
 }
 
+/// Like `verified`, for bytes that go to a client. The last piece is held back until all bytes are verified, and an
+/// error takes its place if they do not match. So the client never receives a complete body with wrong bytes.
+pub fn verified_to_the_end(body: ByteStream, expected: Expected) -> ByteStream {
+    let (body, finish) = verified(body, expected);
+    let body = body.try_filter(|piece| std::future::ready(!piece.is_empty())).boxed();
+    let pieces = stream::try_unfold(Some((body, None::<Bytes>, finish)), |state| async move {
+        let Some((mut body, mut held, finish)) = state else { return Ok(None) };
+        while let Some(piece) = body.try_next().await? {
+            if let Some(earlier) = held.replace(piece) {
+                return Ok(Some((earlier, Some((body, held, finish)))));
+            }
+        }
+        match finish() {
+            Ok(_) => Ok(held.map(|last| (last, None))),
+            Err(_) => Err(StreamError::Storage("the source's bytes differ from their checksum".to_owned())),
+        }
+    });
+    pieces.boxed()
+}
+
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use futures::{StreamExt, stream};
-
     use super::*;
 
     fn digest(algorithm: ChecksumAlgorithm, bytes: &[u8]) -> Vec<u8> {
@@ -143,5 +161,17 @@ mod tests {
         let wrong = Expected { checksum: Some(Checksum { value: vec![0; 4], ..checksum }), ..Expected::default() };
         assert!(matches!(verify(&data, wrong).await, Err(ObjectError::ChecksumMismatch { .. })));
         assert_eq!(verify(b"", Expected::default()).await.unwrap(), []);
+    }
+
+    #[tokio::test]
+    async fn a_reader_gets_the_last_bytes_only_if_all_bytes_match() {
+        let read = async |md5: Vec<u8>| {
+            let pieces = [&b"ab"[..], b"cd", b""].map(|piece| Ok(Bytes::from_static(piece)));
+            let checksum = Some(Checksum { algorithm: ChecksumAlgorithm::Md5, value: md5, composite: false });
+            let body = verified_to_the_end(stream::iter(pieces).boxed(), Expected { checksum, ..Expected::default() });
+            body.map(|piece| piece.ok().map(|piece| piece.len())).collect::<Vec<_>>().await
+        };
+        assert_eq!(read(digest(ChecksumAlgorithm::Md5, b"abcd")).await, [Some(2), Some(2)]);
+        assert_eq!(read(vec![0; 16]).await, [Some(2), None]);
     }
 }

@@ -14,13 +14,14 @@ use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, PartitionId, Timestamp};
 
 use crate::bytes_in::{BodyCipher, ProposedChunks, greatest_stamp, store_body};
+use crate::encryption::{NewEncryption, invalid_request};
 use crate::objects::Inner;
 use crate::old_store::is_importing;
 use crate::propose::{meta_error, refusal, unexpected};
 use crate::put::check_md5;
 use crate::read_row::index_error;
 use crate::user::random;
-use crate::{BodyFinish, ByteStream, ObjectError, Objects, RequestedEncryption, VersionName};
+use crate::{BodyFinish, ByteStream, DefaultMethod, ObjectError, Objects, RequestedEncryption, VersionName};
 
 /// The feature level from which all datacenters understand imports.
 const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
@@ -62,6 +63,8 @@ pub struct ImportedVersion {
 pub struct ImportedBody {
     pub attributes: Attributes,
     pub bytes: ByteStream,
+    /// How the source encrypts the object. With `None`, the bucket's default applies.
+    pub encryption: Option<DefaultMethod>,
     /// The size in bytes.
     pub size: u64,
     /// The ETag at the source, without quotes. It is stored unchanged.
@@ -332,22 +335,41 @@ impl Objects {
     pub fn import_of<'b>(&self, bucket: &'b BucketRow) -> Result<Option<(String, &'b str)>, ObjectError> {
         let document = bucket.settings.document(DocumentKind::Import);
         let Some((sealed, text)) = document.and_then(|document| document.split_once('\n')) else { return Ok(None) };
-        let failed = |error: String| ObjectError::Storage(format!("the import of bucket {}: {error}", bucket.name));
+        Ok(Some((self.opened_secret(&bucket.name, sealed)?, text)))
+    }
+
+    fn opened_secret(&self, bucket: &BucketName, sealed: &str) -> Result<String, ObjectError> {
+        let failed = |error: String| ObjectError::Storage(format!("the import of bucket {bucket}: {error}"));
         let sealed = hex::decode(sealed).map_err(|error| failed(error.to_string()))?;
         let plain = self.inner.config.cluster_keys.open(Purpose::SecretKey, SEALING_CONTEXT, &sealed);
         let plain = plain.map_err(|error| failed(error.to_string()))?;
-        let secret = String::from_utf8(plain.to_vec()).map_err(|error| failed(error.to_string()))?;
-        Ok(Some((secret, text)))
+        String::from_utf8(plain.to_vec()).map_err(|error| failed(error.to_string()))
     }
 
     /// Reseals the secret key of each import source, if that secret is sealed under this version of the cluster key.
     pub(crate) async fn reseal_imports(&self, version: u32) -> Result<(), ObjectError> {
         for row in self.list_buckets().await?.iter().filter(|row| is_sealed_under(row, version)) {
-            if let Some((secret, text)) = self.import_of(row)? {
-                self.set_import(&row.name, Some((&secret, text))).await?;
-            }
+            self.reseal_import(&row.name).await?;
         }
         Ok(())
+    }
+
+    /// Seals the secret key of a bucket's source under the current version of the cluster key. A concurrent change of
+    /// the import is kept, and an import that has ended is not restarted.
+    ///
+    /// # Errors
+    /// `Busy`, `Unavailable`; `Storage` if the secret was not sealed by this cluster.
+    pub async fn reseal_import(&self, name: &BucketName) -> Result<(), ObjectError> {
+        let revised = self.revise_document(name, DocumentKind::Import, |document| {
+            let Some((sealed, text)) = document.and_then(|document| document.split_once('\n')) else {
+                return Err(None);
+            };
+            Ok(Some(format!("{}\n{text}", self.sealed_secret(&self.opened_secret(name, sealed).map_err(Some)?))))
+        });
+        match revised.await {
+            Ok(Ok(()) | Err(None)) | Err(ObjectError::NoSuchBucket(_)) => Ok(()),
+            Ok(Err(Some(error))) | Err(error) => Err(error),
+        }
     }
 }
 
@@ -389,16 +411,35 @@ impl ImportedVersion {
 }
 
 impl Inner {
+    /// The encryption of an object that the source encrypts with `method` (import-never-weakens).
+    pub(crate) async fn imported_encryption(
+        &self,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        method: Option<DefaultMethod>,
+    ) -> Result<Option<NewEncryption>, ObjectError> {
+        let requested = match method {
+            None => RequestedEncryption::BucketDefault,
+            Some(DefaultMethod::Managed) => RequestedEncryption::Managed,
+            Some(DefaultMethod::Kms { key_id }) => RequestedEncryption::Kms { key_id, context: None, bucket_key: None },
+        };
+        self.new_encryption(bucket, key, &requested)
+    }
+
     async fn store_imported(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
         body: ImportedBody,
     ) -> Result<ObjectBody, ObjectError> {
-        let ImportedBody { mut attributes, bytes, size, etag, md5, parts, finish } = body;
-        let new = self.new_encryption(bucket, key, &RequestedEncryption::BucketDefault)?;
+        let ImportedBody { mut attributes, bytes, encryption, size, etag, md5, parts, finish } = body;
+        let new = self.imported_encryption(bucket, key, encryption).await?;
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
         if bucket.settings.object_lock.is_none() {
+            let is_retained = attributes.retention.is_some_and(|it| it.until_unix_ms > self.now_unix_ms());
+            if is_retained || attributes.legal_hold == Some(true) {
+                return Err(invalid_request("it is locked at the source: enable Object Lock for the bucket here"));
+            }
             (attributes.retention, attributes.legal_hold) = (None, None);
         }
         // Object data is stored in pieces called chunks. In an encrypted object, the chunks are numbered from the start

@@ -28,7 +28,7 @@ use crate::read_row::{ReadRow, index_error};
 use crate::{
     ByteStream, ListPage, ListRequest, ListVersionsRequest, ObjectError, ObjectInfo, VersionInfo, VersionName,
 };
-use crate::{Objects, VersionsPage};
+use crate::{DefaultMethod, Objects, VersionsPage};
 
 /// A page of the old store's listing may contain only objects that clients have deleted here. The listing then
 /// continues with pages of this size. This is the largest page size that S3 allows.
@@ -64,6 +64,8 @@ pub enum There {
 #[derive(Clone)]
 pub struct OldObject {
     pub info: ObjectInfo,
+    /// How the old store encrypts the object.
+    pub encryption: Option<DefaultMethod>,
     pub bytes: Arc<dyn OldBytes>,
 }
 
@@ -182,7 +184,10 @@ impl Inner {
         match old_store.look(bucket, key, version, &here, false).await {
             Ok(There::Same | There::Arrived) => self.row_here(bucket, key, version).await,
             Ok(There::Object(object)) => {
-                let OldObject { info, bytes } = *object;
+                let OldObject { mut info, encryption, bytes } = *object;
+                // Describe the object as it will be stored, so that a reader needs its KMS key already now.
+                let new = self.imported_encryption(bucket, key, encryption).await?;
+                info.attributes.encryption = new.map(|new| new.encryption);
                 let there = Some(bytes);
                 Ok(ReadRow { info, chunks: Vec::new(), lease: None, there })
             }

@@ -57,6 +57,10 @@ pub struct Target<'a> {
 /// out.
 const NEVER_LOCKED_OUT: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
+/// An action that only Meridian has. A caller with this permission and without `s3:ListAllMyBuckets` gets a list of the
+/// buckets that it may use, as in MinIO (docs/adr/0259).
+pub const LIST_USABLE_BUCKETS: &str = "meridian:ListUsableBuckets";
+
 /// Whether the request is allowed.
 pub fn decide(caller: Caller<'_>, question: Question<'_>, target: Target<'_>) -> bool {
     let Question { action, resource, context, .. } = question;

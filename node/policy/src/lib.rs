@@ -26,7 +26,7 @@ pub use access_block::{Ownership, PublicAccessBlock};
 pub use acl::{Acl, AclError, CannedAcl, Grant, Grantee, Permission};
 pub use applying::AppliedStatement;
 pub use caller::{Caller, Context, UserCaller};
-pub use decide::{Need, Question, Target, decide, decide_assume, decide_key, decide_own};
+pub use decide::{LIST_USABLE_BUCKETS, Need, Question, Target, decide, decide_assume, decide_key, decide_own};
 pub use document::{DocumentKind, Effect, Policy, PolicyError};
 pub use pattern::is_match;
 pub use principals::{KnownPrincipal, with_ids, with_names};

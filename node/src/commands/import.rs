@@ -4,6 +4,7 @@
 //! objects themselves are copied by the nodes.
 
 mod quotas;
+mod settings;
 mod source;
 mod users;
 
@@ -17,7 +18,8 @@ use meridian_replication::short_duration;
 use meridian_types::short_bytes;
 use serde_json::Value;
 
-use self::source::{Store, copy_settings};
+use self::settings::Settings;
+use self::source::Store;
 use super::inspect::encode;
 use super::user::show;
 use crate::cli::{ConnectionArgs, ImportCommand};
@@ -33,8 +35,9 @@ const START_DEADLINE: Duration = Duration::from_secs(120);
 
 pub async fn import(connection: &ConnectionArgs, command: ImportCommand) -> Result<ExitCode> {
     match command {
-        ImportCommand::Plan(args) => {
-            let plan = Store::open(&args)?.plan(&args.buckets).await?;
+        ImportCommand::Plan { source, users } => {
+            let users = users.as_deref().map(users::plan_users).transpose()?;
+            let plan = Store::open(&source)?.plan(&source.buckets, users).await?;
             show(connection, &plan, || plan.text())
         }
         ImportCommand::Start(args) => start(connection, &args).await,
@@ -86,7 +89,7 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
         bytes_per_second: args.bandwidth,
         write_back: args.write_back,
     };
-    let mut left_out = Vec::new();
+    let (mut left_out, mut changes) = (Vec::new(), Vec::new());
     // If an unfinished import is started again, do not copy the bucket settings a second time. Clients may have changed
     // these settings in Meridian since the first start.
     let reports: Vec<ImportReport> = client.get(PATH).await?;
@@ -98,11 +101,15 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
             continue;
         }
         let expected = if args.no_count { Default::default() } else { store.count(&name).await?.amount };
-        left_out.extend(copy_settings(&client, &store, &name).await?);
+        let mut settings = Settings::read(&*store.bucket(&name)?, &name).await?;
+        settings.apply(&client, &name).await?;
+        left_out.append(&mut settings.left_out);
+        changes.append(&mut settings.changes);
         request.buckets.push(StartBucket { name, expected });
     }
     client.post::<Value>(PATH, &request, START_DEADLINE).await?;
     left_out.iter().for_each(|what| remark(format!("not imported: {what}")));
+    changes.iter().for_each(|what| remark(format!("changes: {what}")));
     if connection.json {
         say_json(&one(&client, &args.name).await?)?;
     } else {

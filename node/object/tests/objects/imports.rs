@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use meridian_index::{BucketRow, imported_place};
 use meridian_object::{
-    Attributes, ByteStream, Condition, DeleteItem, GetRequest, Here, ImportOutcome, ImportedBody, ImportedSlot,
-    ImportedVersion, ListPage, ListRequest, ListVersionsRequest, ObjectError, ObjectInfo, Objects, OldBytes, OldObject,
-    OldStore, PartSize, PutRequest, There, VersionId, VersionName, VersionsPage,
+    Attributes, ByteStream, Condition, DefaultMethod, DeleteItem, GetRequest, Here, ImportOutcome, ImportedBody,
+    ImportedSlot, ImportedVersion, ListPage, ListRequest, ListVersionsRequest, ObjectError, ObjectInfo, Objects,
+    OldBytes, OldObject, OldStore, PartSize, PutRequest, There, VersionId, VersionName, VersionsPage,
 };
 use meridian_types::{BucketName, ObjectKey};
 use tempfile::tempdir;
@@ -24,6 +24,7 @@ fn version(name: &str, slot: ImportedSlot, modified_ms: u64, data: &[u8]) -> Imp
     let body = ImportedBody {
         attributes: Attributes::default(),
         bytes: body(data),
+        encryption: None,
         size: data.len() as u64,
         etag: "kept-1".to_owned(),
         md5: Some(md5_of(data)),
@@ -68,6 +69,39 @@ async fn an_import_preserves_metadata_and_never_overwrites_client_changes() {
     let mut damaged = version("d", ImportedSlot::Null, MODIFIED_MS, b"data");
     damaged.body.as_mut().unwrap().md5 = Some([0; 16]);
     assert!(matches!(stack.objects.import_version(&row, damaged).await, Err(ObjectError::BadDigest)));
+    stack.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_keeps_encryption_and_never_drops_a_lock() {
+    let directory = tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    let (bucket, row) = importing(&stack, "protected").await;
+    let mut encrypted = version("a", ImportedSlot::Null, MODIFIED_MS, b"secret");
+    encrypted.body.as_mut().unwrap().encryption = Some(DefaultMethod::Managed);
+    stack.objects.import_version(&row, encrypted).await.unwrap();
+    assert!(stack.objects.head(get_request(&bucket, "a")).await.unwrap().info.attributes.encryption.is_some());
+    assert_eq!(stack.get(&bucket, "a").await.unwrap(), b"secret");
+    let mut held = version("b", ImportedSlot::Null, MODIFIED_MS, b"held");
+    held.body.as_mut().unwrap().attributes.legal_hold = Some(true);
+    assert!(matches!(stack.objects.import_version(&row, held).await, Err(ObjectError::Refused { .. })));
+    stack.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resealing_keeps_the_newest_import_and_restarts_none() {
+    let directory = tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    let (bucket, _) = importing(&stack, "resealed").await;
+    for import in [Some(("newer", "{ }")), None] {
+        let changed = stack.objects.set_import(&bucket, import);
+        let (resealed, changed) = tokio::join!(stack.objects.reseal_import(&bucket), changed);
+        resealed.and(changed).unwrap();
+        stack.objects.reseal_import(&bucket).await.unwrap();
+        let row = stack.objects.list_buckets().await.unwrap().remove(0);
+        let found = stack.objects.import_of(&row).unwrap();
+        assert_eq!(found, import.map(|(secret, text)| (secret.to_owned(), text)));
+    }
     stack.stop().await;
 }
 
@@ -182,7 +216,11 @@ impl OldStore for Fake {
                     parts: Vec::new(),
                     checksums: Vec::new(),
                 };
-                Ok(There::Object(Box::new(OldObject { info, bytes: Arc::new(LargeBytes) })))
+                Ok(There::Object(Box::new(OldObject {
+                    info,
+                    encryption: Some(DefaultMethod::Managed),
+                    bytes: Arc::new(LargeBytes),
+                })))
             }
             _ => Ok(There::Same),
         }
@@ -210,6 +248,8 @@ async fn objects_not_yet_imported_are_read_from_the_old_store() {
     };
     assert_eq!((read("small").await.unwrap(), read("large").await.unwrap()), (b"small".to_vec(), b"large".to_vec()));
     assert!(matches!(read("missing").await, Err(ObjectError::NoSuchKey { .. })));
+    let large = stack.objects.head(get_request(&bucket, "large")).await.unwrap().info;
+    assert!(large.attributes.encryption.is_some(), "an object must show its encryption before it is imported");
     let part = GetRequest { part_number: Some(2), ..get_request(&bucket, "large") };
     assert_eq!(stack.objects.head(part).await.unwrap().range, 3..5);
     let exclusive = PutRequest { condition: Condition::Absent, ..put_request(&bucket, "small", b"x") };

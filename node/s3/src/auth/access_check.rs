@@ -3,23 +3,27 @@
 //!
 //! The decision is made by `Guard`, which also authorises real requests. It decides as if the request had arrived over
 //! TLS and without headers. `Guard` does not record its reasons, because that would slow down every request. Instead,
-//! all policies are searched afterwards for statements that apply.
+//! its checks are repeated afterwards, and all policies are searched for statements that apply.
 
 use http::{HeaderMap, Uri};
 use meridian_http_listener::TlsVersion;
-use meridian_object::{ExplainedUser, ObjectError, Objects};
+use meridian_object::{ADMINISTRATOR, ExplainedUser, ObjectError, Objects, present};
 use meridian_policy::{Caller, Context, DocumentKind, Effect, Policy, UserCaller};
 use meridian_sigv4::SecretKey;
-use s3s::S3ErrorCode;
+use s3s::{S3Error, S3ErrorCode};
 use serde::{Deserialize, Serialize};
 
-use crate::auth::actions::rule_of;
+use crate::auth::actions::{attributes_rule, rule_of};
 use crate::auth::guard::Guard;
+use crate::auth::guard::obstacles::Obstacle;
+use crate::auth::guard::usable_buckets::{ALL_BUCKETS, LIST_ALL_BUCKETS};
 use crate::auth::policy_request::PolicyRequest;
 use crate::protocol::context::RequestContext;
 use crate::protocol::operation::Operation;
 use crate::protocol::principal::Principal;
 use crate::protocol::target::Target;
+
+const BUCKET_POLICY: &str = "bucket policy";
 
 /// The access to check. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,10 +73,10 @@ impl AccessCheck {
     }
 
     /// # Errors
-    /// `InvalidArgument` for an action that does not exist or concerns no bucket; `UserRefused`, `NoSuchBucket`;
+    /// `InvalidArgument` for an action that is not an S3 action; `UserRefused`, `NoSuchBucket`;
     /// `Unavailable`, `Storage`.
     pub async fn explain(&self, question: &AccessQuestion) -> Result<AccessExplanation, ObjectError> {
-        let operation = operation_of(&question.action, question.key.is_some())?;
+        let (operation, is_versioned) = operation_of(&question.action, question.key.is_some())?;
         let user = match &question.user {
             Some(name) => Some(self.objects.explained_user(name).await?),
             None => None,
@@ -82,7 +86,8 @@ impl AccessCheck {
             identity: user.identity.clone(),
             session: None,
         });
-        let (uri, headers) = (Uri::from_static("/"), HeaderMap::new());
+        // An action on versions is checked for the null version.
+        let (uri, headers) = (Uri::from_static(if is_versioned { "/?versionId=null" } else { "/" }), HeaderMap::new());
         let context = RequestContext::on(Default::default(), String::new(), None, Target::default());
         let request = PolicyRequest {
             operation,
@@ -94,53 +99,88 @@ impl AccessCheck {
             body: None,
             principal: principal.as_ref(),
         };
-        let path = Some((question.bucket.as_str(), question.key.as_deref()));
-        let allowed = match self.guard.check(request, path, &context).await {
-            Ok(_) => true,
-            Err(refusal) if *refusal.code() == S3ErrorCode::AccessDenied => false,
-            // S3 responds with 405 if a user requests the policy of a bucket in another account. This counts as a
-            // denial too.
-            Err(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => false,
-            Err(refusal) => return Err(invalid("bucket", refusal.message().unwrap_or_default())),
-        };
+        let rule = rule_of(operation, is_versioned);
+        let path = rule.map(|_| (question.bucket.as_str(), question.key.as_deref()));
+        let is_creation = operation == Operation::CreateBucket;
+        let path = path.or(is_creation.then_some((question.bucket.as_str(), None)));
+        let refusal = self.guard.check(request, path, &context).await.err();
         let caller = self.guard.caller(principal.as_ref()).map_err(|_| unreadable("a policy of the user"))?;
-        let Some(row) = context.bucket() else { return Err(unreadable("the bucket")) };
-        let access = self.guard.bucket_access(row).map_err(|_| unreadable("the policy of the bucket"))?;
-        let (of_user, keys) =
-            (caller.as_ref().map_or(Caller::Anonymous, Caller::User), self.guard.all_keys(request, &row.owner));
-        let resource = match &question.key {
-            Some(key) => format!("arn:aws:s3:::{}/{key}", row.name),
-            None => format!("arn:aws:s3:::{}", row.name),
+        let of_user = caller.as_ref().map_or(Caller::Anonymous, Caller::User);
+        let mut facts = Facts { allowed: refusal.is_none(), user: caller.as_ref(), owns: true, obstacle: None };
+        let mut resource = format!("arn:aws:s3:::{}", question.bucket);
+        let mut found;
+        if let (Some(rule), Some(row)) = (rule, context.bucket()) {
+            let target = (&**row, question.key.as_deref());
+            let (keys, obstacle) = self.guard.obstacle(request, of_user, rule, target).await.map_err(failure)?;
+            let access = self.guard.bucket_access(row).map_err(|_| unreadable("the policy of the bucket"))?;
+            resource.extend(question.key.iter().flat_map(|key| ["/", key.as_str()]));
+            found = own_statements(user.as_ref(), &question.action, &resource, &keys)?;
+            if let Some(policy) = access.policy.as_deref() {
+                let visitor = Some((of_user, row.owner.as_str()));
+                found.extend(statements(BUCKET_POLICY, policy.applying(visitor, &question.action, &resource, &keys)));
+            }
+            if let Some(Obstacle::KmsKey { action, resource, keys }) = &obstacle {
+                found.extend(own_statements(user.as_ref(), action, resource, keys)?);
+            }
+            (facts.owns, facts.obstacle) = (of_user.is_of(&row.owner), obstacle);
+        } else {
+            let resource = if is_creation { resource.as_str() } else { ALL_BUCKETS };
+            found = own_statements(user.as_ref(), &question.action, resource, &self.guard.all_keys(request, ""))?;
+            facts.obstacle = Some(Obstacle::NotAllowed);
+        }
+        let is_locked_out = self.has_only_disabled_keys(question.user.as_deref()).await?;
+        let reason = match refusal {
+            // The user can't sign any request.
+            None if is_locked_out => {
+                facts.allowed = false;
+                "all access keys of the user are disabled".to_owned()
+            }
+            None if context.usable_buckets().is_some() => "the user sees only the buckets that it may use".to_owned(),
+            // S3 responds with 405 if a user requests the policy of a bucket in another account.
+            Some(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => {
+                "only the account that owns the bucket may use its policy".to_owned()
+            }
+            Some(refusal)
+                if *refusal.code() != S3ErrorCode::AccessDenied
+                    && !matches!(facts.obstacle, Some(Obstacle::UnsignedKms)) =>
+            {
+                return Err(failure(refusal));
+            }
+            _ => facts.reason(&found),
         };
-        let of_bucket = access.policy.as_deref().map(|policy| {
-            let visitor = Some((of_user, row.owner.as_str()));
-            statements("bucket policy", policy.applying(visitor, &question.action, &resource, &keys))
-        });
-        let statements: Vec<AccessStatement> = own_statements(user.as_ref(), &question.action, &resource, &keys)?
-            .into_iter()
-            .chain(of_bucket.into_iter().flatten())
-            .collect();
-        let reason = reason_of(allowed, caller.as_ref(), of_user.is_of(&row.owner), &statements);
-        Ok(AccessExplanation { allowed, reason, statements })
+        Ok(AccessExplanation { allowed: facts.allowed, reason, statements: found })
+    }
+
+    async fn has_only_disabled_keys(&self, user: Option<&str>) -> Result<bool, ObjectError> {
+        let Some(name) = user.filter(|name| *name != ADMINISTRATOR) else { return Ok(false) };
+        let row = self.objects.existing_user(name).await?;
+        let active: Vec<bool> = present(&row.access_keys).map(|(_, key)| key.active).collect();
+        Ok(!active.is_empty() && !active.contains(&true))
     }
 }
 
-/// Finds an operation that needs the permission `action`. If several operations need it, prefers the operation that has
-/// the same name as the action.
-fn operation_of(action: &str, has_key: bool) -> Result<Operation, ObjectError> {
-    let needs = |operation: &&Operation| {
-        rule_of(**operation, false).is_some_and(|rule| rule.action.eq_ignore_ascii_case(action))
+/// Finds an operation that needs the permission `action`, and whether the operation must name a version for that. If
+/// several operations need it, prefers the operation that has the same name as the action.
+fn operation_of(action: &str, has_key: bool) -> Result<(Operation, bool), ObjectError> {
+    let of_account = [(LIST_ALL_BUCKETS, Operation::ListBuckets), ("s3:CreateBucket", Operation::CreateBucket)];
+    if let Some((_, operation)) = of_account.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(action)) {
+        return Ok((operation, false));
+    }
+    let needs = |(operation, is_versioned): &(Operation, bool)| {
+        let rules = [rule_of(*operation, *is_versioned), attributes_rule(*operation, *is_versioned)];
+        rules.into_iter().flatten().any(|rule| rule.action.eq_ignore_ascii_case(action))
     };
-    let name = action.split_once(':').map_or(action, |(_, name)| name);
-    let mut found: Vec<&Operation> = Operation::ALL.iter().filter(needs).collect();
-    found.sort_by_key(|operation| !operation.name().eq_ignore_ascii_case(name));
-    let Some(operation) = found.first() else {
+    let name =
+        action.split_once(':').map_or(action, |(_, name)| name).to_ascii_lowercase().replace("objectversion", "object");
+    let all = Operation::ALL.iter().flat_map(|operation| [(*operation, false), (*operation, true)]);
+    let found = all.filter(needs).min_by_key(|(operation, _)| !operation.name().eq_ignore_ascii_case(&name));
+    let Some((operation, is_versioned)) = found else {
         return Err(invalid("action", "specify an S3 action on a bucket or an object, such as s3:GetObject"));
     };
     match operation.is_about_objects() {
         true if !has_key => Err(invalid("key", "this action is about an object: specify its key")),
         false if has_key => Err(invalid("key", "this action is about a bucket: leave the object out")),
-        _ => Ok(**operation),
+        _ => Ok((operation, is_versioned)),
     }
 }
 
@@ -168,20 +208,69 @@ fn statements(policy: &str, applied: Vec<meridian_policy::AppliedStatement>) -> 
     applied.into_iter().map(statement).collect()
 }
 
-fn reason_of(allowed: bool, user: Option<&UserCaller>, owns: bool, statements: &[AccessStatement]) -> String {
-    let first = |effect: &str| statements.iter().find(|one| one.effect == effect);
-    let named = |one: &AccessStatement| format!("{} of the {}", one.statement, one.policy);
-    match (allowed, first("deny"), first("allow")) {
-        (true, _, _) if user.is_some_and(|user| user.admin) => "the user is an administrator".to_owned(),
-        (true, _, Some(allow)) => format!("{} allows it", named(allow)),
-        (true, _, None) if owns => "the bucket belongs to the user".to_owned(),
-        (true, _, None) => "an access control list allows it".to_owned(),
-        (false, Some(deny), _) => format!("{} denies it", named(deny)),
-        (false, None, Some(allow)) => {
-            format!("{} allows it, but the bucket belongs to another account, which does not", named(allow))
+/// What is known about a decision, apart from the statements that apply.
+struct Facts<'u> {
+    allowed: bool,
+    user: Option<&'u UserCaller>,
+    /// The bucket belongs to the user's account.
+    owns: bool,
+    obstacle: Option<Obstacle>,
+}
+
+impl Facts<'_> {
+    fn reason(&self, statements: &[AccessStatement]) -> String {
+        let named = |one: &AccessStatement| format!("{} of the {}", one.statement, one.policy);
+        let deny = statements.iter().find(|one| one.effect == "deny").map(named);
+        let [own_allow, bucket_allow] = [false, true].map(|of_bucket| {
+            let mut allows = statements.iter().filter(|one| one.effect == "allow");
+            allows.find(|one| (one.policy == BUCKET_POLICY) == of_bucket).map(named)
+        });
+        if self.allowed {
+            // The user's own policies can't open the bucket of another account.
+            return match own_allow.filter(|_| self.owns).or(bucket_allow) {
+                _ if self.user.is_some_and(|user| user.admin) => "the user is an administrator".to_owned(),
+                Some(allow) => format!("{allow} allows it"),
+                None if self.owns => "the bucket belongs to the user".to_owned(),
+                None => "an access control list allows it".to_owned(),
+            };
         }
-        (false, None, None) => "no statement and no access control list allows it".to_owned(),
+        match (&self.obstacle, deny, own_allow, bucket_allow) {
+            (Some(Obstacle::KmsKey { action, resource, .. }), Some(deny), ..) => {
+                format!("it needs {action} for {resource}, and {deny} denies that")
+            }
+            (Some(Obstacle::KmsKey { action, resource, .. }), ..) => {
+                format!("it needs {action} for {resource}, and no statement allows that")
+            }
+            (_, Some(deny), ..) => format!("{deny} denies it"),
+            (Some(Obstacle::RequesterPays), ..) => {
+                "the requester pays for this bucket: a request must be signed and have x-amz-request-payer".to_owned()
+            }
+            (Some(Obstacle::UnsignedKms), ..) => "a request for an object with SSE-KMS must be signed".to_owned(),
+            (Some(Obstacle::HiddenAbsence), ..) => {
+                "the object does not exist, and without s3:ListBucket the response is AccessDenied".to_owned()
+            }
+            (Some(Obstacle::FurtherAction(action)), ..) => format!("it also needs {action}, which is not allowed"),
+            (Some(Obstacle::PublicAccessBlock), _, _, Some(allow)) => {
+                format!("{allow} allows it, but the bucket's public access block restricts public policies")
+            }
+            (_, _, _, Some(allow)) => {
+                format!("{allow} allows it to the user's account, but no policy of the user does")
+            }
+            (Some(Obstacle::ForeignObject), _, Some(allow), _) => {
+                format!("{allow} allows it, but the object belongs to another account, which does not")
+            }
+            (_, _, Some(allow), _) => {
+                format!("{allow} allows it, but the bucket belongs to another account, which does not")
+            }
+            _ if self.user.is_some_and(|user| !user.is_account()) => "no policy of the user allows it".to_owned(),
+            _ => "no statement and no access control list allows it".to_owned(),
+        }
     }
+}
+
+/// A refusal that is not about permissions, such as `NoSuchBucket`.
+fn failure(refusal: S3Error) -> ObjectError {
+    invalid("bucket", refusal.message().unwrap_or_default())
 }
 
 fn invalid(argument: &'static str, reason: &str) -> ObjectError {
@@ -198,11 +287,13 @@ mod tests {
 
     #[test]
     fn an_action_maps_to_an_operation_that_requires_it() {
-        let name = |action, has_key| operation_of(action, has_key).map(Operation::name).ok();
+        let name = |action, has_key| operation_of(action, has_key).map(|(operation, _)| operation.name()).ok();
         assert_eq!(name("s3:PutObject", true), Some("PutObject"));
         assert_eq!(name("s3:getobject", true), Some("GetObject"));
         assert_eq!(name("s3:ListBucket", false), Some("HeadBucket"));
         assert_eq!(name("s3:PutBucketPolicy", false), Some("PutBucketPolicy"));
+        assert_eq!(name("s3:ListAllMyBuckets", false), Some("ListBuckets"));
+        assert_eq!(operation_of("s3:GetObjectVersion", true).unwrap(), (Operation::GetObject, true));
         for (action, has_key) in
             [("s3:GetObject", false), ("s3:ListBucket", true), ("iam:CreateUser", false), ("", true)]
         {

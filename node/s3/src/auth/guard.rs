@@ -3,6 +3,9 @@
 //! Invariants: a caller who may not list a bucket learns nothing about its content. So for a missing object, such a
 //! caller gets `AccessDenied` instead of `NoSuchKey`. A policy that can't be read allows nothing.
 
+pub(crate) mod obstacles;
+pub(crate) mod usable_buckets;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -154,7 +157,7 @@ impl Guard {
         }
         let user = self.caller(request.principal)?;
         let Some((bucket, key)) = path else {
-            self.check_account(request, &user, "s3:ListAllMyBuckets", "arn:aws:s3:::*")?;
+            self.check_bucket_list(request, &user, context).boxed().await?;
             return Ok(authorized);
         };
         let name = bucket_name(bucket)?;

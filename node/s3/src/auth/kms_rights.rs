@@ -13,7 +13,7 @@ use meridian_object::{
     BucketRow, DefaultEncryption, DefaultMethod, Encryption, EncryptionMethod, MANAGED_KEY_ID, RequestedEncryption,
     key_name,
 };
-use meridian_policy::{Caller, Context, decide_key};
+use meridian_policy::{Caller, Context, UserCaller, decide_key};
 use meridian_types::DatacenterName;
 use s3s::{S3ErrorCode, S3Result};
 
@@ -44,17 +44,29 @@ pub(crate) fn check_key(
         let refused = error(S3ErrorCode::InvalidArgument, text);
         return Err(with_details(refused, [("ArgumentName", "Authorization"), ("ArgumentValue", "null")]));
     };
+    let (resource, keys) = key_question(user, key_id, (row, object), region, keys);
+    let is_managed = key_name(key_id).trim_start_matches("alias/") == MANAGED_KEY_ID;
+    match decide_key(user, action, &resource, is_managed, &keys) {
+        true => Ok(()),
+        false => Err(access_denied()),
+    }
+}
+
+/// The ARN of a KMS key, and the condition keys with which policies decide about its use for an object.
+pub(crate) fn key_question(
+    user: &UserCaller,
+    key_id: &str,
+    (row, object): (&BucketRow, &str),
+    region: &DatacenterName,
+    keys: &Context,
+) -> (String, Context) {
     let name = key_name(key_id);
     let resource = if name.starts_with("alias/") { name.to_owned() } else { format!("key/{name}") };
     let mut keys = keys.clone();
     keys.add("kms:ViaService", format!("s3.{region}.amazonaws.com"));
     keys.add("kms:CallerAccount", user.account.clone());
     keys.add("kms:EncryptionContext:aws:s3:arn", format!("arn:aws:s3:::{}/{object}", row.name));
-    let is_managed = name.trim_start_matches("alias/") == MANAGED_KEY_ID;
-    match decide_key(user, action, &format!("arn:aws:kms:{region}:{}:{resource}", row.owner), is_managed, &keys) {
-        true => Ok(()),
-        false => Err(access_denied()),
-    }
+    (format!("arn:aws:kms:{region}:{}:{resource}", row.owner), keys)
 }
 
 /// The KMS key that stored bytes are encrypted under.

@@ -66,6 +66,9 @@ impl Gateway {
             }
         };
         rows.retain(|row| input.bucket_region.as_ref().is_none_or(|wanted| self.region_of(row) == *wanted));
+        if let Some(usable) = context_of(&request.extensions).and_then(|context| context.usable_buckets()) {
+            rows.retain(|row| usable.contains(row.name.as_str()));
+        }
         let page = bucket_page(rows, &principal, input.prefix.as_deref(), after.as_deref(), limit);
         let region = |row: &BucketRow| self.region_of(row);
         let bucket = |row: &BucketRow| dto::Bucket {

@@ -75,6 +75,8 @@ pub(crate) struct RequestContext {
     bucket: OnceLock<Arc<BucketRow>>,
     /// For DeleteObjects: the positions, in the request's list, of the keys that the sender may not delete.
     denied: OnceLock<HashSet<usize>>,
+    /// For ListBuckets: the only buckets that the sender may see. Not set if it may see all buckets of its account.
+    usable_buckets: OnceLock<HashSet<String>>,
     /// The header name of the precondition that failed.
     condition: OnceLock<&'static str>,
     /// The request's slot in the concurrency limit of the access key that signed it.
@@ -123,6 +125,7 @@ impl RequestContext {
             xml: OnceLock::new(),
             bucket: OnceLock::new(),
             denied: OnceLock::new(),
+            usable_buckets: OnceLock::new(),
             operation: OnceLock::new(),
             principal: OnceLock::new(),
             condition: OnceLock::new(),
@@ -246,6 +249,14 @@ impl RequestContext {
 
     pub fn set_denied(&self, places: HashSet<usize>) {
         let _ = self.denied.set(places);
+    }
+
+    pub fn usable_buckets(&self) -> Option<&HashSet<String>> {
+        self.usable_buckets.get()
+    }
+
+    pub fn set_usable_buckets(&self, names: HashSet<String>) {
+        let _ = self.usable_buckets.set(names);
     }
 
     /// The request's slot in the concurrency limit of its access key, once its signature was verified.

@@ -1,32 +1,23 @@
-//! Reads the contents and the bucket settings of the "other store", which is the source of an import. The
-//! `meridian import` commands use this module.
+//! Reads the contents of the "other store", which is the source of an import. The `meridian import` commands use this
+//! module.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
-use bytes::Bytes;
+use anyhow::Result;
 use futures::{StreamExt, stream};
-use http::Method;
-use meridian_import::{Amount, ImportLink, Source, SourceError};
+use meridian_import::{Amount, ImportLink, Source};
 use meridian_replication::short_duration;
 use meridian_types::{DatacenterId, short_bytes};
 use serde::Serialize;
 
+use super::settings::Settings;
+use super::users::UsersReport;
 use crate::cli_import::SourceArgs;
-use crate::client::AdminClient;
 use crate::output::table;
 use crate::tls_client::read_ca;
 
-/// Settings that both stores have, in the order in which the import applies them.
-const SETTINGS: [&str; 7] = ["versioning", "object-lock", "policy", "cors", "tagging", "encryption", "lifecycle"];
-/// Settings that are not imported because they refer to other systems. Each entry has the name of the setting, an XML
-/// fragment, and a description for the user. The fragment is used to detect whether a bucket uses the setting.
-const LEFT_OUT: [(&str, &str, &str); 2] = [
-    ("notification", "Configuration>", "its notifications: their targets belong to the other store"),
-    ("replication", "<Rule>", "its replication to another store"),
-];
 /// Limits of the speed measurement: objects in total, concurrent reads, and duration.
 const SAMPLES_MAX: usize = 64;
 const SAMPLES_AT_ONCE: usize = 16;
@@ -48,6 +39,8 @@ pub struct Count {
     pub delete_markers: u64,
     /// Settings that can't be imported.
     pub left_out: Vec<String>,
+    /// Settings that have another effect here.
+    pub changes: Vec<String>,
     /// Keys and version ids of some objects. These objects are read to measure the speed of the other store.
     #[serde(skip)]
     samples: Vec<(String, Option<String>)>,
@@ -61,6 +54,8 @@ pub struct Plan {
     pub bytes: u64,
     /// Estimated from the speed of reading some objects; `None` if there are no objects.
     pub estimate_ms: Option<u64>,
+    /// What `meridian import users` would do; `None` without an export of the users.
+    pub users: Option<UsersReport>,
 }
 
 impl Store {
@@ -108,17 +103,18 @@ impl Store {
         }
     }
 
-    pub async fn plan(&self, named: &[String]) -> Result<Plan> {
+    pub async fn plan(&self, named: &[String], users: Option<UsersReport>) -> Result<Plan> {
         let mut buckets = Vec::new();
         for name in self.buckets(named).await? {
             let mut count = self.count(&name).await?;
-            count.left_out = left_out(&*self.bucket(&name)?, &name).await?;
+            let settings = Settings::read(&*self.bucket(&name)?, &name).await?;
+            (count.left_out, count.changes) = (settings.left_out, settings.changes);
             buckets.push(count);
         }
         let versions = buckets.iter().map(|count| count.amount.versions).sum();
         let bytes = buckets.iter().map(|count| count.amount.bytes).sum();
         let estimate_ms = self.estimate(&buckets, versions, bytes).await?;
-        Ok(Plan { buckets, versions, bytes, estimate_ms })
+        Ok(Plan { buckets, versions, bytes, estimate_ms, users })
     }
 
     /// Estimates the duration of the import in milliseconds. Reads some objects concurrently, as an import does, and
@@ -166,63 +162,26 @@ impl Plan {
             let _ = write!(text, ", about {} from this machine", short_duration(estimate_ms));
         }
         text.push_str(
-            ".\n\nNot imported: objects that were encrypted with a client's own key (SSE-C); uploads in progress",
+            ".\n\nNot imported: objects that were encrypted with a client's own key (SSE-C); access control lists; \
+             uploads in progress",
         );
         for what in self.buckets.iter().flat_map(|count| &count.left_out) {
             let _ = write!(text, "; {what}");
         }
-        text.push_str(".\nUsers and quotas of MinIO need `meridian import users` and `meridian import quotas`.");
+        text.push_str(
+            ".\nEncrypted objects are encrypted here too, with SSE-S3 or under a KMS key of the same name. Unsigned \
+             requests can't read objects with SSE-KMS.",
+        );
+        for what in self.buckets.iter().flat_map(|count| &count.changes) {
+            let _ = write!(text, "\nchanges: {what}");
+        }
+        text.push_str("\nUsers and quotas of MinIO need `meridian import users` and `meridian import quotas`.\n");
+        match &self.users {
+            Some(users) => text.push_str(&users.text(true)),
+            None => text.push_str("To see which access keys lose rights, repeat this command with --users FILE."),
+        }
         text
     }
-}
-
-/// Describes the bucket's settings that can't be imported.
-async fn left_out(source: &Source, bucket: &str) -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    for (setting, mark, what) in LEFT_OUT {
-        match source.text("", setting).await {
-            // Even an empty configuration can contain `mark` twice: in the start and end tags of its outer element.
-            Ok(text) if text.matches(mark).count() > 2 || (mark == "<Rule>" && text.contains(mark)) => {
-                found.push(format!("{bucket}: {what}"));
-            }
-            Ok(_) | Err(SourceError::Refused { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(found)
-}
-
-/// Creates a bucket in this cluster with the settings of the same bucket in the other store. Returns descriptions of
-/// the settings that could not be copied.
-pub async fn copy_settings(client: &AdminClient, store: &Store, bucket: &str) -> Result<Vec<String>> {
-    let source = store.bucket(bucket)?;
-    let mut settings = Vec::new();
-    for setting in SETTINGS {
-        match source.text("", setting).await {
-            Ok(text) => settings.push((setting, text)),
-            // The setting is not set, or the other store does not support it.
-            Err(error) if error.is_missing() || error.is_unknown_request() => {}
-            Err(error) => return Err(anyhow::Error::from(error).context(format!("read the {setting} of {bucket}"))),
-        }
-    }
-    let has_lock = settings.iter().any(|(setting, _)| *setting == "object-lock");
-    let lock: &[(&str, &str)] = if has_lock { &[("x-amz-bucket-object-lock-enabled", "true")] } else { &[] };
-    let (status, text) = client.s3(Method::PUT, &format!("/{bucket}"), lock, Bytes::new()).await?;
-    if !status.is_success() && !text.contains("BucketAlreadyOwnedByYou") {
-        bail!("create bucket {bucket}: {status} {text}");
-    }
-    let mut left_out = left_out(&source, bucket).await?;
-    for (setting, text) in settings {
-        if setting == "versioning" && !text.contains("<Status>") {
-            // Versioning was never enabled in the other store, so there is nothing to set.
-            continue;
-        }
-        let (status, refusal) = client.s3(Method::PUT, &format!("/{bucket}?{setting}"), &[], text.into()).await?;
-        if !status.is_success() {
-            left_out.push(format!("{bucket}: its {setting}: {refusal}"));
-        }
-    }
-    Ok(left_out)
 }
 
 #[cfg(test)]
@@ -233,8 +192,8 @@ mod tests {
     fn a_plan_shows_the_totals_and_what_is_not_imported() {
         let amount = Amount { versions: 3, bytes: 4096 };
         let left_out = vec!["photos: its notifications".to_owned()];
-        let count = Count { bucket: "photos".to_owned(), amount, delete_markers: 1, left_out, samples: Vec::new() };
-        let plan = Plan { buckets: vec![count], versions: 3, bytes: 4096, estimate_ms: Some(90_000) };
+        let count = Count { bucket: "photos".to_owned(), amount, delete_markers: 1, left_out, ..Count::default() };
+        let plan = Plan { buckets: vec![count], versions: 3, bytes: 4096, estimate_ms: Some(90_000), users: None };
         let text = plan.text();
         assert!(text.contains("3 versions with 4.0 KiB, about 1m30s"), "{text}");
         assert!(text.contains("uploads in progress; photos: its notifications."), "{text}");
