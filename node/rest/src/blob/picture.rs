@@ -1,7 +1,8 @@
 //! Scaling of pictures: they are decoded, scaled and encoded on a blocking thread.
 //!
 //! Invariants: a picture is decoded only if its header announces at most `SOURCE_PIXELS_MAX` pixels; at most
-//! `SCALED_AT_ONCE_MAX` pictures are scaled at once; a picture is never enlarged.
+//! `SCALED_AT_ONCE_MAX` pictures are scaled at once, each within `SCALE_BYTES_MAX`, which is computed from the header;
+//! the results that wait for slow readers have at most `UNSENT_BYTES_MAX`; a picture is never enlarged.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -11,8 +12,9 @@ use axum::http::Uri;
 use bytes::Bytes;
 use image::codecs::jpeg::JpegEncoder;
 use image::imageops::FilterType;
+use image::metadata::Orientation;
 use image::{DynamicImage, ImageDecoder, ImageFormat, ImageReader, Limits};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::responses::argument;
 
@@ -20,8 +22,16 @@ use super::responses::argument;
 const SOURCE_PIXELS_MAX: u64 = 24_000_000;
 /// Maximum width and height of a scaled picture, in pixels.
 const SIDE_MAX: u32 = 8192;
-/// Maximum memory that a decoder may allocate, in bytes.
-const DECODE_BYTES_MAX: u64 = 256 << 20;
+/// Maximum width and height of a source picture, in pixels.
+const SOURCE_SIDE_MAX: u32 = 65_535;
+/// Maximum memory for the pixels of one request, in bytes: the decoded picture, intermediate pictures and the result.
+const SCALE_BYTES_MAX: u64 = 256 << 20;
+/// Maximum memory of the PNG decoder beside the pixels, in bytes. It decompresses colour profiles and keeps texts.
+const PNG_CHUNKS_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of all large results that have not been sent yet, in bytes.
+const UNSENT_BYTES_MAX: usize = 256 << 20;
+/// A result of at most this size is not counted as unsent, so that slow readers of large pictures block no thumbnails.
+const SMALL_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of pictures that a node scales at the same time.
 const SCALED_AT_ONCE_MAX: usize = 2;
 /// The longest time that a request waits for its turn to scale a picture.
@@ -51,6 +61,8 @@ pub(super) enum PictureError {
     Argument(String),
     #[error("a picture of {pixels} pixels is too large to scale; the limit is {max}", max = SOURCE_PIXELS_MAX)]
     TooLarge { pixels: u64 },
+    #[error("scaling this picture to this size needs too much memory; request a smaller size, or the original")]
+    TooCostly,
     #[error("the blob is not a jpeg, png, gif or webp picture, or is damaged: {0}")]
     Unreadable(String),
     #[error("too many pictures are being scaled")]
@@ -103,13 +115,29 @@ impl Wanted {
     }
 }
 
-/// Limits how many pictures are scaled at the same time.
+/// Limits how many pictures are scaled at the same time, and the memory of the results.
 #[derive(Clone)]
-pub(super) struct Pictures(Arc<Semaphore>);
+pub(super) struct Pictures {
+    turns: Arc<Semaphore>,
+    /// One permit for each byte.
+    unsent: Arc<Semaphore>,
+}
+
+/// A result that counts as unsent until it is dropped.
+struct Unsent {
+    bytes: Bytes,
+    _counted: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
 
 impl Default for Pictures {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(SCALED_AT_ONCE_MAX)))
+        Self { turns: Arc::new(Semaphore::new(SCALED_AT_ONCE_MAX)), unsent: Arc::new(Semaphore::new(UNSENT_BYTES_MAX)) }
     }
 }
 
@@ -120,15 +148,54 @@ impl Pictures {
         wanted: Wanted,
         source: impl Future<Output = Result<Bytes, E>>,
     ) -> Result<(Bytes, &'static str), E> {
-        let turn = tokio::time::timeout(TURN_WAIT, Arc::clone(&self.0).acquire_owned()).await;
+        let turn = tokio::time::timeout(TURN_WAIT, Arc::clone(&self.turns).acquire_owned()).await;
         let turn = turn.map_err(|_| PictureError::Busy)?.map_err(|_| PictureError::Busy)?;
         let bytes = source.await?;
         let scaled = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             scale(&bytes, wanted).map(|(scaled, media_type)| (scaled.unwrap_or(bytes), media_type))
         });
-        Ok(scaled.await.map_err(|error| PictureError::Unreadable(error.to_string()))??)
+        let (bytes, media_type) = scaled.await.map_err(|error| PictureError::Unreadable(error.to_string()))??;
+        Ok((self.counted(bytes)?, media_type))
     }
+
+    fn counted(&self, bytes: Bytes) -> Result<Bytes, PictureError> {
+        if bytes.len() <= SMALL_BYTES_MAX {
+            return Ok(bytes);
+        }
+        let size = u32::try_from(bytes.len()).map_err(|_| PictureError::TooCostly)?;
+        let permit = Arc::clone(&self.unsent).try_acquire_many_owned(size).map_err(|_| PictureError::Busy)?;
+        Ok(Bytes::from_owner(Unsent { bytes, _counted: permit }))
+    }
+}
+
+/// How the pixels of a result are computed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Filter {
+    /// The sharper filter. It needs an intermediate picture of 16 bytes per pixel.
+    Lanczos,
+    /// The average of the covered pixels. It needs no intermediate picture.
+    Average,
+}
+
+impl Filter {
+    /// The best filter that scales `from` to `to` within `SCALE_BYTES_MAX`, if there is one.
+    fn within_limit(from: (u32, u32), to: (u32, u32), pixel_bytes: u64) -> Option<Self> {
+        let pixels = |(width, height): (u32, u32)| u64::from(width) * u64::from(height);
+        // The source is dropped before the result is cropped, turned and encoded, so two pictures exist at a time.
+        let both = (pixels(from) + pixels(to)) * pixel_bytes;
+        if both + pixels((from.0, to.1)) * 16 <= SCALE_BYTES_MAX {
+            return Some(Self::Lanczos);
+        }
+        (both <= SCALE_BYTES_MAX).then_some(Self::Average)
+    }
+}
+
+/// The smallest size with the aspect ratio of `from` that covers `to`.
+fn covering(from: (u32, u32), to: (u32, u32)) -> (u32, u32) {
+    let scaled = |side: u32, to: u32, of: u32| (u64::from(side) * u64::from(to)).div_ceil(u64::from(of).max(1)) as u32;
+    let height = scaled(from.1, to.0, from.0);
+    if height >= to.1 { (to.0, height) } else { (scaled(from.0, to.1, from.1), to.1) }
 }
 
 /// Returns the scaled picture and its media type. The picture is `None` if it needs no scaling.
@@ -137,7 +204,7 @@ fn scale(bytes: &[u8], wanted: Wanted) -> Result<(Option<Bytes>, &'static str), 
     let mut reader = ImageReader::new(Cursor::new(bytes)).with_guessed_format().map_err(|error| unreadable(&error))?;
     let format = reader.format().ok_or_else(|| PictureError::Unreadable("unknown format".to_owned()))?;
     let mut limits = Limits::default();
-    limits.max_alloc = Some(DECODE_BYTES_MAX);
+    limits.max_alloc = Some(if format == ImageFormat::Png { PNG_CHUNKS_BYTES_MAX } else { SCALE_BYTES_MAX });
     reader.limits(limits);
     let mut decoder = reader.into_decoder().map_err(|error| unreadable(&error))?;
     let (width, height) = decoder.dimensions();
@@ -146,15 +213,26 @@ fn scale(bytes: &[u8], wanted: Wanted) -> Result<(Option<Bytes>, &'static str), 
         return Err(PictureError::TooLarge { pixels });
     }
     let orientation = decoder.orientation().map_err(|error| unreadable(&error))?;
-    let mut picture = DynamicImage::from_decoder(decoder).map_err(|error| unreadable(&error))?;
-    picture.apply_orientation(orientation);
-    let Some((width, height)) = wanted.sizes((picture.width(), picture.height())) else {
-        return Ok((None, format.to_mime_type()));
+    // The picture is scaled as it is stored, and turned afterwards, when it is smaller.
+    let is_turned = matches!(
+        orientation,
+        Orientation::Rotate90 | Orientation::Rotate270 | Orientation::Rotate90FlipH | Orientation::Rotate270FlipH
+    );
+    let turned = |(width, height): (u32, u32)| if is_turned { (height, width) } else { (width, height) };
+    let from = (width, height);
+    let Some(to) = wanted.sizes(turned(from)).map(turned) else { return Ok((None, format.to_mime_type())) };
+    let scaled = if wanted.mode == Mode::Fill { covering(from, to) } else { to };
+    let filter = Filter::within_limit(from, scaled, decoder.color_type().bytes_per_pixel().into());
+    let filter = filter.filter(|_| width.max(height) <= SOURCE_SIDE_MAX).ok_or(PictureError::TooCostly)?;
+    let mut made = DynamicImage::from_decoder(decoder).map_err(|error| unreadable(&error))?;
+    made = match filter {
+        Filter::Lanczos => made.resize_exact(scaled.0, scaled.1, FilterType::Lanczos3),
+        Filter::Average => made.thumbnail_exact(scaled.0, scaled.1),
     };
-    let made = match wanted.mode {
-        Mode::Fit => picture.resize_exact(width, height, FilterType::Lanczos3),
-        Mode::Fill => picture.resize_to_fill(width, height, FilterType::Lanczos3),
-    };
+    if scaled != to {
+        made = made.crop_imm((scaled.0 - to.0) / 2, (scaled.1 - to.1) / 2, to.0, to.1);
+    }
+    made.apply_orientation(orientation);
     let mut encoded = Cursor::new(Vec::new());
     match format {
         ImageFormat::Jpeg => made.write_with_encoder(JpegEncoder::new_with_quality(&mut encoded, JPEG_QUALITY)),
@@ -208,6 +286,32 @@ mod tests {
             let (kept, _) = scale(&picture(8, 8, format), wanted("width=16").unwrap()).unwrap();
             assert!(kept.is_none());
         }
+    }
+
+    #[test]
+    fn the_filter_is_chosen_so_that_the_memory_suffices() {
+        let filter = |to, pixel_bytes| Filter::within_limit((6000, 4000), to, pixel_bytes);
+        assert_eq!((filter((600, 400), 3), filter((600, 400), 8)), (Some(Filter::Lanczos), Some(Filter::Lanczos)));
+        assert_eq!((filter((5999, 3999), 4), filter((5999, 3999), 8)), (Some(Filter::Average), None));
+    }
+
+    #[test]
+    fn a_filled_size_is_covered_and_then_cropped() {
+        assert_eq!((covering((400, 200), (100, 100)), covering((200, 400), (100, 100))), ((200, 100), (100, 200)));
+        let (scaled, _) =
+            scale(&picture(64, 33, ImageFormat::Png), wanted("width=9&height=9&mode=fill").unwrap()).unwrap();
+        let found = image::load_from_memory(&scaled.unwrap()).unwrap();
+        assert_eq!((found.width(), found.height()), (9, 9));
+    }
+
+    #[test]
+    fn results_count_until_they_are_sent() {
+        let (pictures, half) = (Pictures::default(), Bytes::from(vec![0; UNSENT_BYTES_MAX / 2]));
+        let unsent = [pictures.counted(half.clone()).unwrap(), pictures.counted(half.clone()).unwrap()];
+        assert!(matches!(pictures.counted(half.clone()), Err(PictureError::Busy)));
+        assert!(pictures.counted(half.slice(..SMALL_BYTES_MAX)).is_ok());
+        drop(unsent);
+        assert!(pictures.counted(half).is_ok());
     }
 
     #[test]

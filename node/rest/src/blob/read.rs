@@ -53,7 +53,7 @@ enum ScaleError {
 fn status_of(error: &PictureError) -> StatusCode {
     match error {
         PictureError::Argument(_) => StatusCode::BAD_REQUEST,
-        PictureError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+        PictureError::TooLarge { .. } | PictureError::TooCostly => StatusCode::PAYLOAD_TOO_LARGE,
         PictureError::Unreadable(_) => StatusCode::UNSUPPORTED_MEDIA_TYPE,
         PictureError::Busy => StatusCode::SERVICE_UNAVAILABLE,
     }
