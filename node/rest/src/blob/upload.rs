@@ -1,17 +1,24 @@
 //! The body of a write: raw bytes, or the first file of a multipart form.
 //!
-//! Invariants: a form is streamed, never buffered whole; if a form is truncated, the body stream ends with an error.
+//! Invariants: a form is streamed, and at most `FORM_BUFFERED_MAX` of it is buffered; if a form is truncated, the body
+//! stream ends with an error.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use meridian_object::{ByteStream, StreamError};
 
 /// Maximum size of a form, not counting its file, in bytes.
 const FORM_OVERHEAD_MAX: u64 = 64 << 10;
+/// Maximum number of bytes of a form that were received and not passed on as its file. It is several times the size of
+/// the pieces in which a body arrives.
+const FORM_BUFFERED_MAX: usize = 2 << 20;
 /// Media types that clients send by default. They are treated as if no media type was sent.
 const NO_TYPES: [&str; 2] = ["application/octet-stream", "application/x-www-form-urlencoded"];
 
@@ -55,7 +62,7 @@ impl Upload {
             }
             let boundary = multer::parse_boundary(content_type)
                 .map_err(|error| refused(StatusCode::BAD_REQUEST, format!("the form has no boundary: {error}")))?;
-            return Self::of_form(multer::Multipart::new(stream, boundary), url_name, length, content_md5).await;
+            return Self::of_form(stream.boxed(), boundary, url_name, length, content_md5).await;
         }
         if essence.starts_with("multipart/") {
             let reason = format!("{essence} is not supported: send multipart/form-data, or the bytes themselves");
@@ -76,11 +83,27 @@ impl Upload {
     }
 
     async fn of_form(
-        mut form: multer::Multipart<'static>,
+        stream: ByteStream,
+        boundary: String,
         url_name: Option<&str>,
         length: Option<u64>,
         content_md5: Option<[u8; 16]>,
     ) -> Result<Self, Refused> {
+        // The parser buffers without a limit while it looks for a boundary or for the end of a field's headers. It also
+        // reads as long as bytes are ready, so the stream pauses before each piece.
+        let buffered = Arc::new(AtomicUsize::new(0));
+        let received = Arc::clone(&buffered);
+        // It pauses before its end too. The parser refuses a form whose first boundary arrives together with the end.
+        let pieces = stream.chain(futures::stream::iter([Ok(axum::body::Bytes::new())]));
+        let paused = pieces.then(|piece| tokio::task::yield_now().map(move |()| piece));
+        let limited = paused.map(move |piece| {
+            let piece = piece?;
+            if received.fetch_add(piece.len(), Ordering::Relaxed) + piece.len() > FORM_BUFFERED_MAX {
+                return Err(StreamError::Client("the form has too many bytes outside its file".to_owned()));
+            }
+            Ok(piece)
+        });
+        let mut form = multer::Multipart::new(limited, boundary);
         let broken =
             |error: multer::Error| refused(StatusCode::BAD_REQUEST, format!("the form can't be read: {error}"));
         let field = loop {
@@ -94,7 +117,9 @@ impl Upload {
         let name = field.file_name().filter(|name| !name.is_empty()).or(url_name).unwrap_or_default().to_owned();
         let content_type = known_type(field.content_type().map_or("", |media_type| media_type.as_ref()));
         // If the form's boundary is missing after the file, the stream ends with an error.
-        let body = field.map_err(|error| StreamError::Client(error.to_string()));
+        let body = field.map_err(|error| StreamError::Client(error.to_string())).inspect_ok(move |piece| {
+            buffered.fetch_sub(piece.len(), Ordering::Relaxed);
+        });
         Ok(Self { name, content_type, body: body.boxed(), length: None, size_max: length, content_md5, is_form: true })
     }
 }
@@ -123,4 +148,40 @@ fn content_md5(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Refused> {
     let digest = STANDARD.decode(value.as_bytes()).ok().and_then(|digest| digest.try_into().ok());
     let reason = "Content-MD5 must be 16 bytes in base64";
     digest.map(Some).ok_or_else(|| refused(StatusCode::BAD_REQUEST, reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Bytes;
+    use futures::stream;
+
+    use super::*;
+
+    const PIECE: usize = 256 << 10;
+    const PIECES: usize = 4 * FORM_BUFFERED_MAX / PIECE;
+    const FILE: &str = "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"f\"\r\n\r\n";
+
+    /// Reads a form that has many bytes between `start` and `end`. All of them are ready at once.
+    async fn take(start: &str, end: &str) -> Result<Upload, Refused> {
+        let filling = std::iter::repeat_n(Bytes::from(vec![b'x'; PIECE]), PIECES);
+        let pieces = [Bytes::from(start.to_owned())].into_iter().chain(filling).chain([Bytes::from(end.to_owned())]);
+        Upload::of_form(stream::iter(pieces.map(Ok)).boxed(), "b".to_owned(), None, None, None).await
+    }
+
+    #[tokio::test]
+    async fn a_form_may_arrive_in_one_piece() {
+        let pieces = stream::iter([Ok(Bytes::from(format!("{FILE}x\r\n--b--\r\n")))]).boxed();
+        let upload = Upload::of_form(pieces, "b".to_owned(), None, None, None).await.unwrap();
+        let file: Vec<Bytes> = upload.body.try_collect().await.unwrap();
+        assert_eq!(file.concat(), b"x");
+    }
+
+    #[tokio::test]
+    async fn only_the_file_of_a_form_may_be_large() {
+        let file: Vec<Bytes> = take(FILE, "\r\n--b--\r\n").await.unwrap().body.try_collect().await.unwrap();
+        assert_eq!(file.iter().map(Bytes::len).sum::<usize>(), PIECES * PIECE);
+        let file = format!("\r\n{FILE}x\r\n--b--\r\n");
+        assert!(take("", &file).await.is_err(), "a preamble");
+        assert!(take("--b\r\nLong: ", &format!("\r\n\r\n{file}")).await.is_err(), "a header");
+    }
 }
