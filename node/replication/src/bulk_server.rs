@@ -47,8 +47,8 @@ use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Fid, FileGeneration, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, VolumeError, VolumeSet, VolumeStatus, encode_deletes};
 use meridian_volume_replicas::{PATH_PREFIX, PeerHandler};
-use meridian_wire::tls::{HANDSHAKE_TIMEOUT, Identity};
-use meridian_wire::{Listener, Members};
+use meridian_wire::tls::Identity;
+use meridian_wire::{Handshakes, Listener, Members};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
@@ -89,6 +89,7 @@ pub async fn serve_bulk(
     let mut tls: Option<(u64, TlsAcceptor)> = None;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
+    let mut handshakes = Handshakes::default();
     let graceful = GracefulShutdown::new();
     let (stop, _) = watch::channel(false);
     tokio::pin!(shutdown);
@@ -117,15 +118,15 @@ pub async fn serve_bulk(
             }
         }
         let Some((_, acceptor)) = &tls else { continue };
-        let (acceptor, volumes, watcher) = (acceptor.clone(), Arc::clone(&volumes), graceful.watcher());
+        let handshake = handshakes.begin(acceptor.accept(stream));
+        let (volumes, watcher) = (Arc::clone(&volumes), graceful.watcher());
         let (stopping, members) = (stop.subscribe(), members.clone());
         let (replicas, forwarded, slots) = (Arc::clone(&replicas), Arc::clone(&forwarded), Arc::clone(&slots));
         tokio::spawn(async move {
             let _permit = permit;
-            let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-                Ok(Ok(stream)) => stream,
-                Ok(Err(error)) => return tracing::debug!(%error, "a TLS handshake at the bulk port failed"),
-                Err(_) => return tracing::debug!("a TLS handshake at the bulk port took too long"),
+            let stream = match handshake.await {
+                Ok(stream) => stream,
+                Err(error) => return tracing::debug!(%error, "a TLS handshake at the bulk port failed"),
             };
             let certificates = stream.get_ref().1.peer_certificates();
             let certificate = certificates.and_then(|chain| chain.first()).map(|leaf| leaf.clone().into_owned());

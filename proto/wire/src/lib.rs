@@ -17,6 +17,7 @@ mod codec;
 mod dialer;
 mod entries;
 pub mod fields;
+mod handshakes;
 mod incoming;
 pub mod limits;
 mod link_gate;
@@ -33,6 +34,7 @@ pub use channel::{ChannelError, LinkTimings, call, channel, comparison_client, r
 pub use dialer::{BoxedPipe, Dialer, Listener, Pipe};
 pub use entries::{EntriesError, PackedEntries, pack_entries, unpack_entries};
 pub use fields::FieldError;
+pub use handshakes::Handshakes;
 pub use incoming::{Connection, Incoming, incoming, incoming_limited};
 pub use link_gate::{GatedStream, LinkGate, gated};
 pub use secured::{Secured, secured};

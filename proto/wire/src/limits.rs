@@ -25,6 +25,8 @@ pub const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Maximum number of connections at the gRPC port. Every other node of the cluster needs a few.
 pub const CONNECTIONS_MAX: usize = 1024;
+/// Maximum number of TLS handshakes in progress, at the gRPC port and at the bulk port each.
+pub const HANDSHAKES_MAX: usize = CONNECTIONS_MAX / 2;
 /// Maximum number of requests that one connection may have open at a server.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 /// Largest header list of an internal request.

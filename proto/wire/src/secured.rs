@@ -15,7 +15,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tonic::codegen::tokio_stream::Stream;
 
-use crate::tls::{HANDSHAKE_TIMEOUT, Identity};
+use crate::handshakes::Handshakes;
+use crate::tls::Identity;
 
 /// Performs the TLS handshake on each connection of `incoming`, and yields the connections whose client has presented a
 /// valid certificate.
@@ -23,16 +24,21 @@ pub fn secured<S, IO>(incoming: S, identity: &Identity) -> Secured<S, IO>
 where
     S: Stream<Item = io::Result<IO>>,
 {
-    Secured { incoming: Box::pin(incoming), identity: identity.clone(), handshakes: JoinSet::new() }
+    Secured {
+        incoming: Box::pin(incoming),
+        identity: identity.clone(),
+        handshakes: JoinSet::new(),
+        limit: Handshakes::default(),
+    }
 }
 
 /// A stream of connections whose mutual TLS handshake has succeeded.
 pub struct Secured<S, IO> {
     incoming: Pin<Box<S>>,
     identity: Identity,
-    /// The handshakes in progress. Their number is limited, because each connection has at most one, and `incoming`
-    /// limits the number of connections.
+    /// The handshakes in progress.
     handshakes: JoinSet<Option<TlsStream<IO>>>,
+    limit: Handshakes,
 }
 
 impl<S, IO> Stream for Secured<S, IO>
@@ -53,9 +59,8 @@ where
             match ready!(self.incoming.as_mut().poll_next(context)) {
                 Some(Ok(stream)) => {
                     let acceptor = TlsAcceptor::from(self.identity.grpc_server());
-                    self.handshakes.spawn(async move {
-                        tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await.ok()?.ok()
-                    });
+                    let handshake = self.limit.begin(acceptor.accept(stream));
+                    self.handshakes.spawn(async move { handshake.await.ok() });
                 }
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None => return Poll::Ready(None),
