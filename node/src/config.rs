@@ -308,6 +308,9 @@ pub struct RestSection {
     /// Whether `/metrics` names buckets and their owners. Every client that reaches the port can read `/metrics`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub bucket_metrics: bool,
+    /// Whether WebDAV is served. It is served unless this is `false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webdav: Option<bool>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

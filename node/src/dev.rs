@@ -129,7 +129,7 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
         limits: LimitsSection::default(),
         // Blob writes need no token here, because the cluster binds only to loopback and blob ids (fids) can't be
         // guessed: each contains a secret number, the cookie.
-        rest: RestSection { blob_auth: BlobAuthSetting::Open, bucket_metrics: true },
+        rest: RestSection { blob_auth: BlobAuthSetting::Open, bucket_metrics: true, webdav: None },
         tls: args.tls,
     };
     plan.write()

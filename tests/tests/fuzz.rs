@@ -1,6 +1,6 @@
-//! Sends invalid input to the client ports of a real process: URIs, headers, XML, chunk framing, forms and JSON, in
-//! signed and unsigned requests. The only permitted 5xx statuses are 501 and 503. The server must not panic, and must
-//! not leak memory or file descriptors.
+//! Sends invalid input to every gateway at the client ports of a real process: URIs, headers, XML, chunk framing, forms
+//! and JSON, in signed and unsigned requests. The only permitted 5xx statuses are 501 and 503. The server must not
+//! panic, and must not leak memory or file descriptors. `peer_ports` does the same for the ports between nodes.
 //!
 //! `MERIDIAN_FUZZ_REQUESTS` sets the number of requests (5,000 by default); the seed is printed, and can be set with
 //! `MERIDIAN_TEST_SEED`.
@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use meridian_sigv4::{Credentials, PayloadHash, Scope, SecretKey};
 use meridian_tests::{Cluster, ClusterOptions, Random, Shape, plain_get, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -160,7 +162,19 @@ const FORMS: [&str; 8] = [
     "--b\r\nContent-Disposition: form-data; name=\"\"\r\n\r\n\r\n--b\r\nContent-Disposition: x\r\n\r\n--b--",
     "--b\r\nContent-Disposition: form-data; name=\"x-amz-algorithm\"\r\n\r\n\u{0}\r\n--b--\r\n",
 ];
-const REST_PATHS: [&str; 18] = [
+const REST_PATHS: [&str; 30] = [
+    "/ui",
+    "/ui/%00",
+    "/ui/../metrics",
+    "/ui/s3",
+    "/dir/assign?count=18446744073709551615&ttl=99999999999999999999y",
+    "/buckets/?limit=18446744073709551615",
+    "/buckets/fuzzed/?limit=-1&lastFileName=%ff",
+    "/buckets/fuzzed/f?ttl=99999999999999y",
+    "/buckets/fuzzed/f?tagging=",
+    "/buckets/fuzzed/d/?cp.from=/buckets/fuzzed/d/e/",
+    "/admin/v1/replication/conflicts?limit=18446744073709551615",
+    "/admin/v1/volumes?limit=18446744073709551615",
     "/",
     "/admin/v1/status",
     "/admin/v1/users",
@@ -191,10 +205,84 @@ const JSONS: [&str; 8] = [
     "\"\\u0000\"",
 ];
 
+/// The bodies of requests to IAM and STS.
+const ACTIONS: [&str; 8] = [
+    "",
+    "Action=%ff&&==",
+    "Action=GetCallerIdentity",
+    "Action=ListUsers&MaxItems=18446744073709551615&Marker=%00",
+    "Action=GetSessionToken&DurationSeconds=18446744073709551615",
+    "Action=AssumeRole&RoleArn=arn:&RoleSessionName=%0a&Tags.member.18446744073709551615.Key=k",
+    "Action=TagUser&UserName=%F0&Tags.member.4000000000.Key=k",
+    "Action=CreatePolicy&PolicyName=p&PolicyDocument=%7B%22Statement%22:%5B%5B%5B",
+];
+const DAV_BUCKET: &str = "folders";
+const DAV_METHODS: [&str; 13] = [
+    "OPTIONS",
+    "GET",
+    "HEAD",
+    "PUT",
+    "DELETE",
+    "MKCOL",
+    "COPY",
+    "MOVE",
+    "PROPFIND",
+    "PROPPATCH",
+    "LOCK",
+    "UNLOCK",
+    "PATCH",
+];
+const DAV_NAMES: [&str; 6] = ["k", "a", "a/", "a/b", ".meridian/properties/k.properties", "%C3%A9%3F%23"];
+const DAV_HEADERS: [(&str, &str); 20] = [
+    ("depth", "0"),
+    ("depth", "infinity"),
+    ("depth", "-1"),
+    ("overwrite", "F"),
+    ("overwrite", "\u{e9}"),
+    ("if", "(Not <a> [\"e\"])"),
+    ("if", "</dav/folders/a> (Not [W/]) (<>)"),
+    ("if", "(((("),
+    ("if-match", "*"),
+    ("if-none-match", "*"),
+    ("if-range", "\"e\""),
+    ("if-unmodified-since", "Fri, 31 Dec 9999 23:59:59 GMT"),
+    ("range", "bytes=18446744073709551615-"),
+    ("content-range", "bytes 999999999999-999999999999/*"),
+    ("content-type", ""),
+    ("lock-token", "<>"),
+    ("timeout", "Second-18446744073709551615"),
+    ("timeout", "Second-0"),
+    ("x-expected-entity-length", "18446744073709551615"),
+    ("authorization", "Basic w6k6eA=="),
+];
+const DAV_XMLS: [&str; 7] = [
+    "<propfind xmlns='DAV:'><prop><getetag/><a xmlns=''/><xml:b/></prop></propfind>",
+    "<propfind xmlns='DAV:'><propname/></propfind>",
+    "<propertyupdate xmlns='DAV:'><set><prop><a xmlns='n' b='&lt;'><![CDATA[<]]></a></prop></set></propertyupdate>",
+    "<propertyupdate xmlns='DAV:'><remove><prop><getetag/><a xmlns='n'/></prop></remove></propertyupdate>",
+    "<lockinfo xmlns='DAV:'><lockscope><shared/></lockscope><locktype><write/></locktype><owner/></lockinfo>",
+    "<?xml version='1.0' encoding='utf-16'?><a/>",
+    "<!-- no element -->",
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Gateway {
+    S3,
+    /// IAM and STS, at the S3 port.
+    Identity,
+    /// Blobs, files, administration and the pages of the console.
+    Rest,
+    /// S3 below `/ui/s3`, at the REST port.
+    Console,
+    WebDav,
+}
+
 /// Generates requests from a seed.
 struct Fuzz<'a> {
     random: &'a Random,
     credentials: Credentials,
+    /// The `Authorization` header for WebDAV.
+    basic: String,
 }
 
 impl Fuzz<'_> {
@@ -206,9 +294,52 @@ impl Fuzz<'_> {
         self.random.below(count) == 0
     }
 
-    /// Generates a request. Returns its bytes, and a flag that is true for the S3 port and false for the REST port.
-    fn request(&self) -> Result<(Vec<u8>, bool)> {
-        let is_s3 = !self.one_in(4);
+    /// Generates a request for one of the gateways.
+    fn request(&self) -> (Vec<u8>, Gateway) {
+        let gateway = match self.random.below(20) {
+            0..10 => Gateway::S3,
+            10 => Gateway::Identity,
+            11..15 => Gateway::Rest,
+            15 => Gateway::Console,
+            _ => Gateway::WebDav,
+        };
+        let text = match gateway {
+            Gateway::S3 => self.signed_request(true, ""),
+            Gateway::Identity => self.identity_request(),
+            Gateway::Rest => self.signed_request(false, ""),
+            Gateway::Console => self.signed_request(true, "/ui/s3"),
+            Gateway::WebDav => self.webdav_request(),
+        };
+        (text, gateway)
+    }
+
+    fn identity_request(&self) -> Vec<u8> {
+        let (body, service) = (self.pick(&ACTIONS).as_bytes(), self.pick(&["iam", "sts"]));
+        let mut headers = vec![("content-type".to_owned(), "application/x-www-form-urlencoded".to_owned())];
+        headers.extend(self.signature("POST", "/", &headers, body, service).unwrap_or_default());
+        self.framed("POST", "/", &headers, body)
+    }
+
+    fn webdav_request(&self) -> Vec<u8> {
+        let name = || if self.one_in(4) { self.pick(&KEYS) } else { self.pick(&DAV_NAMES) };
+        let path = || format!("/dav/{DAV_BUCKET}/{}", name());
+        let method = self.pick(&DAV_METHODS);
+        let mut headers = vec![("destination".to_owned(), path())];
+        for _ in 0..self.random.below(3) {
+            let (name, value) = self.pick(&DAV_HEADERS);
+            headers.push((name.to_owned(), value.to_owned()));
+        }
+        headers.push(("authorization".to_owned(), self.basic.clone()));
+        let body = match method {
+            _ if self.one_in(8) => self.body(true),
+            "PUT" | "PROPFIND" | "PROPPATCH" | "LOCK" => self.pick(&DAV_XMLS).as_bytes().to_vec(),
+            _ => Vec::new(),
+        };
+        self.framed(method, &path(), &headers, &body)
+    }
+
+    /// A request for the S3 gateway or the REST gateway. The signature does not cover the `prefix` of its path.
+    fn signed_request(&self, is_s3: bool, prefix: &str) -> Vec<u8> {
         let method = self.pick(&METHODS[..if self.one_in(4) { METHODS.len() } else { 5 }]);
         let uri = if is_s3 { self.s3_uri() } else { self.pick(&REST_PATHS).to_owned() };
         let mut body = self.body(is_s3);
@@ -235,24 +366,30 @@ impl Fuzz<'_> {
             headers.push(("x-amz-meta-long".to_owned(), "l".repeat(9_000)));
         }
         if !self.one_in(4) {
-            headers.extend(self.signature(method, &uri, &headers, &body, is_s3).unwrap_or_default());
+            let service = if is_s3 { "s3" } else { "meridian" };
+            headers.extend(self.signature(method, &uri, &headers, &body, service).unwrap_or_default());
         }
+        self.framed(method, &format!("{prefix}{uri}"), &headers, &body)
+    }
+
+    /// The bytes of a request, sometimes with a wrong length or a flipped bit.
+    fn framed(&self, method: &str, uri: &str, headers: &[(String, String)], body: &[u8]) -> Vec<u8> {
         // Never announce too large a length, because the server would just wait for its body timeout. Sometimes
         // announce too small a length, so that the server parses the rest of the body as another request.
         let length = if self.one_in(20) { body.len() / 2 } else { body.len() };
         let mut text =
             format!("{method} {uri} HTTP/1.1\r\nhost: fuzz\r\nconnection: close\r\ncontent-length: {length}\r\n")
                 .into_bytes();
-        for (name, value) in &headers {
+        for (name, value) in headers {
             text.extend_from_slice(format!("{name}: {value}\r\n").as_bytes());
         }
         text.extend_from_slice(b"\r\n");
-        text.extend_from_slice(&body);
+        text.extend_from_slice(body);
         if self.one_in(10) {
             let at = self.random.below(text.len() as u64) as usize;
             text[at] ^= 1 << self.random.below(8);
         }
-        Ok((text, is_s3))
+        text
     }
 
     fn s3_uri(&self) -> String {
@@ -266,8 +403,8 @@ impl Fuzz<'_> {
     fn body(&self, is_s3: bool) -> Vec<u8> {
         match self.random.below(8) {
             0 => (0..self.random.below(2_000)).map(|_| self.random.below(256) as u8).collect(),
-            1 if !is_s3 => "[".repeat(1_000).into_bytes(),
-            1 => "<a>".repeat(1_000).into_bytes(),
+            1 if !is_s3 => "[".repeat(self.pick(&[1_000, 60_000])).into_bytes(),
+            1 => "<a>".repeat(self.pick(&[1_000, 20_000])).into_bytes(),
             _ if is_s3 => self.pick(&XMLS).as_bytes().to_vec(),
             _ => self.pick(&JSONS).as_bytes().to_vec(),
         }
@@ -280,14 +417,14 @@ impl Fuzz<'_> {
         uri: &str,
         headers: &[(String, String)],
         body: &[u8],
-        is_s3: bool,
+        service: &str,
     ) -> Option<Vec<(String, String)>> {
         let mut request = http::Request::builder().method(method).uri(uri).header("host", "fuzz");
         for (name, value) in headers {
             request = request.header(name, value);
         }
         let (mut parts, ()) = request.body(()).ok()?.into_parts();
-        let scope = Scope::new("dc-a", if is_s3 { "s3" } else { "meridian" });
+        let scope = Scope::new("dc-a", service);
         let now = std::time::UNIX_EPOCH.elapsed().ok()?.as_millis() as u64;
         meridian_sigv4::sign(&mut parts, &PayloadHash::of(body), &self.credentials, &scope, now).ok()?;
         let added = |name: &str| headers.iter().all(|(given, _)| *given != name);
@@ -339,28 +476,38 @@ async fn random_requests_cause_no_server_error_and_no_leak() -> Result<()> {
     let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
+    s3.create_bucket(DAV_BUCKET).await?;
     s3.put(BUCKET, "k", "a body").await?;
     let (access_key, secret_key) = cluster.keys();
     let credentials = Credentials { access_key: access_key.to_owned(), secret_key: SecretKey::new(secret_key) };
-    let fuzz = Fuzz { random: &random, credentials };
+    let basic = format!("Basic {}", STANDARD.encode(format!("{access_key}:{secret_key}")));
+    let fuzz = Fuzz { random: &random, credentials, basic };
     let rest = cluster.rest("dc-a").trim_start_matches("http://").to_owned();
     let s3_address = s3.endpoint().trim_start_matches("http://").to_owned();
     let pid = cluster.pid("dev").context("the process runs")?;
     let (mut memory, mut open) = (0, 0);
     let mut statuses: BTreeMap<u16, u64> = BTreeMap::new();
+    let mut succeeded: BTreeMap<Gateway, u64> = BTreeMap::new();
     for number in 0..wanted {
         if number == WARM_UP.min(wanted / 2) {
             (memory, open) = (memory_kib(pid)?, descriptors(pid)?);
         }
-        let (request, is_s3) = fuzz.request()?;
+        let (request, gateway) = fuzz.request();
+        let is_s3 = matches!(gateway, Gateway::S3 | Gateway::Identity);
         let shown = || format!("request {number}: {}", String::from_utf8_lossy(&request[..request.len().min(3_000)]));
         let status = send_raw(if is_s3 { &s3_address } else { &rest }, &request).await.with_context(shown)?;
         *statuses.entry(status).or_default() += 1;
-        if status >= 500 && !matches!(status, 501 | 503) {
+        *succeeded.entry(gateway).or_default() += u64::from((200..300).contains(&status));
+        // WebDAV responds with 502 if a flipped bit has put the destination into another bucket.
+        let is_elsewhere = gateway == Gateway::WebDav && status == 502;
+        if status >= 500 && !matches!(status, 501 | 503) && !is_elsewhere {
             bail!("{status} to {}", shown());
         }
     }
-    println!("{wanted} requests: {statuses:?}");
+    println!("{wanted} requests: {statuses:?}; succeeded: {succeeded:?}");
+    for gateway in [Gateway::Identity, Gateway::Rest, Gateway::WebDav] {
+        ensure!(succeeded.get(&gateway).is_some_and(|count| *count > 0), "no request to {gateway:?} succeeded");
+    }
     ensure!(statuses.get(&200).is_some_and(|count| *count > wanted / 100), "too few requests succeeded: {statuses:?}");
     let log = cluster.log("dc-a");
     ensure!(!log.contains("panick"), "a panic: {log}");

@@ -7,6 +7,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::Method;
 use meridian_sigv4::PayloadHash;
@@ -19,6 +21,8 @@ const FILM_SIZE: usize = 64 * MIB;
 const UPLOAD_SIZE: usize = 15 * MIB;
 const READ_RATE: usize = 16_000;
 const WRITE_RATE: usize = 40_000;
+/// Only this many of the readers and of the writers may use WebDAV, which limits the requests of one access key.
+const WEBDAV_AMONG: usize = 400;
 /// No additional request headers.
 const PLAIN: &[(&str, &str)] = &[];
 /// The memory limit of the node, in bytes.
@@ -51,6 +55,8 @@ struct Targets {
     blob: String,
     upload: String,
     hash: PayloadHash,
+    /// The `Authorization` header for WebDAV.
+    basic: String,
 }
 
 impl Targets {
@@ -66,12 +72,34 @@ impl Targets {
         rest.call(Method::PUT, &blob, &[], vec![5; UPLOAD_SIZE]).await?.ok()?;
         let begun = s3.call(Method::POST, "/slow/parts?uploads", &[], Bytes::new()).await?.ok()?;
         let upload = begun.elements("UploadId").pop().context("an upload")?;
-        Ok(Self { s3, rest, blob, upload, hash: PayloadHash::of(&vec![0; UPLOAD_SIZE]) })
+        let basic = format!("Basic {}", STANDARD.encode(format!("{access_key}:{secret_key}")));
+        Ok(Self { s3, rest, blob, upload, hash: PayloadHash::of(&vec![0; UPLOAD_SIZE]), basic })
+    }
+
+    /// Two of seven requests go to WebDAV and to the console's S3 endpoint. Returns the head of such a request.
+    fn other_gateway(&self, number: usize, method: Method, path: &str) -> Result<Option<Vec<u8>>> {
+        let empty = PayloadHash::of(b"");
+        let (length, hash) = if method == Method::PUT { (UPLOAD_SIZE, &self.hash) } else { (0, &empty) };
+        let head = match number % 7 {
+            5 if number < WEBDAV_AMONG => format!(
+                "{method} /dav{path} HTTP/1.1\r\nhost: a\r\nauthorization: {}\r\ncontent-length: {length}\r\n\r\n",
+                self.basic
+            ),
+            // The signature does not cover the prefix.
+            6 => String::from_utf8(self.s3.signed_head(method, path, PLAIN, (length, hash))?)?
+                .replacen(" /", " /ui/s3/", 1),
+            _ => return Ok(None),
+        };
+        Ok(Some(head.into_bytes()))
     }
 
     /// A slow read. `number` selects the kind: whole object, range, encrypted object, blob or file.
     fn read(&self, number: usize) -> Result<SlowRequest> {
         let (film, range) = (object_path("slow", "film"), [("range", "bytes=1000001-")]);
+        if let Some(head) = self.other_gateway(number, Method::GET, &film)? {
+            let address = self.rest.address().to_owned();
+            return Ok(SlowRequest { address, head, body_size: 0, bytes_per_second: READ_RATE });
+        }
         let (client, path, headers) = match number % 5 {
             0 => (&self.s3, film, PLAIN),
             1 => (&self.s3, film, &range[..]),
@@ -86,6 +114,10 @@ impl Targets {
     /// A slow write. `number` selects the kind: object, part, encrypted object, blob or file.
     async fn write(&self, number: usize) -> Result<SlowRequest> {
         let encrypted = [("x-amz-server-side-encryption", "AES256")];
+        if let Some(head) = self.other_gateway(number, Method::PUT, &format!("/slow/other-{number}"))? {
+            let address = self.rest.address().to_owned();
+            return Ok(SlowRequest { address, head, body_size: UPLOAD_SIZE, bytes_per_second: WRITE_RATE });
+        }
         let part = format!("/slow/parts?partNumber={}&uploadId={}", number + 1, self.upload);
         let (client, path, headers) = match number % 5 {
             0 => (&self.s3, format!("/slow/upload-{number}"), PLAIN),

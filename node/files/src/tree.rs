@@ -399,5 +399,6 @@ fn rename_record(old: &str, new: &str) -> String {
     format!("{RESERVED}renames/{}", hex::encode(Sha256::digest(format!("{old}\0{new}"))))
 }
 
+mod pages;
 #[cfg(test)]
 mod tests;

@@ -68,3 +68,4 @@ pub use secrets::{
 pub use server::{RestConfig, serve};
 pub use usage::{QuotaInfo, UsageInfo};
 pub use users::{Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest};
+pub use webdav::DavMethod;

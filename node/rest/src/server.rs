@@ -76,6 +76,8 @@ pub struct RestConfig {
     /// Slots for requests that are not authenticated yet.
     pub unauthenticated: Arc<Places>,
     pub blob_auth: BlobAuth,
+    /// Whether `/dav` is served.
+    pub webdav: bool,
     /// Passes the S3 requests of the web console to the S3 gateway.
     pub s3: S3Handler,
     pub imports: Arc<Imports>,
@@ -219,7 +221,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         .merge(console::routes())
         .merge(blob::routes(blobs.clone()))
         .merge(files::routes(blobs.clone()))
-        .merge(webdav::routes(&config.s3, &config.objects))
+        .merge(webdav::routes(&config.s3, &config.objects, config.webdav))
         .fallback(|| async { admin::refuse(StatusCode::NOT_FOUND, "there is no such path") })
         .method_not_allowed_fallback(|| async {
             admin::refuse(StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")

@@ -5,78 +5,136 @@
 //! /dav/BUCKET/PATH      files and folders                       Basic: access key and secret key, as user and password
 //! ```
 //!
-//! `dav-server` implements the protocol. Each request becomes S3 requests that are signed with the user's keys and
-//! handled by the S3 gateway of this node (see `transport`). Users and policies therefore apply exactly as in S3
-//! (ADR 0212).
+//! Each request becomes S3 requests that are signed with the user's keys and handled by the S3 gateway of this node
+//! (see `session`). Users and policies therefore apply exactly as in S3 (ADR 0212). Nothing that one user has read is
+//! kept for another user.
 //!
-//! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; a PUT replaces a file
-//! only after the whole request body has arrived; a lock is valid only on the node that granted it.
+//! ```text
+//! content      GET, HEAD, PUT          listing      PROPFIND       locks        LOCK, UNLOCK
+//! folders      MKCOL, DELETE           properties   PROPPATCH      conditions   If, If-Match and the like
+//! transfer     COPY, MOVE              xml          bounded parsing
+//! ```
+//!
+//! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; no request body is read
+//! before the keys are verified; a request that is refused has changed nothing, and a request that was carried out in
+//! part gets status 207 (`refused-changes-nothing`, ADR 0250).
 
-mod file_system;
+mod conditions;
+mod content;
+mod failure;
+mod folders;
+mod listing;
 mod locks;
 mod properties;
+mod session;
+mod target;
+mod transfer;
 mod transport;
+mod xml;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
-use axum::response::Response;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dav_server::DavHandler;
-use dav_server::davpath::DavPath;
-use dav_server::fs::FsError;
-use meridian_files::{Client, FileError, ReadCache, WriteBuffer};
-use meridian_http_listener::Peer;
+use http_body_util::BodyExt;
+use meridian_http_listener::{KeyLimits, KeyPermit, Peer};
 use meridian_object::Objects;
 use meridian_sigv4::{Credentials, SecretKey};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::admin::refuse;
-use crate::caller::Caller;
+use crate::caller::{Caller, TooMany};
 use crate::console::S3Handler;
-use file_system::DavFiles;
-use locks::{DavLocks, SharedLocks};
-use transport::{GatewayClock, InMemory};
+use failure::Failure;
+use locks::Locks;
+use session::Session;
+use target::Target;
+use transport::InMemory;
 
-const PREFIX: &str = "/dav";
-/// The size of the buffer that all PUT requests share for their bodies, and the size of the read cache.
-const WRITE_BUFFER_BYTES: u64 = 256 << 20;
-const CACHE_BYTES: u64 = 64 << 20;
-/// The number of bytes that are read from a file at once for a response.
-const READ_SIZE: usize = 256 << 10;
-/// How long an internal S3 request is retried. The time is short because WebDAV clients have short deadlines.
-const RETRY_FOR: Duration = Duration::from_secs(10);
-/// How long a successful check of a key pair is cached.
+const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
+/// The maximum number of running requests, for one access key and in total.
+const REQUESTS_OF_KEY_MAX: usize = 128;
+const REQUESTS_MAX: usize = 4096;
+/// The maximum number of uploads that buffer a part (see `content`), for one account and in total.
+const BUFFERS_OF_ACCOUNT_MAX: usize = 8;
+const BUFFERS_MAX: usize = 32;
+/// How long a successful check of a key pair is cached. Every S3 request checks the keys again.
 const KNOWN_FOR: Duration = Duration::from_secs(60);
 const KNOWN_MAX: usize = 4096;
 
-#[derive(Clone)]
-pub(crate) struct DavState {
-    s3: S3Handler,
-    objects: Objects,
-    locks: SharedLocks,
-    buffer: WriteBuffer,
-    cache: ReadCache,
-    /// The verified key pairs (access key, digest of the secret key), each with the time when its cache entry expires.
-    known: Arc<Mutex<BTreeMap<(String, String), Instant>>>,
+/// The methods that WebDAV serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DavMethod {
+    Options,
+    Get,
+    Head,
+    Put,
+    Delete,
+    Mkcol,
+    Copy,
+    Move,
+    Propfind,
+    Proppatch,
+    Lock,
+    Unlock,
 }
 
-pub(crate) fn routes(s3: &S3Handler, objects: &Objects) -> Router {
+impl DavMethod {
+    /// In the order of their names in the header `Allow`.
+    pub const ALL: [Self; 12] = [
+        Self::Options,
+        Self::Get,
+        Self::Head,
+        Self::Put,
+        Self::Delete,
+        Self::Mkcol,
+        Self::Copy,
+        Self::Move,
+        Self::Propfind,
+        Self::Proppatch,
+        Self::Lock,
+        Self::Unlock,
+    ];
+
+    fn of(name: &str) -> Option<Self> {
+        METHODS.split(", ").zip(Self::ALL).find_map(|(known, method)| (known == name).then_some(method))
+    }
+}
+
+/// An access key and the digest of its secret key.
+type KeyPair = (String, String);
+
+#[derive(Clone)]
+struct DavState {
+    is_on: bool,
+    s3: S3Handler,
+    objects: Objects,
+    locks: Locks,
+    requests: Arc<KeyLimits>,
+    buffers: Arc<KeyLimits>,
+    /// The verified key pairs, each with its account and the time when its entry expires.
+    known: Arc<Mutex<BTreeMap<KeyPair, (String, Instant)>>>,
+}
+
+/// `is_on` is `rest.webdav` of `node.toml`.
+pub(crate) fn routes(s3: &S3Handler, objects: &Objects, is_on: bool) -> Router {
     let state = DavState {
+        is_on,
         s3: Arc::clone(s3),
         objects: objects.clone(),
-        locks: SharedLocks::new(),
-        buffer: WriteBuffer::new(WRITE_BUFFER_BYTES),
-        cache: ReadCache::new(CACHE_BYTES),
+        locks: Locks::default(),
+        requests: Arc::new(KeyLimits::new(REQUESTS_OF_KEY_MAX, REQUESTS_MAX)),
+        buffers: Arc::new(KeyLimits::new(BUFFERS_OF_ACCOUNT_MAX, BUFFERS_MAX)),
         known: Arc::default(),
     };
     Router::new()
@@ -87,93 +145,146 @@ pub(crate) fn routes(s3: &S3Handler, objects: &Objects) -> Router {
 }
 
 async fn respond(State(state): State<DavState>, request: Request) -> Response {
-    let Some(peer) = request.extensions().get::<Peer>().copied() else {
-        return refuse(StatusCode::INTERNAL_SERVER_ERROR, "the connection of this request is not known");
-    };
-    if !peer.is_secure() && !peer.address.ip().is_loopback() {
-        return refuse(StatusCode::FORBIDDEN, "WebDAV sends the secret key: use https (docs/deploy.md, certificates)");
-    }
-    let Some((access_key, secret_key)) = credentials(request.headers()) else { return unauthorized() };
-    let name = (access_key.clone(), SecretKey::new(secret_key.clone()).digest());
-    let transport = Arc::new(InMemory { s3: Arc::clone(&state.s3), peer });
-    let credentials = Credentials { access_key: access_key.clone(), secret_key: SecretKey::new(secret_key) };
-    let client = Client::new(transport, credentials, Arc::new(GatewayClock(state.objects.clone())), RETRY_FOR);
-    if !state.is_known(&name) {
-        match client.buckets().await {
-            // A policy may forbid listing the buckets. The keys are still valid in that case.
-            Ok(_) => state.note(name),
-            Err(FileError::Denied(reason)) if !is_wrong_key(&reason) => state.note(name),
-            Err(FileError::Denied(_)) => return unauthorized(),
-            Err(error) => return refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
-        }
+    if !state.is_on {
+        return refuse(StatusCode::NOT_FOUND, "WebDAV is turned off on this node (rest.webdav in node.toml)");
     }
     let (parts, body) = request.into_parts();
+    let (session, account) = match state.sign_in(&parts).await {
+        Ok(signed_in) => signed_in,
+        Err(failure) => return failure.response(),
+    };
     if let Err(too_many) = Caller::authenticated(&parts, false) {
         return too_many.response();
     }
-    let transfer = transfer_of(&parts);
-    let request = Request::from_parts(parts, body);
-    let mut files = DavFiles::new(client, state.buffer.clone(), state.cache.clone());
-    if let Some((from, to)) = transfer {
-        match files.prepare_transfer(&from, to).await {
-            Ok(()) => {}
-            Err(FsError::IsRemote) => return refuse(StatusCode::BAD_GATEWAY, "the destination is in another bucket"),
-            Err(FsError::Forbidden) => return refuse(StatusCode::FORBIDDEN, "the source may not be read"),
-            Err(_) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "the source can't be read now"),
+    let Some(permit) = state.requests.acquire(session.access_key(), false).map(Arc::new) else {
+        return TooMany.response();
+    };
+    let running = Box::pin(run(session, (&state.buffers, &account), Arc::clone(&permit), parts, body));
+    let response = running.await.unwrap_or_else(|failure| failure.response());
+    // The request counts until its response has been sent, because a slow reader keeps buffers in use.
+    response.map(|body| {
+        Body::new(body.map_err(move |error| {
+            let _held = &permit;
+            error
+        }))
+    })
+}
+
+async fn run(
+    session: Session,
+    buffers: (&Arc<KeyLimits>, &str),
+    permit: Arc<KeyPermit>,
+    parts: Parts,
+    body: Body,
+) -> Result<Response, Failure> {
+    let method = DavMethod::of(parts.method.as_str()).ok_or_else(|| Failure::not_allowed("unknown method"))?;
+    let target = Target::of(parts.uri.path())?;
+    // Only a PUT may have a body of any size.
+    let (content, document) = match method {
+        DavMethod::Put => (body, Bytes::new()),
+        _ => (Body::empty(), document_of(body).await?),
+    };
+    match method {
+        DavMethod::Put => Box::pin(content::put(&session, &target, &parts, content, buffers)).await,
+        DavMethod::Propfind => Box::pin(listing::find(&session, &target, &parts, &document)).await,
+        DavMethod::Proppatch => Box::pin(properties::patch(&session, &target, &parts, &document)).await,
+        DavMethod::Lock => Box::pin(locks::lock(&session, &target, &parts, &document)).await,
+        _ if !document.is_empty() => Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "this method takes no body")),
+        DavMethod::Options => Ok([("dav", "1, 2, 3"), ("ms-author-via", "DAV"), ("allow", METHODS)].into_response()),
+        DavMethod::Get | DavMethod::Head => Box::pin(content::get(&session, &target, &parts)).await,
+        DavMethod::Mkcol => Box::pin(folders::make(&session, &target, &parts)).await,
+        DavMethod::Unlock => locks::unlock(&session, &target, &parts),
+        // These methods have several steps. They run in a task, so that they don't stop between two steps when the
+        // client disconnects.
+        DavMethod::Delete | DavMethod::Copy | DavMethod::Move => {
+            let steps = tokio::spawn(async move {
+                let _held = permit;
+                match method {
+                    DavMethod::Delete => Box::pin(folders::delete(&session, &target, &parts)).await,
+                    _ => Box::pin(transfer::run(&session, &target, &parts)).await,
+                }
+            });
+            steps.await.map_err(Failure::unavailable)?
         }
     }
-    let locks = DavLocks { shared: state.locks.clone(), files: files.clone() };
-    let handler = DavHandler::builder()
-        .filesystem(Box::new(files))
-        .locksystem(Box::new(locks))
-        .read_buf_size(READ_SIZE)
-        .strip_prefix(PREFIX)
-        .principal(access_key)
-        .build_handler();
-    handler.handle(request).await.map(Body::new)
+}
+
+async fn document_of(mut body: Body) -> Result<Bytes, Failure> {
+    let mut document = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let piece = frame.map_err(|_| Failure::bad_request("the request body is incomplete"))?;
+        let piece = piece.into_data().unwrap_or_default();
+        if document.len() + piece.len() > xml::SIZE_MAX {
+            return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "the request body may have at most 64 KiB"));
+        }
+        document.extend_from_slice(&piece);
+    }
+    Ok(document.into())
 }
 
 impl DavState {
-    fn is_known(&self, name: &(String, String)) -> bool {
-        self.known.lock().get(name).is_some_and(|until| *until > Instant::now())
-    }
-
-    fn note(&self, name: (String, String)) {
+    /// Verifies the keys of a request. Returns the session and the user's account.
+    async fn sign_in(&self, parts: &Parts) -> Result<(Session, String), Failure> {
+        let peer = parts.extensions.get::<Peer>().copied();
+        let peer = peer.ok_or_else(|| Failure::unavailable("the connection of this request is not known"))?;
+        if !peer.is_secure() && !peer.address.ip().is_loopback() {
+            return Err(Failure::forbidden("WebDAV sends the secret key: use https (docs/deploy.md, certificates)"));
+        }
+        let (access_key, secret_key) = credentials(&parts.headers).ok_or_else(Failure::unauthorized)?;
+        let secret_key = SecretKey::new(secret_key);
+        let pair = (access_key.clone(), secret_key.digest());
+        let (transport, keys) = (InMemory { s3: Arc::clone(&self.s3), peer }, Credentials { access_key, secret_key });
+        let session = Session::new(transport, keys, &self.objects, self.locks.clone());
+        let cached = self.known.lock().get(&pair).filter(|(_, until)| *until > Instant::now()).cloned();
+        if let Some((account, _)) = cached {
+            return Ok((session, account));
+        }
+        let account = session.account().await?;
         let mut known = self.known.lock();
         if known.len() >= KNOWN_MAX {
             known.clear();
         }
-        known.insert(name, Instant::now() + KNOWN_FOR);
+        known.insert(pair, (account.clone(), Instant::now() + KNOWN_FOR));
+        Ok((session, account))
     }
 }
 
-/// The source and the destination of a MOVE or a COPY.
-fn transfer_of(parts: &Parts) -> Option<(DavPath, DavPath)> {
-    let destination = parts.headers.get("destination").filter(|_| matches!(parts.method.as_str(), "MOVE" | "COPY"))?;
-    let destination = Uri::try_from(destination.as_bytes()).ok()?;
-    let path_of = |uri: &Uri| {
-        let mut path = DavPath::new(uri.path()).ok()?;
-        path.set_prefix(PREFIX).ok().map(|()| path)
-    };
-    Some((path_of(&parts.uri)?, path_of(&destination)?))
-}
-
-fn is_wrong_key(reason: &str) -> bool {
-    ["InvalidAccessKeyId", "SignatureDoesNotMatch"].iter().any(|code| reason.starts_with(code))
-}
-
-fn unauthorized() -> Response {
-    let mut response = refuse(StatusCode::UNAUTHORIZED, "sign in with an access key and its secret key");
-    let scheme = HeaderValue::from_static("Basic realm=\"meridian\", charset=\"UTF-8\"");
-    response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
-    response
-}
-
+/// The user name and the password. The name becomes part of a signature's header, so it must not contain separators.
 fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (access_key, secret_key) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
-    Some((access_key.to_owned(), secret_key.to_owned()))
+    let is_key = access_key.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
+    is_key.then(|| (access_key.to_owned(), secret_key.to_owned()))
+}
+
+/// The value of a header, if it is present.
+///
+/// # Errors
+/// 400 if the value is not text. Such a header is not ignored, because it may have been meant to restrict the request.
+fn header_text<'a>(parts: &'a Parts, name: &str) -> Result<Option<&'a str>, Failure> {
+    let text = parts.headers.get(name).map(|value| value.to_str().map(str::trim)).transpose();
+    text.map_err(|_| Failure::bad_request(format!("the header {name} is not ASCII text")))
+}
+
+/// How far below a folder a request reaches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    Zero,
+    One,
+    Infinity,
+}
+
+impl Depth {
+    fn of(parts: &Parts, default: Self) -> Result<Self, Failure> {
+        match header_text(parts, "depth")? {
+            None => Ok(default),
+            Some("0") => Ok(Self::Zero),
+            Some("1") => Ok(Self::One),
+            Some(text) if text.eq_ignore_ascii_case("infinity") => Ok(Self::Infinity),
+            Some(_) => Err(Failure::bad_request("Depth must be 0, 1 or infinity")),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -181,10 +292,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_method_is_found_by_its_name() {
+        for method in DavMethod::ALL {
+            assert_eq!(DavMethod::of(&format!("{method:?}").to_uppercase()), Some(method));
+        }
+        assert_eq!(DavMethod::of("PATCH"), None);
+    }
+
+    #[test]
     fn basic_authentication_carries_the_access_key_and_the_secret_key() {
         let of = |value: &str| credentials(&HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]));
         assert_eq!(of("Basic QUs6c2VjOnJldA=="), Some(("AK".to_owned(), "sec:ret".to_owned())));
         assert_eq!((of("Bearer QUs6c2VjOnJldA=="), of("Basic %"), of("Basic QUs=")), (None, None, None));
-        assert!(is_wrong_key("SignatureDoesNotMatch: …") && !is_wrong_key("AccessDenied: Access Denied"));
+        for name in ["é", "a b", "a,Signature=0", "a\n"] {
+            assert_eq!(of(&format!("Basic {}", STANDARD.encode(format!("{name}:x")))), None, "{name}");
+        }
     }
 }

@@ -114,6 +114,7 @@ pub(super) fn serve(
         unauthenticated: Arc::clone(&view.ports.unauthenticated),
         s3: forwarding::of_console(consensus.forwarded.clone()),
         imports,
+        webdav: view.config.rest.webdav.unwrap_or(true),
         blob_auth: match view.config.rest.blob_auth {
             BlobAuthSetting::Token => BlobAuth::Token,
             BlobAuthSetting::Open => BlobAuth::Open,

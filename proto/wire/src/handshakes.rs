@@ -2,8 +2,8 @@
 //! any client. Without a limit of their own, silent connections could take all slots of the port, and lock out the
 //! cluster's nodes (`client-chooses-no-size`).
 //!
-//! Invariants: a handshake ends within `HANDSHAKE_TIMEOUT`; at most `HANDSHAKES_MAX` are in progress. A new handshake is
-//! never refused: the oldest one ends instead, because a node completes its handshake quickly.
+//! Invariants: a handshake ends within `HANDSHAKE_TIMEOUT`; at most `HANDSHAKES_MAX` are in progress. A new handshake
+//! is never refused: the oldest one ends instead, because a node completes its handshake quickly.
 
 use std::collections::VecDeque;
 use std::io;

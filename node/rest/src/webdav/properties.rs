@@ -1,17 +1,39 @@
-//! Properties that WebDAV clients set, and that the server stores without interpreting them ("dead properties", RFC
-//! 4918 §4.1).
+//! PROPPATCH, and the properties that clients set and the server stores without interpreting them ("dead properties",
+//! RFC 4918 §4.1).
 //!
 //! Properties may be larger than the metadata of an object, so the properties of a file are stored in a separate
 //! object. Its key is `.meridian/properties/PATH.properties`, in the same bucket. When a file is copied or renamed
-//! through WebDAV, its properties are copied or renamed too.
+//! through WebDAV, its properties are copied or renamed too. A user who may not read these objects sees no properties.
+//!
+//! Invariants: a patch is applied wholly or not at all, and loses no concurrent patch; stored text is parsed like the
+//! text of a request, because S3 clients can write it.
 
-use dav_server::fs::DavProp;
-use meridian_files::{FileAttributes, FileError, FileKind, FileTree};
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use bytes::Bytes;
+use meridian_files::{FileError, FileTree};
 use serde::{Deserialize, Serialize};
+
+use super::conditions;
+use super::failure::Failure;
+use super::folders::delete_below;
+use super::locks::Change;
+use super::session::{Call, Session, each_key, is_folder, object_path};
+use super::target::Target;
+use super::xml::{self, Name};
 
 /// The maximum size of the stored properties of one file, in bytes.
 const SIZE_MAX: usize = 64 << 10;
+/// How often a patch is tried while other patches of the same file succeed.
+const ATTEMPTS_MAX: usize = 16;
+/// Ends the name of the object that stores the properties of a path. The suffix avoids a name collision: if the path is
+/// a directory, the name without the suffix is already used for the directory that holds the properties of its files.
+const SUFFIX: &str = ".properties";
 
+/// The stored form of a property.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Property {
     namespace: Option<String>,
@@ -20,89 +42,189 @@ struct Property {
     xml: Option<String>,
 }
 
-impl Property {
-    fn is_same(&self, other: &DavProp) -> bool {
-        (self.namespace.as_ref(), &self.name) == (other.namespace.as_ref(), &other.name)
-    }
-}
+/// Properties, each as an XML element.
+pub(super) type Values = BTreeMap<Name, String>;
 
 /// The properties of the files of one bucket.
-#[derive(Clone)]
-pub(super) struct Properties(pub FileTree);
+pub(super) struct Properties {
+    session: Session,
+    tree: FileTree,
+}
 
-/// The name of the object that stores the properties of `path`. The suffix avoids a name collision: if `path` is a
-/// directory, the name without the suffix is already used for the directory that holds the properties of its files.
-fn document(path: &str) -> String {
-    format!("{path}.properties")
+pub(super) async fn patch(session: &Session, target: &Target, parts: &Parts, body: &[u8]) -> Result<Response, Failure> {
+    let changes = changes_of(body)?;
+    let found = session.find(target).await?.ok_or_else(Failure::not_found)?;
+    let checked = conditions::check(session, target, Some(&found), parts).await?;
+    session.locks.check(target, Change::Content, session.access_key(), &checked.tokens)?;
+    // If the patch includes a property that can't be changed, the whole patch fails (RFC 4918 §9.2).
+    let is_protected = |name: &Name| name.0 == xml::PROTOCOL || target.name().is_empty();
+    let (mut protected, mut others) = (String::new(), String::new());
+    for name in changes.keys() {
+        let list = if is_protected(name) { &mut protected } else { &mut others };
+        list.push_str(&name.tag());
+    }
+    let mut status = StatusCode::FAILED_DEPENDENCY;
+    if protected.is_empty() {
+        let key = if is_folder(&found) { format!("{}/", target.name()) } else { target.name().to_owned() };
+        session.check_write(target.bucket(), &key).await?;
+        status = match Properties::of(session, target).change(target.name(), &changes).await {
+            Ok(()) => StatusCode::OK,
+            // Windows sets properties after each upload. It accepts a refused property, but not a refused request.
+            Err(failure) if failure.status == StatusCode::FORBIDDEN => failure.status,
+            Err(failure) => return Err(failure),
+        };
+    }
+    let mut text = format!("{}<D:response><D:href>{}</D:href>", xml::MULTISTATUS_START, target.href(is_folder(&found)));
+    xml::write_propstat(&mut text, &protected, StatusCode::FORBIDDEN);
+    xml::write_propstat(&mut text, &others, status);
+    Ok(xml::response(StatusCode::MULTI_STATUS, format!("{text}</D:response>{}", xml::MULTISTATUS_END)))
+}
+
+/// The last change of each property in a patch: its new element, or `None` to remove it.
+fn changes_of(body: &[u8]) -> Result<BTreeMap<Name, Option<String>>, Failure> {
+    let (update, mut changes) = (xml::parse(body)?, BTreeMap::new());
+    for step in xml::children(&update).filter(|step| xml::is(step, "set") || xml::is(step, "remove")) {
+        for property in xml::children(step).filter(|list| xml::is(list, "prop")).flat_map(xml::children) {
+            let value = xml::is(step, "set").then(|| xml::text_of(property));
+            if let Some(value) = &value {
+                xml::parse(value.as_bytes())?; // a value that could not be read back is refused now
+            }
+            changes.insert(Name::of(property), value);
+        }
+    }
+    if !xml::is(&update, "propertyupdate") || changes.is_empty() {
+        return Err(Failure::bad_request("the body must be a propertyupdate that sets or removes a property"));
+    }
+    Ok(changes)
 }
 
 impl Properties {
-    async fn read(&self, path: &str) -> Result<Vec<Property>, FileError> {
-        let key = self.0.key(&document(path))?;
-        match self.0.client().read_whole(self.0.bucket(), &key).await {
-            Ok((_, text)) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
-            Err(FileError::NotFound) => Ok(Vec::new()),
-            Err(error) => Err(error),
+    pub fn of(session: &Session, target: &Target) -> Self {
+        Self { session: session.clone(), tree: session.tree(target).reserved("properties") }
+    }
+
+    fn key(&self, path: &str) -> Result<String, Failure> {
+        Ok(self.tree.key(&format!("{path}{SUFFIX}"))?)
+    }
+
+    /// The properties of a path, with the ETag of their object if there is one.
+    async fn read(&self, path: &str) -> Result<(Values, Option<String>), Failure> {
+        // A path can be too long to have properties.
+        let Ok(key) = self.key(path) else { return Ok(Default::default()) };
+        let call = Call::new(Method::GET, self.tree.bucket(), &key).header("range", format!("bytes=0-{SIZE_MAX}"));
+        let response = match self.session.call(&call, Bytes::new()).await {
+            Ok(response) => response,
+            Err(failure) if failure.status == StatusCode::NOT_FOUND => return Ok(Default::default()),
+            Err(failure) if failure.status == StatusCode::RANGE_NOT_SATISFIABLE => {
+                return Ok((Values::new(), Some("*".to_owned()))); // an S3 client has stored an empty object
+            }
+            Err(failure) => return Err(failure),
+        };
+        let stored: Vec<Property> = serde_json::from_slice(response.body()).unwrap_or_default();
+        let elements = stored.into_iter().filter_map(|property| xml::parse(property.xml?.as_bytes()).ok());
+        let elements = elements.filter(|element| element.namespace.as_deref() != Some(xml::PROTOCOL));
+        let values = elements.map(|element| (Name::of(&element), xml::text_of(&element))).collect();
+        Ok((values, response.headers().get("etag").and_then(|etag| etag.to_str().ok()).map(str::to_owned)))
+    }
+
+    pub async fn all(&self, path: &str) -> Result<Values, Failure> {
+        match self.read(path).await {
+            Err(failure) if failure.is_missing_or_hidden() => Ok(Values::new()),
+            read => Ok(read?.0),
         }
     }
 
-    pub async fn all(&self, path: &str) -> Result<Vec<DavProp>, FileError> {
-        let shown = |property: Property| DavProp {
-            name: property.name,
-            prefix: property.prefix,
-            namespace: property.namespace,
-            xml: property.xml.map(String::into_bytes),
-        };
-        Ok(self.read(path).await?.into_iter().map(shown).collect())
+    /// The names in a folder that have properties; `None` if there are too many to list at once.
+    pub async fn names_in(&self, folder: &str) -> Result<Option<BTreeSet<String>>, Failure> {
+        match self.tree.list_page(folder, None).await {
+            Ok((entries, None)) => Ok(Some(
+                entries.iter().filter_map(|entry| entry.name.strip_suffix(SUFFIX)).map(str::to_owned).collect(),
+            )),
+            Ok((_, Some(_))) => Ok(None),
+            Err(FileError::Denied(_) | FileError::LongName) => Ok(Some(BTreeSet::new())),
+            Err(error) => Err(error.into()),
+        }
     }
 
-    /// Applies all changes in one write. A change with `true` sets its property, and a change with `false` removes it.
-    pub async fn change(&self, path: &str, changes: &[(bool, DavProp)]) -> Result<(), FileError> {
-        let mut properties = self.read(path).await?;
-        for (is_set, changed) in changes {
-            properties.retain(|property| !property.is_same(changed));
-            if *is_set {
-                properties.push(Property {
-                    namespace: changed.namespace.clone(),
-                    name: changed.name.clone(),
-                    prefix: changed.prefix.clone(),
-                    xml: changed.xml.as_ref().map(|xml| String::from_utf8_lossy(xml).into_owned()),
-                });
+    async fn change(&self, path: &str, changes: &BTreeMap<Name, Option<String>>) -> Result<(), Failure> {
+        let call = Call::new(Method::PUT, self.tree.bucket(), &self.key(path)?);
+        for _ in 0..ATTEMPTS_MAX {
+            let (mut values, etag) = self.read(path).await?;
+            values.retain(|name, _| !changes.contains_key(name));
+            values.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+            let stored = |(Name(namespace, name), xml): (Name, String)| Property {
+                namespace: Some(namespace).filter(|namespace| !namespace.is_empty()),
+                name,
+                prefix: None,
+                xml: Some(xml),
+            };
+            let text = serde_json::to_vec(&values.into_iter().map(stored).collect::<Vec<_>>());
+            let text = text.map_err(Failure::unavailable)?;
+            if text.len() > SIZE_MAX {
+                return Err(Failure::new(StatusCode::INSUFFICIENT_STORAGE, "a file may have 64 KiB of properties"));
+            }
+            let call = match etag {
+                Some(etag) => call.clone().header("if-match", etag),
+                None => call.clone().replacing(None),
+            };
+            match self.session.call(&call, text.into()).await {
+                Err(failure) if matches!(failure.status.as_u16(), 404 | 412) => {}
+                stored => return stored.map(drop),
             }
         }
-        let text = serde_json::to_vec(&properties).map_err(|error| FileError::Failed(error.to_string()))?;
-        if text.len() > SIZE_MAX {
-            return Err(FileError::AttributesTooLarge);
-        }
-        let attributes = FileAttributes::new(FileKind::File, 0o600, self.0.owner(), self.0.client().now_ns());
-        let (key, metadata) = (self.0.key(&document(path))?, attributes.metadata()?);
-        self.0.client().put((self.0.bucket(), &key), &metadata, text.into(), None).await.map(drop)
+        Err(Failure::unavailable("other clients keep changing the properties"))
     }
 
-    pub async fn rename(&self, from: &str, to: &str) -> Result<(), FileError> {
-        self.remove(to).await?;
-        ignoring_missing(self.0.rename(&document(from), &document(to), false).await)?;
-        match self.0.rename(from, to, false).await {
-            // Ignore the error if the destination already exists. Such a destination holds leftover properties, whose
-            // files were deleted by S3 clients.
-            Err(FileError::NotEmpty | FileError::Exists) => Ok(()),
-            renamed => ignoring_missing(renamed),
+    /// The key of the properties of a path, if the user can see that they exist.
+    async fn existing(&self, path: &str) -> Result<Option<String>, Failure> {
+        let Ok(key) = self.key(path) else { return Ok(None) };
+        match self.session.client.head(self.tree.bucket(), &key).await {
+            Ok(_) => Ok(Some(key)),
+            Err(FileError::NotFound | FileError::Denied(_)) => Ok(None),
+            Err(error) => Err(error.into()),
         }
     }
 
-    /// Copies the properties of a file or directory. The properties of the files within a directory are not copied.
-    pub async fn copy(&self, from: &str, to: &str) -> Result<(), FileError> {
-        ignoring_missing(self.0.copy(&document(from), &document(to)).await)
+    /// Copies the properties of a path, and with `has_members` also those of everything below it.
+    pub async fn copy(&self, from: &str, to: &str, has_members: bool) -> Result<(), Failure> {
+        let (session, bucket): (&Session, &str) = (&self.session, self.tree.bucket());
+        let Ok(old) = self.tree.key(from) else { return Ok(()) };
+        let old_length = old.len();
+        let root = &old[..old_length - from.len()];
+        let copy = |key: String| async move {
+            let call = Call::new(Method::PUT, bucket, &format!("{root}{to}{}", &key[old_length..]));
+            session.call(&call.header("x-amz-copy-source", object_path(bucket, &key)), Bytes::new()).await.map(drop)
+        };
+        if let Some(key) = self.existing(from).await? {
+            copy(key).await?;
+        }
+        if has_members && self.has_members(from).await? {
+            each_key(&self.tree, from, copy).await?;
+        }
+        Ok(())
     }
 
-    pub async fn remove(&self, path: &str) -> Result<(), FileError> {
-        self.0.client().delete(self.0.bucket(), &self.0.key(&document(path))?).await
+    async fn has_members(&self, folder: &str) -> Result<bool, Failure> {
+        match self.tree.keys_page(folder, None).await {
+            Ok((keys, _)) => Ok(!keys.is_empty()),
+            Err(FileError::Denied(_) | FileError::LongName) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
-}
 
-fn ignoring_missing(outcome: Result<(), FileError>) -> Result<(), FileError> {
-    match outcome {
-        Err(FileError::NotFound) => Ok(()),
-        outcome => outcome,
+    /// Removes the properties of a path that is gone. A failure only leaves them behind, as a delete through S3 does.
+    pub async fn remove(&self, path: &str, has_members: bool) {
+        let removed = async {
+            if let Some(key) = self.existing(path).await? {
+                self.session.client.delete(self.tree.bucket(), &key).await?;
+            }
+            if has_members && self.has_members(path).await? {
+                delete_below(&self.tree, path).await?;
+            }
+            Ok::<(), Failure>(())
+        };
+        if let Err(failure) = removed.await {
+            tracing::warn!(path, reason = failure.message, "the WebDAV properties of a removed file remain");
+        }
     }
 }

@@ -2,11 +2,12 @@
 
 use std::convert::Infallible;
 
+use axum::body::Body;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -15,11 +16,14 @@ use meridian_files::Transport;
 use meridian_http_listener::{Peer, RequestBody};
 use meridian_object::Objects;
 use meridian_types::Timestamp;
+use tokio::io::AsyncWriteExt;
 
 use crate::console::{S3Body, S3Handler};
 
-/// The bytes that can be in flight in each direction.
-const CONNECTION_BYTES: usize = 256 << 10;
+/// The bytes that can be in flight in each direction, and the size of the buffers at both ends.
+const CONNECTION_BYTES: usize = 128 << 10;
+/// The maximum size of a response that is read into memory, in bytes. The largest is a page of a listing.
+const WHOLE_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct InMemory {
     pub s3: S3Handler,
@@ -47,13 +51,14 @@ impl Transport for InMemory {
     }
 
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {
-        async move { self.exchange(request).await.map_err(|error| format!("inside the node: {error}")) }.boxed()
+        async move { whole(self.exchange(request.map(Body::from)).await?).await }.boxed()
     }
 }
 
 impl InMemory {
-    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, hyper::Error> {
-        let (near, far) = tokio::io::duplex(CONNECTION_BYTES);
+    /// Sends a request. The bodies of the request and of the response are streamed.
+    pub async fn exchange(&self, request: Request<Body>) -> Result<Response<Incoming>, String> {
+        let (near, mut far) = tokio::io::duplex(CONNECTION_BYTES);
         let (s3, peer) = (S3Handler::clone(&self.s3), self.peer);
         let service = service_fn(move |request: Request<Incoming>| {
             let responding = s3(request.map(RequestBody::unmeasured), peer);
@@ -61,17 +66,36 @@ impl InMemory {
         });
         tokio::spawn(async move {
             // An error can be ignored here, because the client side of the connection reports it too.
-            let _ = hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(far), service).await;
+            let _ = hyper::server::conn::http1::Builder::new()
+                .max_buf_size(CONNECTION_BYTES)
+                .serve_connection(TokioIo::new(&mut far), service)
+                .await;
+            // After an early refusal, the client side may still be writing. It must not fail before it has read the
+            // refusal.
+            let _ = far.shutdown().await;
+            let _ = tokio::io::copy(&mut far, &mut tokio::io::sink()).await;
         });
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(near)).await?;
-        tokio::spawn(connection); // this task ends when `sender` is dropped
+        let mut client = hyper::client::conn::http1::Builder::new();
+        let connecting = client.max_buf_size(CONNECTION_BYTES).handshake(TokioIo::new(near));
+        let (mut sender, connection) = connecting.await.map_err(inside)?;
+        tokio::spawn(connection); // this task ends when `sender` and the response are dropped
         let (mut parts, body) = request.into_parts();
         if let Some(path) = parts.uri.path_and_query().cloned() {
             parts.uri = path.into();
         }
-        let (head, body) = sender.send_request(Request::from_parts(parts, Full::new(body))).await?.into_parts();
-        Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
+        sender.send_request(Request::from_parts(parts, body)).await.map_err(inside)
     }
+}
+
+/// Reads the body of a response into memory.
+pub(super) async fn whole(response: Response<Incoming>) -> Result<Response<Bytes>, String> {
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, WHOLE_BYTES_MAX).collect().await.map_err(inside)?;
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+fn inside(error: impl std::fmt::Display) -> String {
+    format!("inside the node: {error}")
 }
 
 fn starting() -> Response<S3Body> {

@@ -1,0 +1,78 @@
+//! MKCOL and DELETE.
+//!
+//! S3 deletes one key at a time. So the deletion of a folder is rehearsed for every key before the first key is
+//! deleted. If it still stops halfway, for example in an outage, the response has status 207 and names the key.
+
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use meridian_files::{FileAttributes, FileError, FileKind, FileTree};
+
+use super::failure::Failure;
+use super::locks::Change;
+use super::properties::Properties;
+use super::session::{Call, OWNER, Session, Stopped, each_key, is_folder};
+use super::target::Target;
+use super::{Depth, conditions};
+
+pub(super) async fn make(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
+    let exists = || Failure::not_allowed("a file or folder with this name exists");
+    if session.find(target).await?.is_some() {
+        return Err(exists());
+    }
+    target.check_changeable()?;
+    session.check_parent(target).await?;
+    let checked = conditions::check(session, target, None, parts).await?;
+    session.locks.check(target, Change::Name, session.access_key(), &checked.tokens)?;
+    let attributes = FileAttributes::new(FileKind::Directory, 0o755, OWNER, session.client.now_ns());
+    match session.tree(target).make_directory(target.name(), &attributes).await {
+        Ok(()) => Ok(StatusCode::CREATED.into_response()),
+        Err(FileError::Exists) => Err(exists()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+pub(super) async fn delete(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
+    target.check_changeable()?;
+    let found = session.find(target).await?.ok_or_else(Failure::not_found)?;
+    let checked = conditions::check(session, target, Some(&found), parts).await?;
+    session.locks.check(target, Change::Name, session.access_key(), &checked.tokens)?;
+    let tree = session.tree(target);
+    if is_folder(&found) {
+        if Depth::of(parts, Depth::Infinity)? != Depth::Infinity {
+            return Err(Failure::bad_request("a folder is deleted with all its content: Depth must be infinity"));
+        }
+        rehearse_delete(session, &tree, target.name()).await?;
+        match delete_below(&tree, target.name()).await {
+            Ok(()) => {}
+            Err(Stopped { key, failure, has_begun: true }) => {
+                return Ok(failure.partly(&target.href_of_key(&key), "some files were deleted; repeat the request"));
+            }
+            Err(stopped) => return Err(stopped.into()),
+        }
+    } else {
+        let call = Call::new(Method::DELETE, target.bucket(), target.name());
+        session.call(&if checked.is_conditional { call.replacing(Some(&found)) } else { call }, Bytes::new()).await?;
+    }
+    Properties::of(session, target).remove(target.name(), is_folder(&found)).await;
+    note_removal(session, target).await;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Called when a name no longer exists: ends its locks, and keeps its folder from disappearing with its last file.
+pub(super) async fn note_removal(session: &Session, target: &Target) {
+    session.locks.remove_below(target);
+    // The request has succeeded, also for a user who may not create the folder's marker or has no quota left for it.
+    let _ = session.tree(target).keep_parent(target.name()).await;
+}
+
+/// Checks that the user may delete every key below a folder.
+pub(super) async fn rehearse_delete(session: &Session, tree: &FileTree, folder: &str) -> Result<(), Stopped> {
+    each_key(tree, folder, |key| session.rehearse(Call::new(Method::DELETE, tree.bucket(), &key), "if-match")).await
+}
+
+pub(super) async fn delete_below(tree: &FileTree, folder: &str) -> Result<(), Stopped> {
+    each_key(tree, folder, |key| async move { tree.client().delete(tree.bucket(), &key).await.map_err(Failure::from) })
+        .await
+}
