@@ -20,6 +20,12 @@ pub enum DatacenterCommand {
     /// Give up a datacenter that will never return. Writes that reached any other datacenter are kept, and the command
     /// lists the writes that were lost. Every other datacenter must confirm that it can't reach the lost one.
     Forget(ForgetDatacenterArgs),
+    /// List the writes whose bytes were lost when a datacenter was rebuilt or forgotten, and what their keys were
+    /// reverted to.
+    LostWrites {
+        /// The name of the datacenter that was rebuilt or forgotten.
+        name: String,
+    },
 }
 
 #[derive(Debug, Clone, Args)]

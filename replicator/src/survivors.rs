@@ -9,7 +9,7 @@
 //! Invariants: the survivors do not agree on the ends until every survivor has reported; the end of a log or volume
 //! never moves back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_types::{DatacenterId, LogPosition, PartitionId, Plant, Planted, Sound, Timestamp, VolumeId};
 
@@ -112,19 +112,37 @@ impl Survivors {
         self.volume_lengths().into_iter().map(alone).sum()
     }
 
-    /// The additional volumes that the survivor `own` has to mirror, so that each volume has two mirrors. From the same
-    /// reports every survivor computes the same assignment. No volume is assigned until all survivors have reported.
-    pub fn further_mirrors(&self, own: DatacenterId) -> Vec<VolumeId> {
+    /// The bytes that the survivors in `leaving` have, and that must still be copied before they may leave. Each byte
+    /// needs two mirrors in the survivors that stay, or one if only one survivor stays.
+    pub fn bytes_to_hand_over(&self, leaving: &BTreeSet<DatacenterId>) -> u64 {
+        let (leaves, stays): (Vec<_>, Vec<_>) = self.0.iter().partition(|(survivor, _)| leaving.contains(*survivor));
+        let left = |volume: VolumeId| {
+            let length = |remains: &Option<Remains>| {
+                remains.as_ref().and_then(|remains| remains.mirrors.get(&volume).copied()).unwrap_or(0)
+            };
+            let due = leaves.iter().map(|(_, remains)| length(remains)).max().unwrap_or(0);
+            let mut lengths: Vec<u64> = stays.iter().map(|(_, remains)| length(remains)).collect();
+            lengths.sort_unstable();
+            due.saturating_sub(lengths.into_iter().rev().take(MIRRORS_MIN).min().unwrap_or(0))
+        };
+        self.volume_lengths().into_keys().map(left).sum()
+    }
+
+    /// The additional volumes that the survivor `own` has to mirror, so that each volume has two mirrors outside the
+    /// survivors in `leaving`. From the same reports every survivor computes the same assignment. No volume is assigned
+    /// until all survivors have reported.
+    pub fn further_mirrors(&self, own: DatacenterId, leaving: &BTreeSet<DatacenterId>) -> Vec<VolumeId> {
         if self.0.values().any(Option::is_none) {
             return Vec::new();
         }
+        let staying = || self.0.iter().filter(|(survivor, _)| !leaving.contains(*survivor));
         let is_due = |volume: &VolumeId| {
             let has = |remains: &Option<Remains>| {
                 remains.as_ref().is_some_and(|remains| remains.mirrors.contains_key(volume))
             };
-            let others = self.0.iter().filter(|(_, remains)| !has(remains)).map(|(survivor, _)| *survivor);
+            let others = staying().filter(|(_, remains)| !has(remains)).map(|(survivor, _)| *survivor);
             let others: Vec<DatacenterId> = others.collect();
-            let missing = MIRRORS_MIN.saturating_sub(self.0.len() - others.len());
+            let missing = MIRRORS_MIN.saturating_sub(staying().count() - others.len());
             let first = volume.get() as usize % others.len().max(1);
             others.iter().cycle().skip(first).take(missing.min(others.len())).any(|survivor| *survivor == own)
         };
@@ -194,10 +212,28 @@ mod tests {
         let (d, e) = (remains(&[], &[]), remains(&[], &[]));
         let mut all = survivors(&[(2, Some(b)), (3, Some(c)), (4, Some(d)), (5, Some(e))]);
         assert_eq!(all.bytes_on_one_disk(), 30 + 9);
-        let given: Vec<VolumeId> = (2..=5).flat_map(|id| all.further_mirrors(dc(id))).collect();
+        let given: Vec<VolumeId> = (2..=5).flat_map(|id| all.further_mirrors(dc(id), &BTreeSet::new())).collect();
         assert_eq!(given, [VolumeId::from_raw(0x201).unwrap()]);
         all.0.insert(dc(5), None);
-        assert!((2..=5).all(|id| all.further_mirrors(dc(id)).is_empty()), "assigned while a survivor is silent");
+        assert!(
+            (2..=5).all(|id| all.further_mirrors(dc(id), &BTreeSet::new()).is_empty()),
+            "assigned while a survivor is silent"
+        );
+    }
+
+    #[test]
+    fn the_mirrors_of_a_leaving_survivor_do_not_count() {
+        let (b, leaving) = (remains(&[], &[(0x101, 80)]), BTreeSet::from([dc(2)]));
+        let with = |c: &[(u32, u64)], d: &[(u32, u64)]| {
+            survivors(&[(2, Some(b.clone())), (3, Some(remains(&[], c))), (4, Some(remains(&[], d)))])
+        };
+        let one_copy = with(&[(0x101, 80)], &[]);
+        assert_eq!(one_copy.further_mirrors(dc(4), &BTreeSet::new()), []);
+        assert_eq!(one_copy.further_mirrors(dc(4), &leaving), [VolumeId::from_raw(0x101).unwrap()]);
+        assert_eq!(one_copy.bytes_to_hand_over(&leaving), 80);
+        assert_eq!(with(&[(0x101, 80)], &[(0x101, 50)]).bytes_to_hand_over(&leaving), 30);
+        assert_eq!(with(&[(0x101, 80)], &[(0x101, 80), (0x201, 9)]).bytes_to_hand_over(&leaving), 0);
+        assert_eq!(one_copy.bytes_to_hand_over(&[dc(2), dc(4)].into()), 0, "only one survivor stays");
     }
 
     #[test]

@@ -142,6 +142,15 @@ async fn the_list_of_lost_writes_matches_the_records_of_the_clients() -> Result<
     // The survivors continue alone: nothing waits for the lost datacenter any more.
     cluster.s3("dc-c").put(BUCKET, "after", "written after the loss").await?;
     replicate(cluster, "dc-b", &SURVIVORS, &SURVIVORS).await?;
+    // The keys are reverted now. A repeated command lists them again: from its file, or from the records in dc-b.
+    for (via, has_file) in [("dc-c", true), ("dc-b", false)] {
+        let path = cluster.directory().join("dc-a-lost.jsonl");
+        if !has_file {
+            std::fs::remove_file(&path)?;
+        }
+        let again = forget(cluster, via, &["dc-a"]).await?;
+        ensure!(again["lost_writes"] == listed.len() && read_list(&path)?.0 == listed, "in {via}: {again}");
+    }
     let screen = ReplicationScreen::of(cluster, "dc-b").await?;
     ensure!(screen.value()["datacenters"].as_array().is_some_and(|rows| rows.len() == 2), "{screen}");
     linked.heal();

@@ -10,7 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
-use meridian_tests::{Cluster, ClusterOptions, ReplicationScreen, S3, Shape, forget, set_timing, wait_until};
+use meridian_chaos::link_proxy::{Direction, Flow};
+use meridian_tests::{
+    Cluster, ClusterOptions, LinkedCluster, ReplicationScreen, S3, Shape, forget, set_timing, wait_until,
+};
 use serde_json::Value;
 
 const BUCKET: &str = "pictures";
@@ -200,6 +203,46 @@ async fn a_datacenter_with_an_empty_disk_waits_for_a_peer_but_not_for_a_forgotte
     rebuilt(&cluster, "dc-a").await?;
     cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
     ensure!(b.get(BUCKET, "after").await? == Some("x".into()), "dc-b does not receive new writes");
+    Ok(())
+}
+
+/// The rows of the last writes of dc-a reach dc-b, but their bytes do not. Keys that dc-a had deleted stay deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rebuild_reverts_and_lists_the_writes_whose_bytes_were_lost() -> Result<()> {
+    let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
+    let mut linked = LinkedCluster::start(options).await?;
+    let [a, b] = ["dc-a", "dc-b"].map(|datacenter| linked.cluster.s3(datacenter));
+    let (older, newer) = (Bytes::from("older".repeat(20_000)), Bytes::from("newer".repeat(20_000)));
+    a.create_bucket(BUCKET).await?;
+    a.put(BUCKET, "overwritten", older.clone()).await?;
+    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
+    b.put(BUCKET, "deleted", older.clone()).await?;
+    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
+    a.delete(BUCKET, "deleted").await?;
+    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
+    linked.bulk_links_to("dc-a").for_each(|link| link.set_flow(Direction::Backward, Flow::Lost));
+    let etag = a.put(BUCKET, "overwritten", newer.clone()).await?;
+    a.put(BUCKET, "created", newer.clone()).await?;
+    let has_rows = async || {
+        let listed = b.list(BUCKET, "").await.unwrap_or_default();
+        listed.len() == 2 && listed.iter().all(|(_, found)| found.contains(etag.trim_matches('"')))
+    };
+    wait_until("the rows in dc-b", SETTLED, has_rows).await?;
+    lose_disk(&mut linked.cluster, "dc-a")?;
+    linked.heal();
+    let cluster = &mut linked.cluster;
+    cluster.spawn("dc-a")?;
+    rebuilt(cluster, "dc-a").await?;
+
+    for s3 in [&a, &b] {
+        ensure!(s3.get(BUCKET, "overwritten").await?.as_ref() == Some(&older), "not reverted at {}", s3.endpoint());
+        let listed = s3.list(BUCKET, "").await?;
+        ensure!(listed.len() == 1, "{listed:?} at {}", s3.endpoint());
+    }
+    let lost: Value = serde_json::from_slice(&cluster.cli(&["dc", "lost-writes", "dc-a", "--json"])?.stdout)?;
+    let [created, overwritten] = lost.as_array().map_or(&[][..], Vec::as_slice) else { anyhow::bail!("{lost}") };
+    ensure!(created["key"] == "created" && created["now"].is_null(), "{lost}");
+    ensure!(overwritten["key"] == "overwritten" && overwritten["now"]["size"] == older.len(), "{lost}");
     Ok(())
 }
 

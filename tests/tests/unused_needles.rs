@@ -130,3 +130,26 @@ async fn bytes_of_failed_writes_are_deleted_and_acknowledged_objects_stay() -> R
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rebuilt_datacenter_deletes_the_bytes_of_its_failed_writes() -> Result<()> {
+    let mut cluster = Cluster::create(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) })?;
+    set_timing(&cluster, "dc-a", "write_ms_max", WRITE_MS_MAX)?;
+    cluster.run().await?;
+    let (s3, body) = (cluster.s3("dc-a"), describing_body("kept", 0, 100_000));
+    s3.create_bucket(BUCKET).await?;
+    s3.put(BUCKET, "kept", body.clone()).await?;
+    cluster.wait_replicated("dc-a,dc-b", &[])?;
+    cluster.kill("dc-a")?;
+    std::fs::remove_dir_all(cluster.node_directory("dc-a").join("data"))?;
+    cluster.spawn("dc-a")?;
+    wait_until("a write in the rebuilt dc-a", DELETED, async || s3.put(BUCKET, "new", body.clone()).await.is_ok())
+        .await?;
+    drop(begin_upload(&cluster, &s3).await?);
+    let is_deleted = async || deleted_bytes(&cluster).await.is_ok_and(|bytes| bytes >= 4 << 20);
+    wait_until("the bytes of the failed write to be deleted", DELETED, is_deleted).await?;
+    for key in ["kept", "new"] {
+        ensure!(s3.get(BUCKET, key).await?.as_ref() == Some(&body), "{key} is lost");
+    }
+    Ok(())
+}

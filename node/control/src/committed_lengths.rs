@@ -3,7 +3,8 @@
 //!
 //! The replication driver, which runs replication on this node, provides this length, because it knows the primary
 //! replicas in this datacenter and the mirrors in other datacenters. The driver starts after `Control`, so the driver
-//! is attached to `Control` later (`Control::attach_known_lengths`).
+//! is attached to `Control` later (`Control::attach_known_lengths`). Until then, no volume that has other copies is
+//! sealed, and no mirror is deleted.
 //!
 //! Invariant: the length was committed at some time, so a shorter replica has lost bytes that were acknowledged.
 
@@ -27,4 +28,8 @@ pub trait CommittedLengths: Send + Sync {
     /// The mirrors of this datacenter's volumes that the reachable datacenters last reported. Repair counts only these
     /// as copies (`count-what-exists`). The call sends no request.
     fn reported_mirrors(&self) -> FileCensus;
+
+    /// Whether this node's mirror of a volume may have bytes that neither the volume's datacenter nor the new holder of
+    /// the mirror has. Such a file is not deleted.
+    fn has_last_bytes(&self, volume: VolumeId) -> bool;
 }

@@ -122,8 +122,10 @@ impl LocalRepair {
     ) -> Result<(), ControlError> {
         let node = inner.proposing.node;
         let dropped = registry.replaced_files.iter().filter(|file| file.node == node && file.dropped);
+        let dropped = dropped.filter(|file| !inner.writable.must_keep(file.volume));
+        let dropped: Vec<VolumeId> = dropped.map(|file| file.volume).take(MIRRORS_IN_COMMAND_MAX).collect();
         let mut deleted = Vec::new();
-        for volume in dropped.map(|file| file.volume).take(MIRRORS_IN_COMMAND_MAX) {
+        for volume in dropped {
             match self.running.get(&volume) {
                 Some(copy) => copy.abort(), // the file is deleted in the next round
                 None => {

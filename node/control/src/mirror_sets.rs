@@ -6,6 +6,8 @@
 //!
 //! Invariants:
 //! - A mirror is never removed from a datacenter that is still a member.
+//! - A mirror is not removed from a leaving datacenter while the volume has no complete replica here, because the
+//!   replicas are then copied from the mirrors.
 //! - When this datacenter leaves, each of its volumes gets one more mirror than the volume's replica code requires.
 //!   Each volume gets at least two mirrors, if there are enough datacenters.
 //! - A new mirror counts as empty at first. So until its bytes have been fetched, it holds back the mirroring
@@ -41,8 +43,12 @@ impl KnownDatacenters {
     }
 
     /// Returns the datacenters that should mirror a volume of the datacenter `own`. Returns `None` if the volume's
-    /// current list of mirrors needs no change.
-    fn mirrors_for(&self, own: DatacenterId, record: &VolumeRecord) -> Option<Vec<DatacenterId>> {
+    /// current list of mirrors needs no change. `has_replica` is true if the volume has a complete replica in `own`.
+    fn mirrors_for(&self, own: DatacenterId, record: &VolumeRecord, has_replica: bool) -> Option<Vec<DatacenterId>> {
+        let is_departing = |mirror: &DatacenterId| self.all.contains(mirror) && !self.members.contains(mirror);
+        if !has_replica && record.mirrors.iter().any(is_departing) {
+            return None;
+        }
         let others: Vec<DatacenterId> = self.members.iter().copied().filter(|member| *member != own).collect();
         let mut mirrors: BTreeSet<DatacenterId> =
             record.mirrors.iter().copied().filter(|mirror| others.contains(mirror)).collect();
@@ -64,19 +70,21 @@ impl KnownDatacenters {
 
 impl Control {
     /// Updates the list of mirrors of each volume of this datacenter to match the current members. The leader of the
-    /// control group calls this periodically. Returns how many volumes were changed.
+    /// control group calls this periodically. `has_replica` returns whether a volume has a complete replica in this
+    /// datacenter. Returns how many volumes were changed.
     ///
     /// # Errors
     /// The errors of any control command. The call is safe to retry after any error.
-    pub async fn renew_mirror_sets(&self) -> Result<usize, ControlError> {
+    pub async fn renew_mirror_sets(&self, has_replica: impl Fn(&VolumeRecord) -> bool) -> Result<usize, ControlError> {
         if self.feature_level() < REPAIR_LEVEL {
             return Ok(0);
         }
         let (known, own) = (self.inner.writable.place.datacenters(), self.inner.config.datacenter);
         let registry = self.registry();
         let present = registry.volumes().iter().filter(|volume| volume.state != VolumeState::Dropped);
-        let changed: Vec<(VolumeId, Vec<DatacenterId>)> =
-            present.filter_map(|volume| Some((volume.id, known.mirrors_for(own, volume)?))).collect();
+        let changed: Vec<(VolumeId, Vec<DatacenterId>)> = present
+            .filter_map(|volume| Some((volume.id, known.mirrors_for(own, volume, has_replica(volume))?)))
+            .collect();
         for volumes in changed.chunks(MIRRORS_IN_COMMAND_MAX) {
             self.inner.commit_repair(Command::SetMirrors { volumes: volumes.to_vec() }).await?;
         }
@@ -122,7 +130,11 @@ mod tests {
     }
 
     fn mirrors(known: &KnownDatacenters, code: &str, mirrors: &[u8]) -> Option<Vec<DatacenterId>> {
-        let record = VolumeRecord {
+        known.mirrors_for(dc(1), &record(code, mirrors), true)
+    }
+
+    fn record(code: &str, mirrors: &[u8]) -> VolumeRecord {
+        VolumeRecord {
             id: VolumeId::new(5, dc(1)).unwrap(),
             code: code.parse().unwrap(),
             state: VolumeState::Sealed,
@@ -133,8 +145,14 @@ mod tests {
             mirrors: mirrors.iter().map(|id| dc(*id)).collect(),
             sealed_length: Some(100),
             created: Timestamp::from_raw(1),
-        };
-        known.mirrors_for(dc(1), &record)
+        }
+    }
+
+    #[test]
+    fn a_leaving_datacenter_keeps_the_mirror_of_a_volume_without_a_replica() {
+        let known = KnownDatacenters { all: [1, 2, 3].map(dc).into(), ..known(&[1, 3], 1, false) };
+        assert_eq!(known.mirrors_for(dc(1), &record("100", &[2]), false), None);
+        assert_eq!(known.mirrors_for(dc(1), &record("100", &[2]), true), Some(vec![dc(3)]));
     }
 
     #[test]

@@ -265,6 +265,17 @@ mod tests {
     }
 
     #[test]
+    fn the_first_key_of_an_incarnation_is_above_all_earlier_keys() {
+        let mut kv = founded_again(1);
+        let first = |kv: &MemoryKv, incarnation| Registry::load(kv).unwrap().first_key_since(Incarnation(incarnation));
+        let next = |kv: &MemoryKv| Registry::load(kv).unwrap().state.next_key;
+        assert_eq!((first(&kv, 1).map(|key| key.0), first(&kv, 2)), (Some(next(&kv)), None));
+        let before = next(&kv);
+        commit(&mut kv, Command::Renew { node: NodeId(1), incarnation: Incarnation(2) });
+        assert!(first(&kv, 2).is_some_and(|key| key.0 >= before + KEYS_SKIPPED && key.0 <= next(&kv)));
+    }
+
+    #[test]
     fn the_stage_never_goes_back() {
         let mut kv = founded_again(1);
         let advance = |kv: &mut MemoryKv, incarnation, to| {

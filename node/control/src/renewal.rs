@@ -12,12 +12,13 @@
 //! it does after a rollback.
 
 use meridian_index::kv::{KvRead, Overlay};
-use meridian_types::{DatacenterId, Epoch, FeatureLevel, Incarnation, NodeId, VolumeId};
+use meridian_types::{DatacenterId, Epoch, FeatureLevel, Incarnation, NeedleKey, NodeId, VolumeId};
 
 use crate::command::{Refusal, Response};
 use crate::machine::put;
 use crate::records::{ControlState, FEATURE_LEVEL_KEY, PEERS, Row, RowError, VOLUMES, node_key, peer_key};
-use crate::{ControlError, VolumeState};
+use crate::registry::Registry;
+use crate::{Control, ControlError, VolumeState};
 
 /// How many volume ids a renewal skips. The lost period cannot have used this many ids: 65,536 full volumes would hold
 /// 2 PiB.
@@ -65,6 +66,25 @@ pub(crate) fn renew(
     state.registry_version += 1;
     put(view, Row::State(state));
     Ok(Response::Renewed)
+}
+
+impl Registry {
+    /// The lowest needle key of `incarnation`, or of a later one: all needles that were written before the last renewal
+    /// have lower keys. `None` if the registry has not been renewed for `incarnation` yet.
+    pub(crate) fn first_key_since(&self, incarnation: Incarnation) -> Option<NeedleKey> {
+        // Keys are issued in order, and only a renewal moves them into the next range of `KEYS_SKIPPED` keys.
+        let first = self.state.next_key - self.state.next_key % KEYS_SKIPPED;
+        (self.state.renewed >= incarnation).then_some(NeedleKey(first))
+    }
+}
+
+impl Control {
+    /// A needle key that separates the needles written since the datacenter's last loss or restore of disks from all
+    /// earlier needles, whose keys are lower. Zero if there was no such event. `None` if this node's registry does not
+    /// include the beginning of `incarnation` yet.
+    pub fn first_key_since(&self, incarnation: Incarnation) -> Option<NeedleKey> {
+        self.inner.registry().first_key_since(incarnation)
+    }
 }
 
 /// What a datacenter's control group remembers of a node: the node's last boot counter (its number of starts), and the

@@ -104,6 +104,13 @@ impl Writable {
         }
     }
 
+    /// Whether the local file of a volume must be kept although it was dropped here. While the node starts, this is not
+    /// known yet, so all mirrors are kept.
+    pub(crate) fn must_keep(&self, volume: VolumeId) -> bool {
+        let is_mirror = self.files.state(volume).is_some_and(|state| state.mirror);
+        is_mirror && self.known.get().is_none_or(|known| known.has_last_bytes(volume))
+    }
+
     /// Returns the volume to write to now. It is open, and none of its nodes is known to be down.
     pub(crate) fn first(&self, class: impl Into<VolumeClass>) -> Option<VolumeId> {
         let class = self.place.possible(class.into());
@@ -514,6 +521,11 @@ impl Writable {
     async fn end_of(&self, registry: &Registry, record: &VolumeRecord, is_sole: bool) -> Result<u64, ControlError> {
         if registry.has_lost(record, &[]) {
             return self.mirrored(record.id).await;
+        }
+        if self.known.get().is_none() && !(is_sole && record.mirrors.is_empty()) {
+            // Only the other copies can reveal that a replica has lost bytes (seal-keeps-acknowledged).
+            let reason = "this node is starting, and can't query the other copies of the volume yet".to_owned();
+            return Err(ControlError::Unavailable { reason });
         }
         match self.fence(record.id, record.epoch, is_sole).await {
             Err(ControlError::Replica(ReplicaError::Sealing { source, .. }))

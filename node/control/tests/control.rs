@@ -9,8 +9,8 @@ use meridian_control::{
     Command, ControlError, NodeReport, PeerRecord, VOLUMES_OPEN_TARGET, VolumeState, WatermarkReport,
 };
 use meridian_types::{Incarnation, NodeId, PartitionId, RequestId, Timestamp, VolumeId};
-use meridian_volume::DISK_RESERVE_BYTES;
-use stack::{NODE, Stack, code, datacenter, propose_raw};
+use meridian_volume::{DISK_RESERVE_BYTES, VolumeOptions};
+use stack::{MirrorLength, NODE, Stack, code, datacenter, propose_raw};
 
 fn at(raw: u64) -> Timestamp {
     Timestamp::from_raw(raw)
@@ -109,6 +109,25 @@ async fn a_failed_volume_is_replaced_at_once_and_sealed_at_its_length() {
     stack
         .until(|control| control.volumes().iter().filter(open(VolumeState::Open)).count() == VOLUMES_OPEN_TARGET)
         .await;
+    stack.stop().await;
+}
+
+#[tokio::test]
+async fn a_starting_node_seals_no_volume_before_it_can_query_the_mirrors() {
+    let directory = tempfile::tempdir().unwrap();
+    let stack = Stack::before_replication(directory.path(), 1, VolumeOptions::default()).await.unwrap();
+    let mut failed = Vec::new();
+    // Maintenance seals in rounds. When the seal of the second volume has begun, the round of the first has ended.
+    for _ in 0..2 {
+        let volume = stack.control.lease_volume(code("200")).await.unwrap();
+        stack.append(volume).await;
+        stack.control.report_failed(volume).await;
+        stack.until(|control| control.volume(volume).is_some_and(|record| record.state > VolumeState::Open)).await;
+        failed.push(volume);
+    }
+    assert_eq!(stack.control.volume(failed[0]).unwrap().state, VolumeState::Sealing);
+    stack.control.attach_known_lengths(std::sync::Arc::new(MirrorLength(0)));
+    stack.until_state(failed[0], VolumeState::Sealed).await;
     stack.stop().await;
 }
 

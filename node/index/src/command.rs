@@ -398,6 +398,16 @@ pub enum Operation {
         above: Timestamp,
         operation: Box<Operation>,
     },
+    /// A `FallBack` that also records the write as lost with the datacenter `lost_with` (`LostWriteRow`). From feature
+    /// level 3 on.
+    RevertLost {
+        bucket: BucketId,
+        key: ObjectKey,
+        version: VersionId,
+        lost: Stamp,
+        to: Option<Box<ReclaimName>>,
+        lost_with: meridian_types::DatacenterId,
+    },
 }
 
 impl Operation {

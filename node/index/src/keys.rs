@@ -39,6 +39,7 @@
 //! N stamp(9) row                                    index of the M rows by the time of the move
 //! A stamp(9) partition(2)                           whether the chunks of a loan were taken
 //! R datacenter(1) timestamp(8)                      the old names of the object that was written with this stamp
+//! X datacenter(1) stamp(9) bucket(16) key 00        a write that was lost with this datacenter, and was reverted here
 //! B bucket(16)                                      usage: what the bucket stores here
 //! C                                                 the row up to which usage is counted
 //! ```
@@ -392,6 +393,15 @@ pub(crate) fn parse_conflict(row: &[u8]) -> Option<(BucketId, String)> {
 /// The start of the conflict rows whose losing write has a stamp above `stamp`.
 pub(crate) fn conflicts_after(stamp: Stamp) -> Vec<u8> {
     successor(join(b'k', &[&stamp.to_bytes()]))
+}
+
+/// The start of the rows of the writes that were lost with a datacenter.
+pub(crate) fn lost_writes(lost_with: DatacenterId) -> Vec<u8> {
+    vec![b'X', lost_with.get()]
+}
+
+pub(crate) fn lost_write(lost_with: DatacenterId, stamp: Stamp, bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
+    join(b'X', &[&[lost_with.get()], &stamp.to_bytes(), &bucket.0, key.as_str().as_bytes(), &[KEY_END]])
 }
 
 pub(crate) fn write_freeze(bucket: BucketId) -> Vec<u8> {

@@ -35,6 +35,7 @@ mod list;
 mod listed;
 mod logged;
 mod lost_versions;
+mod lost_writes;
 mod machine;
 mod merge;
 mod moves;
@@ -83,7 +84,8 @@ pub use error::IndexError;
 pub use events::{EventBacklog, EventKind, EventMove, EventPage, EventTarget, ObjectEvent};
 pub use list::{ListPage, ListQuery, list, list_planted};
 pub use listed::{ListedChecksum, ListedObject};
-pub use lost_versions::{FALL_BACK_DATACENTER, LostPage, LostVersion, lost_versions};
+pub use lost_versions::{FALL_BACK_DATACENTER, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
+pub use lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
 pub use machine::{
     CONFLICTS_KEPT_MAX, IndexMachine, Machine, MachineError, PlantedMachine, REQUESTS_REMEMBERED_MAX,
     UPLOADS_REMEMBERED_MAX,

@@ -19,7 +19,7 @@ use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::moves::is_elsewhere;
-use crate::queries::{collect, decode, scan};
+use crate::queries::{collect, decode, read, scan};
 use crate::reclaim::{ReclaimName, Reclaimable};
 use crate::rows::{ObjectVersion, Original, ReclaimRow, VersionId, VersionKind};
 
@@ -93,6 +93,24 @@ pub fn lost_versions(
     });
     let versions = old_names.into_iter().map(Ok).chain(versions).collect::<Result<Vec<_>, IndexError>>()?;
     Ok(LostPage { versions, next: last.filter(|_| rows == rows_max) })
+}
+
+/// Whether a row of the reclaim queue must be kept, because the current version of its key can't be read. The row may
+/// then hold the key's last readable version, or lead to that version (`last-readable-stays`). `is_missing` gets the
+/// stamp of the current version, and one of its chunks.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn is_needed_for_fall_back(
+    kv: &dyn KvRead,
+    queued: &Reclaimable,
+    is_missing: &dyn Fn(Stamp, &ChunkRef) -> bool,
+) -> Result<bool, IndexError> {
+    if !matches!(&queued.row, ReclaimRow::Version(version) if version.version == VersionId::Null) {
+        return Ok(false); // a client has deleted this version by its id, or it is a part
+    }
+    let current: Option<ObjectVersion> = read(kv, &keys::object_null(queued.bucket, &queued.key))?;
+    Ok(current.is_some_and(|current| !is_complete(&current, &|chunk| is_missing(current.stamp, chunk))))
 }
 
 fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -> bool) -> bool {
@@ -309,6 +327,23 @@ mod tests {
         group.propose(put("k", 2));
         assert_eq!(group.propose(Operation::fall_back(&page.versions[0])), Outcome::NoSuchVersion);
         assert_eq!(etag(&group, "k"), numbered(2));
+    }
+
+    #[test]
+    fn superseded_rows_are_needed_until_their_key_is_readable_again() {
+        let mut group = Group::new(1);
+        for operation in [put("k", 1), put("k", 2), put("k", 3), put("other", 4), put("other", 5)] {
+            group.propose(operation);
+        }
+        let needed = |group: &Group| -> Vec<ObjectKey> {
+            let queued = crate::queries::superseded_after(&group.kv, None, Timestamp::MAX, 10).unwrap();
+            let is_lost = losing(&[2, 3]);
+            let is_needed = |row: &Reclaimable| is_needed_for_fall_back(&group.kv, row, &|_, chunk| is_lost(chunk));
+            queued.into_iter().filter(|row| is_needed(row).unwrap()).map(|row| row.key).collect()
+        };
+        assert_eq!(needed(&group), [key("k"), key("k")]);
+        fall_backs(&mut group, &[2, 3]);
+        assert!(needed(&group).is_empty());
     }
 
     #[test]

@@ -73,6 +73,10 @@ impl CommittedLengths for Known {
     fn reported_mirrors(&self) -> FileCensus {
         self.0.upgrade().map(|inner| inner.reachable_mirrors()).unwrap_or_default()
     }
+
+    fn has_last_bytes(&self, volume: VolumeId) -> bool {
+        self.0.upgrade().is_none_or(|inner| inner.has_last_bytes(volume))
+    }
 }
 
 /// The datacenters that mirror a volume.

@@ -123,6 +123,12 @@ impl Inner {
         }
     }
 
+    /// The datacenters that are leaving, possibly including this one.
+    pub(crate) fn leaving_datacenters(&self) -> BTreeSet<DatacenterId> {
+        let all = self.sources.ids().into_iter().chain([self.own()]);
+        all.filter(|id| self.state_of(*id) == DatacenterState::Leaving).collect()
+    }
+
     /// Whether this node has to mirror a volume of a forgotten datacenter.
     pub(crate) fn is_adopted_here(&self, volume: VolumeId) -> bool {
         match self.siblings.is_empty() {
@@ -215,12 +221,12 @@ async fn renew_mirrors(inner: Arc<Inner>) {
         if !is_leader {
             continue;
         }
-        match inner.control.renew_mirror_sets().await {
+        match inner.control.renew_mirror_sets(|volume| inner.has_replica(volume)).await {
             Ok(0) => {}
             Ok(count) => tracing::info!(count, "volumes get other mirrors, because the datacenters have changed"),
             Err(error) => tracing::debug!(%error, "can't reassign the mirrors of volumes; will retry"),
         }
-        if adopted_at.elapsed() >= ADOPTED_INTERVAL {
+        if adopted_at.elapsed() >= ADOPTED_INTERVAL || !inner.leaving_datacenters().is_empty() {
             adopted_at = Instant::now();
             for forgotten in inner.departures.adopted.all() {
                 adopt_further(&inner, &forgotten).await;
@@ -232,7 +238,7 @@ async fn renew_mirrors(inner: Arc<Inner>) {
 /// Adds a second mirror for a forgotten datacenter's volumes that have only one mirror. This datacenter mirrors only
 /// the volumes that `Survivors::further_mirrors` assigns to it.
 async fn adopt_further(inner: &Inner, forgotten: &Source) {
-    let volumes = inner.survivors_of(forgotten.id()).await.0.further_mirrors(inner.own());
+    let volumes = inner.survivors_of(forgotten.id()).await.0.further_mirrors(inner.own(), &inner.leaving_datacenters());
     if volumes.is_empty() {
         return;
     }

@@ -48,7 +48,7 @@ use crate::status::follow_reports;
 use crate::verification::VerificationState;
 use crate::{
     PeerDatacenter, PeerNode, ReplicationConfig, ReplicationError, blob_lane, closing, delete_sets, departures,
-    full_copy, handed_over_mirrors, metadata_lane, rebuild, siblings, stable,
+    full_copy, handed_over_mirrors, metadata_lane, siblings, stable,
 };
 
 /// How often this node's clock is compared with those of its peers.
@@ -218,7 +218,6 @@ impl Replication {
         tasks.spawn(departures::follow(Arc::clone(&inner)));
         inner.look_at_completeness();
         tasks.spawn(full_copy::run(Arc::clone(&inner)));
-        tasks.spawn(rebuild::run(Arc::clone(&inner)));
         tasks.spawn(handed_over_mirrors::run(Arc::clone(&inner)));
         Ok(Self { inner, tasks: Arc::new(Mutex::new(tasks)) })
     }

@@ -19,11 +19,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use meridian_index::{
-    ChunkRef, DatacenterRow, DatacenterState, ForgottenAt, LostVersion, Operation, Outcome, ReclaimRow, lost_versions,
-    queries,
+    ChunkRef, DatacenterRow, DatacenterState, ForgottenAt, LostVersion, LostWriteRow, Operation, Outcome,
+    VersionSummary, lost_versions, queries, reverted_writes,
 };
 use meridian_replicator::{Difference, OriginCursor, Remains, Survivors};
-use meridian_types::{DatacenterId, Incarnation, PartitionId, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, Timestamp, VolumeId};
 use meridian_wire::common::PartitionPosition;
 use meridian_wire::replication::{MirrorCopy, RemainsReply, RemainsRequest};
 use meridian_wire::{call, fields};
@@ -33,8 +33,12 @@ use tokio::time::Instant;
 use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
+use crate::lost_bytes::LostBytes;
 use crate::service::await_watermark;
+use crate::sources::Source;
 
+/// The first feature level at which a fall-back records its lost write.
+const LOST_WRITES_LEVEL: FeatureLevel = FeatureLevel(3);
 /// The deadline for a survivor's report. It is long because the survivor reads every partition.
 const REMAINS_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the search for lost writes waits until the writes of the other survivors have arrived here.
@@ -69,6 +73,9 @@ pub struct DepartureRequest {
     /// confirm that `name` is unreachable. The list is empty for a planned removal (`dc remove`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub also_lost: Vec<String>,
+    /// Lists the lost writes that the responding datacenter has already reverted, instead of searching for lost writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reverted: bool,
 }
 
 impl DepartureRequest {
@@ -148,6 +155,19 @@ struct Place {
 }
 
 impl Place {
+    /// The place at which a request continues.
+    fn after(token: Option<&String>) -> Result<Self, ReplicationError> {
+        match token {
+            Some(text) => Self::from_text(text).ok_or_else(|| ReplicationError::BadToken { text: text.clone() }),
+            None => Ok(Self { partition: PartitionId(0), row: None }),
+        }
+    }
+
+    /// The place after `row`, or the start of the next partition if there is no further row.
+    fn next(&self, row: Option<Vec<u8>>) -> Self {
+        Self { partition: PartitionId(self.partition.0 + u16::from(row.is_none())), row }
+    }
+
     fn to_text(&self) -> String {
         let row = self.row.iter().flatten().map(|byte| format!("{byte:02x}"));
         format!("{}:{}", self.partition.0, row.collect::<String>())
@@ -191,24 +211,32 @@ impl Inner {
         })
     }
 
+    /// Queries one datacenter for the data that it has from `datacenter`.
+    pub(crate) async fn remains_at(&self, source: &Source, datacenter: DatacenterId) -> Result<Remains, String> {
+        let mut client = source.client();
+        let request = RemainsRequest { caller: self.config.local.caller(), datacenter: u32::from(datacenter.get()) };
+        let reply = call(REMAINS_DEADLINE, request, |request| async move { client.remains(request).await }).await;
+        from_wire(&reply.map_err(|status| reason_of(&status))?)
+    }
+
     /// Queries each survivor for the data that it has from `datacenter`. The survivors are all datacenters except
     /// `datacenter` and those that are lost. If a survivor delivers no report, the returned map contains the reason.
     pub(crate) async fn survivors_of(&self, datacenter: DatacenterId) -> (Survivors, BTreeMap<DatacenterId, String>) {
-        let others = self
-            .sources
-            .all()
-            .into_iter()
-            .filter(|source| source.id() != datacenter && self.state_of(source.id()) != DatacenterState::Lost);
-        let requests = others.map(|source| async move {
-            let mut client = source.client();
-            let request =
-                RemainsRequest { caller: self.config.local.caller(), datacenter: u32::from(datacenter.get()) };
-            let reply = call(REMAINS_DEADLINE, request, |request| async move { client.remains(request).await }).await;
-            (source.id(), reply.map_err(|status| reason_of(&status)).and_then(|reply| from_wire(&reply)))
-        });
+        self.survivors_without(datacenter, None).await
+    }
+
+    /// Like `survivors_of`, but the datacenter `gone` does not count as a survivor either.
+    pub(crate) async fn survivors_without(
+        &self,
+        datacenter: DatacenterId,
+        gone: Option<DatacenterId>,
+    ) -> (Survivors, BTreeMap<DatacenterId, String>) {
+        let survives = |id| id != datacenter && Some(id) != gone && self.state_of(id).is_accepted();
+        let others = self.sources.all().into_iter().filter(|source| survives(source.id()));
+        let requests = others.map(|source| async move { (source.id(), self.remains_at(&source, datacenter).await) });
         let (own, others) = futures::join!(self.remains(datacenter), join_all(requests));
         let (mut survivors, mut reasons) = (Survivors::default(), BTreeMap::new());
-        for (survivor, remains) in others.into_iter().chain([(self.own(), own)]) {
+        for (survivor, remains) in others.into_iter().chain([(self.own(), own)]).filter(|(id, _)| Some(*id) != gone) {
             let remains = remains.map_err(|reason| reasons.insert(survivor, reason)).ok();
             survivors.0.insert(survivor, remains);
         }
@@ -255,7 +283,7 @@ fn from_wire(reply: &RemainsReply) -> Result<Remains, String> {
 }
 
 impl Replication {
-    fn conflict(name: &str, reason: impl Into<String>) -> ReplicationError {
+    pub(crate) fn conflict(name: &str, reason: impl Into<String>) -> ReplicationError {
         ReplicationError::BadDatacenter { name: name.to_owned(), reason: reason.into(), is_conflict: true }
     }
 
@@ -353,15 +381,42 @@ impl Replication {
     /// `BadDatacenter` if the survivors do not agree yet, or if a survivor does not respond during a dry run.
     /// `BadToken` if `request.after` is not a valid page token.
     pub async fn lost_writes(&self, request: &DepartureRequest) -> Result<LostWritePage, ReplicationError> {
-        let (found, next) = self.search(request).await?;
+        let (found, next) = if request.reverted {
+            self.reverted_page(request).await?
+        } else {
+            let (found, next) = self.search(request).await?;
+            (found.iter().map(|(_, lost)| LostWriteRow::of(lost)).collect(), next)
+        };
         let catalog = self.read(PartitionId::CATALOG).await?;
         let mut writes = Vec::new();
-        for (_, lost) in found {
+        for lost in found {
             let bucket = queries::bucket_by_id(&catalog, lost.bucket)?;
-            writes
-                .push(self.listing(bucket.map_or_else(|| lost.bucket.to_string(), |row| row.name.to_string()), &lost));
+            let bucket = bucket.map_or_else(|| lost.bucket.to_string(), |row| row.name.to_string());
+            // The catalog also has the name of a datacenter that has just been forgotten.
+            let writer = queries::datacenter(&catalog, lost.stamp.datacenter)?;
+            let writer = writer.map_or_else(|| self.name_of(lost.stamp.datacenter), |row| row.name.to_string());
+            writes.push(Self::listing(bucket, writer, lost));
         }
         Ok(LostWritePage { writes, next })
+    }
+
+    /// Returns one page of the lost writes that were reverted in this datacenter, and the token of the next page.
+    async fn reverted_page(
+        &self,
+        request: &DepartureRequest,
+    ) -> Result<(Vec<LostWriteRow>, Option<String>), ReplicationError> {
+        let (row, _) = self.row_of(&request.name).await?;
+        let (mut place, mut found) = (Place::after(request.after.as_ref())?, Vec::new());
+        while place.partition.0 < self.inner.meta.partition_count() {
+            let room = WRITES_IN_PAGE - found.len();
+            if room == 0 {
+                return Ok((found, Some(place.to_text())));
+            }
+            let rows = reverted_writes(&self.read(place.partition).await?, row.id, place.row.as_deref(), room)?;
+            place = place.next(rows.last().filter(|_| rows.len() == room).map(|(key, _)| key.clone()));
+            found.extend(rows.into_iter().map(|(_, lost)| lost));
+        }
+        Ok((found, None))
     }
 
     /// For each lost write, reverts the key to its newest complete version. Processes one page per call. Call this
@@ -376,25 +431,45 @@ impl Replication {
             return Err(Self::conflict(&request.name, format!("it is {}, not lost", row.state)));
         }
         let (found, next) = self.search(request).await?;
-        let proposals = found.into_iter().map(|(partition, lost)| self.replace(partition, lost));
+        Ok(FallBackPage { replaced: self.replace_all(row.id, found).await?, next })
+    }
+
+    /// Replaces versions that were lost with the datacenter `lost_with`. Returns how many keys were changed.
+    pub(crate) async fn replace_all(
+        &self,
+        lost_with: DatacenterId,
+        found: Vec<(PartitionId, LostVersion)>,
+    ) -> Result<u64, ReplicationError> {
+        let proposals = found.into_iter().map(|(partition, lost)| self.replace(partition, lost, lost_with));
         let mut outcomes = futures::stream::iter(proposals).buffer_unordered(FALL_BACKS_AT_ONCE);
         let mut replaced = 0;
         while let Some(outcome) = outcomes.next().await {
             replaced += u64::from(outcome?);
         }
-        Ok(FallBackPage { replaced, next })
+        Ok(replaced)
     }
 
     /// Replaces one lost version. Returns false if the key has changed since it was read. If the lost datacenter was
     /// about to delete the bucket or to move the bucket's home, the bucket may still be frozen. Such a freeze is lifted
     /// in the background, and this function waits for that.
-    async fn replace(&self, partition: PartitionId, lost: LostVersion) -> Result<bool, ReplicationError> {
+    async fn replace(
+        &self,
+        partition: PartitionId,
+        lost: LostVersion,
+        lost_with: DatacenterId,
+    ) -> Result<bool, ReplicationError> {
         let until = Instant::now() + FROZEN_MAX;
         let failed =
             |source| ReplicationError::Meta { what: "replace a lost write", datacenter: self.inner.own(), source };
+        let operation = if self.inner.control.feature_level() >= LOST_WRITES_LEVEL {
+            Operation::revert_lost(&lost, lost_with)
+        } else {
+            tracing::warn!(write = ?LostWriteRow::of(&lost), "a lost write can't be recorded at this feature level");
+            Operation::fall_back(&lost)
+        };
         loop {
-            let (operation, request) = (Operation::fall_back(&lost), meridian_env::entropy::request_id());
-            let outcome = self.inner.meta.propose(partition, request, operation, Timestamp::ZERO).await;
+            let request = meridian_env::entropy::request_id();
+            let outcome = self.inner.meta.propose(partition, request, operation.clone(), Timestamp::ZERO).await;
             match outcome.map_err(failed)? {
                 Outcome::Stored { .. } => return Ok(true),
                 Outcome::NoSuchVersion | Outcome::BucketGone => return Ok(false),
@@ -423,7 +498,7 @@ impl Replication {
         let mut progress = self.departure(name).await?;
         if progress.waits_for.is_empty() {
             if !request.dry_run {
-                self.complete_renames_of(name, row.id).await?;
+                self.complete_renames_of(name, row.id, None).await?;
             }
             progress.waits_for = self.behind_logs(row.id).await?;
         }
@@ -440,8 +515,13 @@ impl Replication {
     /// Completes the unfinished renames of a lost datacenter. Once the datacenter is forgotten, the survivors take over
     /// the deletion of its bytes. By then the bytes of a renamed object must belong to exactly one key, so the renames
     /// are completed first (`one-owner-after-a-move`).
-    async fn complete_renames_of(&self, name: &str, lost: DatacenterId) -> Result<(), ReplicationError> {
-        self.inner.complete_renames_of(lost).await.map_err(|reason| ReplicationError::BadDatacenter {
+    pub(crate) async fn complete_renames_of(
+        &self,
+        name: &str,
+        lost: DatacenterId,
+        between: Option<(Timestamp, Timestamp)>,
+    ) -> Result<(), ReplicationError> {
+        self.inner.complete_renames_of(lost, between).await.map_err(|reason| ReplicationError::BadDatacenter {
             name: name.to_owned(),
             reason: format!("its last renames can't be completed now: {reason}"),
             is_conflict: false,
@@ -451,7 +531,7 @@ impl Replication {
     /// Lists the survivors that are behind the local datacenter in applying log entries, such as fall-backs. This check
     /// covers the log of every survivor, because an interrupted command may have written fall-backs in another
     /// datacenter.
-    async fn behind_logs(&self, lost: DatacenterId) -> Result<Vec<String>, ReplicationError> {
+    pub(crate) async fn behind_logs(&self, lost: DatacenterId) -> Result<Vec<String>, ReplicationError> {
         let own = self.inner.own();
         let others = self.inner.sources.all().into_iter().map(|source| source.id());
         let others = others.filter(|other| *other != lost && self.inner.state_of(*other).is_accepted());
@@ -503,7 +583,7 @@ impl Replication {
         missing.collect()
     }
 
-    async fn read(&self, partition: PartitionId) -> Result<meridian_meta::ReadView, ReplicationError> {
+    pub(crate) async fn read(&self, partition: PartitionId) -> Result<meridian_meta::ReadView, ReplicationError> {
         let view = self.inner.meta.read(partition).await;
         let datacenter = self.inner.own();
         view.map_err(|source| ReplicationError::Meta { what: "read a partition", datacenter, source })
@@ -519,23 +599,27 @@ impl Replication {
             true => self.lengths_now(&request.name, row.id).await?,
             false => self.lengths_of(&request.name, row.id).await?,
         };
+        let lost = self.lost_with(&request.name, row.id, &lengths).await?;
         if request.after.is_none() {
             self.await_others(&request.name, row.id).await?;
             // After an unfinished rename, the old and the new name refer to the same bytes. Complete the renames before
             // the search, so that no key falls back to a version whose bytes now belong to another name.
             if !request.dry_run {
-                self.complete_renames_of(&request.name, row.id).await?;
+                self.complete_renames_of(&request.name, row.id, None).await?;
             }
         }
-        let is_lost = |chunk: &ChunkRef| {
-            let volume = chunk.fid.volume;
-            volume.datacenter() == row.id && chunk.end_offset > lengths.get(&volume).copied().unwrap_or(0)
-        };
-        let bad = |text: &String| ReplicationError::BadToken { text: text.clone() };
-        let mut place = match &request.after {
-            Some(text) => Place::from_text(text).ok_or_else(|| bad(text))?,
-            None => Place { partition: PartitionId(0), row: None },
-        };
+        self.search_page(&lost, request.after.as_ref()).await
+    }
+
+    /// Returns one page of the versions that have lost bytes, and the token of the next page. `after` is the token from
+    /// the previous page.
+    pub(crate) async fn search_page(
+        &self,
+        lost: &LostBytes,
+        after: Option<&String>,
+    ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
+        let is_lost = |chunk: &ChunkRef| lost.contains(chunk);
+        let mut place = Place::after(after)?;
         let (until, mut found) = (Instant::now() + PAGE_TIME, Vec::new());
         while place.partition.0 < self.inner.meta.partition_count() {
             if found.len() >= WRITES_IN_PAGE || Instant::now() >= until {
@@ -544,17 +628,14 @@ impl Replication {
             let view = self.read(place.partition).await?;
             let page = lost_versions(&view, place.row.as_deref(), ROWS_IN_STEP, &is_lost)?;
             found.extend(page.versions.into_iter().map(|lost| (place.partition, lost)));
-            place = match page.next {
-                Some(row) => Place { row: Some(row), ..place },
-                None => Place { partition: PartitionId(place.partition.0 + 1), row: None },
-            };
+            place = place.next(page.next);
         }
         Ok((found, None))
     }
 
     /// Waits until all writes that the other survivors have accepted so far have arrived here. The wait is needed
     /// because a key may fall back to one of these writes.
-    async fn await_others(&self, lost: &str, datacenter: DatacenterId) -> Result<(), ReplicationError> {
+    pub(crate) async fn await_others(&self, lost: &str, datacenter: DatacenterId) -> Result<(), ReplicationError> {
         let (inner, until) = (&self.inner, Instant::now() + OTHERS_MAX);
         let others = inner.sources.all().into_iter();
         let others = others.filter(|other| other.id() != datacenter && inner.state_of(other.id()).is_accepted());
@@ -603,24 +684,17 @@ impl Replication {
         }
     }
 
-    fn listing(&self, bucket: String, lost: &LostVersion) -> LostWriteListing {
-        let (size, etag) = lost.version.body().map_or((0, String::new()), |body| (body.size, body.etag.clone()));
-        let now = lost.falls_back_to.as_ref().and_then(|row| match &row.row {
-            ReclaimRow::Version(version) => {
-                let (body, written_ms) = (version.body()?, version.modified_ms());
-                Some(OlderVersion { size: body.size, etag: body.etag.clone(), written_ms })
-            }
-            ReclaimRow::Part { .. } => None,
-        });
+    fn listing(bucket: String, written_in: String, row: LostWriteRow) -> LostWriteListing {
+        let VersionSummary { size, etag, written_ms } = row.lost;
         LostWriteListing {
             bucket,
-            key: lost.key.to_string(),
-            version: lost.version.version.to_string(),
+            key: row.key.to_string(),
+            version: row.version.to_string(),
             size,
             etag,
-            written_in: self.name_of(lost.version.stamp.datacenter),
-            written_ms: lost.version.modified_ms(),
-            now,
+            written_in,
+            written_ms,
+            now: row.now.map(|now| OlderVersion { size: now.size, etag: now.etag, written_ms: now.written_ms }),
         }
     }
 }

@@ -18,7 +18,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use meridian_index::{CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, RemoteOutcome, queries};
+use meridian_index::{
+    CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, DatacenterState, RemoteOutcome, queries,
+};
 use meridian_replicator::{Batch, CopyEffect, CopyEvent, CopyNeeds, CopyStage, Cursor, LogHead, PartitionCopy};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, FeatureLevel, NodeId, PartitionId, Sequence, Timestamp};
@@ -144,6 +146,36 @@ impl Inner {
         self.copy_row(partition).is_some_and(|copy| copy.delays_logs())
     }
 
+    /// Why this datacenter must copy all rows of the others; `None` if it is neither joining nor being rebuilt.
+    pub fn reason_to_copy(&self) -> Option<CopyReason> {
+        match self.rebuild() {
+            Some(_) => Some(CopyReason::DisksLost),
+            None => (self.state_of(self.own()) == DatacenterState::Joining).then_some(CopyReason::Joining),
+        }
+    }
+
+    /// Whether a partition may pull the logs of other datacenters (`copy-before-logs`). `due` is the result of
+    /// `reason_to_copy`.
+    pub fn may_pull_logs(&self, partition: PartitionId, due: Option<CopyReason>) -> bool {
+        (due.is_none() && !self.is_incomplete()) || may_pull_logs(due, self.copy_row(partition).as_ref())
+    }
+
+    /// Makes a member assume that this datacenter has no data, until this datacenter reports again.
+    pub async fn count_as_empty_at(&self, source: &Source) -> Result<(), String> {
+        let (caller, own) = (self.config.local.caller(), u32::from(self.own().get()));
+        let request = CountAsEmptyRequest { caller, datacenter: own, node_only: false };
+        let link = source.link();
+        let mut client = link.client();
+        let reply = call(COUNT_DEADLINE, request, |request| async move { client.count_as_empty(request).await }).await;
+        if let Err(status) = reply {
+            source.failed(link.node);
+            self.learn_fate_of(source.id()).await;
+            let (name, reason) = (&source.peer.name, reason_of(&status));
+            return Err(format!("{name} must first learn that this datacenter has no metadata yet: {reason}"));
+        }
+        Ok(())
+    }
+
     /// The progress of the most recent full copy of a partition, read from this node's replica.
     pub fn copy_row(&self, partition: PartitionId) -> Option<CopyRow> {
         let view = self.meta.local_view(partition).ok()?;
@@ -231,6 +263,14 @@ impl Inner {
         });
         sources.iter().map(|source| source.id()).collect()
     }
+}
+
+/// Whether a partition may pull logs. `due` is the reason why the whole datacenter must be copied, and `copy` is the
+/// partition's committed progress. A partition that is due for a copy pulls nothing until it has all rows, not even
+/// before its copy has begun. It would apply old writes from the start of a log. The copied rows would not remove these
+/// writes again, because the other datacenters have dropped the tombstones of keys that were deleted long ago.
+fn may_pull_logs(due: Option<CopyReason>, copy: Option<&CopyRow>) -> bool {
+    copy.map_or(due.is_none(), |copy| !copy.delays_logs())
 }
 
 /// Adds `theirs` to `ours`. `theirs` is the copy progress reported by another node of this datacenter.
@@ -460,18 +500,11 @@ impl Copying {
             return Ok(());
         }
         let source = self.source(member)?;
-        let (caller, own) = (self.inner.config.local.caller(), u32::from(self.inner.own().get()));
-        let request = CountAsEmptyRequest { caller, datacenter: own, node_only: false };
-        let link = source.link();
-        let mut client = link.client();
-        let reply = call(COUNT_DEADLINE, request, |request| async move { client.count_as_empty(request).await }).await;
-        if let Err(status) = reply {
-            source.failed(link.node);
-            self.inner.learn_fate_of(member).await;
-            let (name, reason) = (&source.peer.name, reason_of(&status));
-            return Err(format!("{name} must first learn that this datacenter has no metadata yet: {reason}"));
-        }
+        self.inner.count_as_empty_at(&source).await?;
         self.inner.learn_members_from(&source).await?;
+        if self.reason == CopyReason::DisksLost {
+            self.inner.note_known_through(&source).await;
+        }
         let mut counted = self.inner.copies.counted.lock();
         if counted.0 != self.began {
             *counted = (self.began, BTreeSet::new());
@@ -683,6 +716,18 @@ mod tests {
         assert_eq!((progress.seconds_left, progress.waits_for.as_str()), (Some(60), "dc-c does not respond"));
         assert!(progress.is_incomplete && !progress.reason.is_empty());
         assert_eq!(FullCopyProgress::of(&status(0, 8, ""), 1_800_000_020_000).seconds_left, None);
+    }
+
+    #[test]
+    fn no_log_is_pulled_before_the_rows_are_copied() {
+        assert!(may_pull_logs(None, None));
+        for reason in [CopyReason::Joining, CopyReason::DisksLost] {
+            let copy = |phase| CopyRow { phase, ..CopyRow::new(reason, Timestamp::ZERO) };
+            assert!(!may_pull_logs(Some(reason), None), "the copy has not begun");
+            assert!(!may_pull_logs(Some(reason), Some(&copy(CopyPhase::Rows))));
+            assert!(may_pull_logs(Some(reason), Some(&copy(CopyPhase::Logs))));
+        }
+        assert!(may_pull_logs(None, Some(&CopyRow::new(CopyReason::AwayTooLong, Timestamp::ZERO))));
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Moves mirrors between the nodes of this datacenter, if the datacenter that wrote the volume is lost or forgotten.
+//! Moves mirrors between the nodes of this datacenter, if the datacenter that wrote the volume has lost the bytes.
 //!
 //! A node that takes over a mirror normally fetches it from the datacenter that wrote the volume. If that datacenter is
 //! lost, the node that held the mirror before (the former holder) may be the only one with all of the mirror's bytes.
-//! The bytes are then copied from the former holder.
+//! The bytes are then copied from the former holder. The same holds if that datacenter has lost the end of the volume,
+//! for example because its disk was restored from an older copy.
 //!
 //! Invariants: until the copy is complete, the former holder's file is kept and counts as this datacenter's mirror
 //! (`old-mirror-counts`); at most one mirror is copied to a node at a time.
@@ -31,10 +32,42 @@ impl Inner {
     /// The former holders of each mirror that has moved. They keep their files until the new holder has all bytes.
     pub(crate) fn former_holders(&self) -> BTreeMap<VolumeId, Vec<NodeId>> {
         let mut holders: BTreeMap<VolumeId, Vec<NodeId>> = BTreeMap::new();
-        for file in self.control.replaced_files().iter().filter(|file| !file.dropped) {
-            holders.entry(file.volume).or_default().push(file.node);
+        for file in self.control.replaced_files() {
+            // A dropped file still counts while it exists, because its node keeps it if it has the last copy of bytes.
+            if !file.dropped || self.length_at(file.node, file.volume).is_some() {
+                holders.entry(file.volume).or_default().push(file.node);
+            }
         }
         holders
+    }
+
+    /// Whether this node's mirror, which has moved or was dropped, may have the last copy of some bytes.
+    pub(crate) fn has_last_bytes(&self, volume: VolumeId) -> bool {
+        let Some(file) = self.volumes.state(volume).filter(|file| file.needles > 0) else { return false };
+        self.is_only_in_former_file(volume, file.committed)
+    }
+
+    /// Whether a former holder's file of `length` bytes may be longer than both the volume and its current mirror.
+    fn is_only_in_former_file(&self, volume: VolumeId, length: u64) -> bool {
+        let holder = self.control.mirror_node(volume);
+        let at_source = match self.sources.get(volume.datacenter()) {
+            Some(source) => source.known_volumes.lock().length_of(volume),
+            None if holder.is_none() => return false, // it was dropped before its datacenter was forgotten
+            None => None,
+        };
+        is_longest(length, at_source, holder.and_then(|node| self.length_at(node, volume)))
+    }
+
+    /// The files that former holders keep, because they have bytes that this node's mirrors can't get elsewhere.
+    fn kept_files(&self) -> Vec<(VolumeId, FormerFile)> {
+        let dropped = self.control.replaced_files().into_iter().filter(|file| file.dropped);
+        let mine = dropped.filter(|file| self.control.mirror_node(file.volume) == Some(self.config.local.node));
+        let kept = mine.filter_map(|replaced| {
+            let sibling = self.siblings.get(replaced.node)?;
+            let file = sibling.volume(replaced.volume).filter(|file| file.mirror)?;
+            self.is_only_in_former_file(replaced.volume, file.committed).then_some((replaced.volume, (sibling, file)))
+        });
+        kept.collect()
     }
 
     /// Returns the greatest length that a mirror has on any of `nodes`, which are its current and former holders. If
@@ -104,6 +137,12 @@ impl Inner {
     }
 }
 
+/// Whether a file of `length` bytes is longer than the volume at its source and than the volume's current mirror. A
+/// length that is not known counts as zero.
+fn is_longest(length: u64, at_source: Option<u64>, at_holder: Option<u64>) -> bool {
+    length > at_source.max(at_holder).unwrap_or(0)
+}
+
 /// Completes the mirrors that this node has taken over, until the driver stops.
 pub(crate) async fn run(inner: Arc<Inner>) {
     loop {
@@ -117,5 +156,26 @@ pub(crate) async fn run(inner: Arc<Inner>) {
                 Err(reason) => tracing::warn!(%volume, reason, "can't take over a lost datacenter's mirror yet"),
             }
         }
+        for (volume, (from, file)) in inner.kept_files() {
+            match inner.copy_mirror(&from, file, volume).await {
+                Ok(()) => tracing::warn!(%volume, "took over a mirror that is longer than its volume"),
+                Err(reason) => {
+                    tracing::warn!(%volume, reason, "can't take over a mirror that is longer than its volume")
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_file_is_kept_until_the_source_or_the_new_holder_has_all_its_bytes() {
+        assert!(is_longest(900, Some(64), Some(64)), "the source went back in time");
+        assert!(is_longest(900, None, None));
+        assert!(!is_longest(900, Some(64), Some(900)));
+        assert!(!is_longest(900, Some(900), None));
     }
 }

@@ -1,13 +1,16 @@
 //! A leaving datacenter accepts no more writes, and is removed when all of its data is stored elsewhere.
 //!
-//! Two kinds of data have to move. First, other datacenters mirror the leaving datacenter's own volumes, even those
+//! Three kinds of data have to move. First, other datacenters mirror the leaving datacenter's own volumes, even those
 //! whose replica code requires no remote copy. Second, the mirrors that the leaving datacenter holds are moved
-//! elsewhere (`Control::renew_mirror_sets`). The other datacenters then forget the leaving datacenter with the same
-//! procedure as for a lost datacenter (`forgetting`). In this case, the procedure finds no lost writes.
+//! elsewhere (`Control::renew_mirror_sets`). Third, its mirrors of the volumes of forgotten datacenters are copied
+//! (`Survivors::further_mirrors`). The other datacenters then forget the leaving datacenter with the same procedure as
+//! for a lost datacenter (`forgetting`). In this case, the procedure finds no lost writes.
 //!
 //! Invariants: every count of writes or bytes comes from the report of the datacenter that stores the bytes
 //! (status-from-destination); the data counts as stored elsewhere only after every node of the leaving datacenter
 //! refuses new writes and has finished the writes that it had accepted.
+
+use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use meridian_index::DatacenterState;
@@ -29,7 +32,7 @@ pub struct LeavingDatacenter {
     /// The number of writes that no other datacenter has yet. `bytes_left` counts the bytes that are not copied yet.
     pub writes_left: u64,
     pub bytes_left: u64,
-    /// Bytes that the leaving datacenter still mirrors for other datacenters.
+    /// Bytes that the leaving datacenter still mirrors for other datacenters, including forgotten ones.
     pub mirrored_bytes: u64,
     /// What the removal waits for, as text; empty when everything is stored elsewhere.
     pub waits_for: Vec<String>,
@@ -95,13 +98,22 @@ impl Replication {
         let missing = exposure.map_or(0, |row| row.missing.iter().map(|to| to.bytes).sum::<u64>());
         let (writes_left, bytes_left) =
             exposure.map_or((0, 0), |row| (row.writes_without_copy, missing + row.unmirrored_bytes));
-        let mirrored_bytes = self.mirrored_in(id).await;
+        let mirrored_bytes = self.mirrored_in(id).await + self.inherited_by(id, &mut waits_for).await?;
+        // A datacenter that is being rebuilt may not know yet which of its data only the leaving datacenter has.
+        let rebuilt = screen.datacenters.iter().filter(|row| row.rebuild.is_some());
+        waits_for.extend(rebuilt.map(|row| format!("{} is being rebuilt; see `meridian status`", row.name)));
         if exposure.is_none_or(|row| row.stale) {
             waits_for.push(format!("{name} does not respond; if it will not return: meridian dc forget {name} --lost"));
         }
         if writes_left > 0 || bytes_left > 0 {
             waits_for.push(format!("{writes_left} writes and {} are only in {name}", short_bytes(bytes_left)));
         }
+        // The figures above come from watermarks and plans. This one comes from the files (`count-what-exists`).
+        if let Some(row) = exposure.filter(|row| row.only_here_bytes > 0) {
+            waits_for.push(format!("{} can't be read without {name}", short_bytes(row.only_here_bytes)));
+        }
+        let assumed = exposure.into_iter().flat_map(|row| &row.assumed_copies);
+        waits_for.extend(assumed.map(|other| format!("{other} can't be reached, so its copies can't be counted")));
         if mirrored_bytes > 0 {
             waits_for
                 .push(format!("{name} still mirrors {} of data for other datacenters", short_bytes(mirrored_bytes)));
@@ -114,6 +126,22 @@ impl Replication {
         }
         let state = self.inner.state_of(id).name().to_owned();
         Ok(LeavingDatacenter { name: name.to_owned(), state, writes_left, bytes_left, mirrored_bytes, waits_for })
+    }
+
+    /// The bytes of forgotten datacenters that `datacenter` must still hand over. A datacenter that does not report its
+    /// mirrors is added to `waits_for`.
+    async fn inherited_by(
+        &self,
+        datacenter: DatacenterId,
+        waits_for: &mut Vec<String>,
+    ) -> Result<u64, ReplicationError> {
+        let mut leaving = self.inner.leaving_datacenters();
+        leaving.insert(datacenter); // in a dry run it is still a member
+        let forgotten = self.forgotten_datacenters().await?;
+        let reports = join_all(forgotten.into_iter().map(|owner| self.inner.survivors_of(owner))).await;
+        let silent: BTreeMap<_, _> = reports.iter().flat_map(|(_, reasons)| reasons).collect();
+        waits_for.extend(silent.into_iter().map(|(id, why)| format!("{} does not respond: {why}", self.name_of(*id))));
+        Ok(reports.iter().map(|(survivors, _)| survivors.bytes_to_hand_over(&leaving)).sum())
     }
 
     /// The bytes that the other datacenters mirror to `datacenter`, according to their own reports.

@@ -49,6 +49,7 @@ mod leaving;
 mod link_limits;
 mod log_cuts;
 mod loss_confirmation;
+mod lost_bytes;
 mod metadata_lane;
 mod mirror_fetch;
 mod mirror_repair;

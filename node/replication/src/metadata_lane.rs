@@ -217,11 +217,9 @@ impl MetadataLane {
     }
 
     fn follow_leadership(&mut self) {
+        let due = self.inner.reason_to_copy();
         for partition in self.inner.meta.partitions() {
-            // Do not pull the log of a partition while all its rows are being copied from another datacenter (a full
-            // copy). The partition needs only the log entries that follow the copied rows.
-            let is_filled = self.inner.is_incomplete() && self.inner.delays_logs(partition);
-            let leads = self.inner.meta.serving(partition) && !is_filled;
+            let leads = self.inner.meta.serving(partition) && self.inner.may_pull_logs(partition, due);
             let known = self.streams.get(&partition).is_some_and(|stream| *stream.state() != StreamState::Stopped);
             if leads && !known {
                 match self.inner.cursor(partition, self.source.id()) {

@@ -6,23 +6,28 @@
 //! reports what is missing until everything is restored. The nodes then fetch the bytes of their volumes from the
 //! mirrors, as for any replica that is missing (`control`).
 //!
+//! The rebuild then takes the steps of `forgetting` for the lost disks: each key whose newest bytes no datacenter has
+//! is reverted to its newest complete version, and is listed as a lost write (`rebuild-is-forget-then-join`).
+//!
 //! Invariants: until every other datacenter has reported its mirrors, this datacenter creates no volume and refuses
 //! requests for its volume list (ids-issued-once, `one-adopter`). The rebuild ends only when every lost row and byte
-//! that still exists in another datacenter has been recovered.
+//! that still exists in another datacenter has been recovered, and every datacenter has all fall-backs. Until
+//! then the stable times do not advance (`stable`), so the older versions are not reclaimed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_control::{KeptVolume, RebuildRecord, RebuildStage, VolumeRecord, VolumeState, kept_by_all};
-use meridian_index::{CopyReason, DatacenterState};
-use meridian_types::{DatacenterId, NodeId, Timestamp};
+use meridian_index::{CopyReason, CopyRow};
+use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
 use meridian_wire::replication::{MirrorsRequest, MissingVolumes, RebuildStatus as RebuildMessage, StatusReply};
 use meridian_wire::{Peer, call, fields};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 use crate::human_format::{short_bytes, short_duration};
@@ -88,17 +93,25 @@ impl RebuildProgress {
             (true, true) => format!("copying {} of its volumes from the others", short_bytes(self.missing_bytes)),
         };
         let next = match self.waits_for.as_str() {
-            "" => "no action is needed except to keep the other datacenters running".to_owned(),
+            "" => format!(
+                "no action is needed except to keep the other datacenters running; afterwards \
+                 `meridian dc lost-writes {datacenter}` lists the writes whose bytes were lost"
+            ),
             reason => format!("waiting: {reason}"),
         };
         format!("{datacenter} lost all of its disks, and has been rebuilding for {since}: {state}; {next}")
     }
 }
 
-/// What the rebuild waits for. None of this state is durable.
+/// What this node has learned during the rebuild. None of this state is durable.
 #[derive(Default)]
 pub(crate) struct RebuildState {
     waits_for: Mutex<String>,
+    /// For each other datacenter, the time up to which it had all logs of this one when the full copy began. Missing if
+    /// this node has copied nothing since it started.
+    known_through: Mutex<BTreeMap<DatacenterId, Timestamp>>,
+    /// Set when a search of all rows has reverted nothing.
+    is_reverted: AtomicBool,
 }
 
 impl Inner {
@@ -170,34 +183,48 @@ impl Inner {
         file.is_some_and(|file| file.sealed && file.committed >= length)
     }
 
-    /// One step of the rebuild.
-    async fn rebuild_further(&self, stage: RebuildStage) -> Result<(), String> {
-        match stage {
-            RebuildStage::Volumes => {
-                // Query the other datacenters for the member list first, because `node.toml` may be outdated.
-                let sources = self.sources.all();
-                let learned = join_all(sources.iter().map(|source| self.learn_members_from(source))).await;
-                let mut of_members = sources.iter().zip(learned).filter(|(source, _)| !self.is_given_up(source.id()));
-                of_members.try_for_each(|(_, learned)| learned)?;
-                let members = sources.into_iter().filter(|source| !self.is_given_up(source.id()));
-                let lists = join_all(members.map(|source| async move { self.mirrors_at(&source).await })).await;
-                let lists = lists.into_iter().collect::<Result<Vec<_>, String>>()?;
-                let kept: Vec<KeptVolume> = kept_by_all(lists.iter().flatten()).into_values().collect();
-                self.control.adopt_volumes(&kept).await.map_err(|error| error.to_string())?;
-                tracing::warn!(volumes = kept.len(), "the volumes of this datacenter are known again");
-                self.control.advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())
-            }
-            RebuildStage::Copying => {
-                let registry = self.control.registry();
-                if self.is_incomplete() || registry.volumes().iter().any(|volume| self.is_missing(volume)) {
-                    return Ok(());
-                }
-                self.control.advance_rebuild(RebuildStage::Complete).await.map_err(|error| error.to_string())?;
-                tracing::warn!("the rebuild of this datacenter is complete");
-                Ok(())
-            }
-            RebuildStage::Complete => Ok(()),
+    /// Whether a volume has a complete replica in this datacenter. An open volume has one. While a volume is being
+    /// sealed, its replicas may turn out to be lost.
+    pub fn has_replica(&self, volume: &VolumeRecord) -> bool {
+        match volume.sealed_length {
+            Some(length) => volume.replicas().any(|node| self.is_whole_at(node, volume, length)),
+            None => volume.state != VolumeState::Sealing,
         }
+    }
+
+    /// Records how far `source` had the logs of this datacenter when the disks were lost. Call this before any
+    /// partition is copied, because a copied partition continues its log.
+    pub async fn note_known_through(&self, source: &Source) {
+        let through = match self.remains_at(source, self.own()).await {
+            Ok(remains) => remains.through,
+            Err(reason) => {
+                // Do not delay the copy. A time that is too late is safe: it only limits which names are restored.
+                tracing::warn!(datacenter = %source.peer.name, reason, "the old names of lost renames stay removed");
+                Timestamp::MAX
+            }
+        };
+        self.rebuilding.known_through.lock().entry(source.id()).or_insert(through);
+    }
+
+    /// Registers the volumes that the other datacenters mirror.
+    async fn recover_volumes(&self) -> Result<(), String> {
+        // Query the other datacenters for the member list first, because `node.toml` may be outdated.
+        let sources = self.sources.all();
+        let learned = join_all(sources.iter().map(|source| self.learn_members_from(source))).await;
+        let mut of_members = sources.iter().zip(learned).filter(|(source, _)| !self.is_given_up(source.id()));
+        of_members.try_for_each(|(_, learned)| learned)?;
+        let members = sources.into_iter().filter(|source| !self.is_given_up(source.id()));
+        let lists = join_all(members.map(|source| async move {
+            // Once the volumes are sealed, the member's data watermark passes the lost writes. Together with a report
+            // from before the loss, that would let the member reclaim the versions that these writes have replaced.
+            self.count_as_empty_at(&source).await?;
+            self.mirrors_at(&source).await
+        }));
+        let lists = lists.await.into_iter().collect::<Result<Vec<_>, String>>()?;
+        let kept: Vec<KeptVolume> = kept_by_all(lists.iter().flatten()).into_values().collect();
+        self.control.adopt_volumes(&kept).await.map_err(|error| error.to_string())?;
+        tracing::warn!(volumes = kept.len(), "the volumes of this datacenter are known again");
+        self.control.advance_rebuild(RebuildStage::Copying).await.map_err(|error| error.to_string())
     }
 
     /// Asks `source` which mirrors of this datacenter's volumes it stores.
@@ -225,24 +252,75 @@ fn lost_report() -> StatusReply {
     StatusReply { rebuild: Some(RebuildMessage::default()), ..StatusReply::default() }
 }
 
-/// Drives a rebuild until the driver stops.
-pub(crate) async fn run(inner: Arc<Inner>) {
-    loop {
-        tokio::time::sleep(ROUND_INTERVAL).await;
-        let record = inner.rebuild().filter(|_| inner.control.is_leader());
-        let done = match record {
-            Some(record) => inner.rebuild_further(record.stage).await,
-            None => Ok(()),
-        };
-        let mut waits_for = inner.rebuilding.waits_for.lock();
-        match done {
-            Ok(()) => waits_for.clear(),
-            Err(reason) => {
-                if *waits_for != reason {
-                    tracing::warn!(reason, "the rebuild of this datacenter is waiting");
+impl Replication {
+    /// Drives the rebuild of this datacenter, if there is one; never returns.
+    pub async fn rebuild(self) {
+        let inner = &self.inner;
+        loop {
+            tokio::time::sleep(ROUND_INTERVAL).await;
+            let done = match inner.rebuild().filter(|_| inner.control.is_leader()).map(|record| record.stage) {
+                Some(RebuildStage::Volumes) => inner.recover_volumes().await,
+                Some(RebuildStage::Copying) => self.finish_rebuild().await,
+                Some(RebuildStage::Complete) | None => Ok(()),
+            };
+            let mut waits_for = inner.rebuilding.waits_for.lock();
+            match done {
+                Ok(()) => waits_for.clear(),
+                Err(reason) => {
+                    if *waits_for != reason {
+                        tracing::warn!(reason, "the rebuild of this datacenter is waiting");
+                    }
+                    *waits_for = reason;
                 }
-                *waits_for = reason;
             }
+        }
+    }
+
+    /// Reverts the lost writes once all rows are back. Ends the rebuild once all bytes are back too.
+    async fn finish_rebuild(&self) -> Result<(), String> {
+        let inner = &self.inner;
+        if !inner.copy_row(PartitionId::CATALOG).as_ref().is_some_and(CopyRow::is_done) {
+            return Ok(());
+        }
+        if !inner.rebuilding.is_reverted.load(Ordering::Relaxed) {
+            self.revert_own_writes().await.map_err(|error| format!("can't revert the lost writes yet: {error}"))?;
+            inner.rebuilding.is_reverted.store(true, Ordering::Relaxed);
+        }
+        if inner.control.registry().volumes().iter().any(|volume| inner.is_missing(volume)) {
+            return Ok(());
+        }
+        let behind = self.behind_logs(inner.own()).await.map_err(|error| error.to_string())?;
+        if !behind.is_empty() {
+            return Err(behind.join("; "));
+        }
+        inner.control.advance_rebuild(RebuildStage::Complete).await.map_err(|error| error.to_string())?;
+        tracing::warn!("the rebuild of this datacenter is complete");
+        Ok(())
+    }
+
+    /// Reverts the keys whose newest bytes were lost with the disks of this datacenter.
+    async fn revert_own_writes(&self) -> Result<(), ReplicationError> {
+        let (own, name) = (self.inner.own(), self.inner.config.datacenter_name.as_str());
+        loop {
+            self.await_others(name, own).await?;
+            // Clients rename objects here again, so leave out the renames that may still be running.
+            let now = self.inner.close_now().await?;
+            let known_through = self.inner.rebuilding.known_through.lock().values().copied().max();
+            self.complete_renames_of(name, own, Some((known_through.unwrap_or(now).min(now), now))).await?;
+            let lost = self.lost_with_disks(name).await?;
+            let (mut after, mut count) = (None::<String>, 0_u64);
+            loop {
+                let (found, next) = self.search_page(&lost, after.as_ref()).await?;
+                count += self.replace_all(own, found).await?;
+                after = next;
+                if after.is_none() {
+                    break;
+                }
+            }
+            if count == 0 {
+                return Ok(());
+            }
+            tracing::error!(count, "writes were lost with the disks; see `meridian dc lost-writes {name}`");
         }
     }
 }
@@ -292,10 +370,7 @@ impl Replication {
     /// The reason why this datacenter must make a full copy of all partitions before it serves clients. `None` if no
     /// copy is needed, or if the partitions have already committed the decision to copy.
     pub fn copy_to_begin(&self) -> Option<CopyReason> {
-        let is_lost = self.inner.rebuild().is_some();
-        let is_new = self.own_state() == DatacenterState::Joining;
-        let reason = if is_lost { Some(CopyReason::DisksLost) } else { is_new.then_some(CopyReason::Joining) };
-        reason.filter(|_| !self.is_copy_decided())
+        self.inner.reason_to_copy().filter(|_| !self.is_copy_decided())
     }
 }
 

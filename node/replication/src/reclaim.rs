@@ -10,7 +10,8 @@
 //!
 //! Invariants: A row is dropped only when its needles are deleted durably on every replica. The queue is the only
 //! durable state, so a new leader continues from it. An unreachable volume delays only the rows that have needles in
-//! it. `ReclaimPace` limits the rate of the work.
+//! it. No row of a key is processed while the bytes of the key's current version are lost (`last-readable-stays`).
+//! `ReclaimPace` limits the rate of the work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,10 +19,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_index::{ChunkRef, IndexError, LiveChunks, ReclaimName, Reclaimable, Superseded, queries};
+use meridian_index::{
+    ChunkRef, IndexError, LiveChunks, ReclaimName, Reclaimable, Superseded, is_needed_for_fall_back, queries,
+};
 use meridian_replicator::FinishedReads;
 use meridian_store::GroupView;
-use meridian_types::{FeatureLevel, Fid, Incarnation, NeedleKey, PartitionId, Timestamp, VolumeId};
+use meridian_types::{FeatureLevel, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
 use meridian_volume_replicas::{KEYS_IN_CALL_MAX, Replicas};
 use meridian_wire::fields::detail;
 use meridian_wire::replication::StatusReply;
@@ -156,8 +159,9 @@ struct Batch {
     /// The needles to delete, by volume. Only volumes of this datacenter or of a forgotten datacenter are included.
     /// Needles that a live row still uses are left out.
     needles: BTreeMap<VolumeId, Needles>,
-    /// Rows that were left out, because they lost a conflict and can still be restored.
-    losers: usize,
+    /// Rows that were left out, because they lost a conflict and can still be restored, or because the current version
+    /// of their key has lost bytes.
+    kept: usize,
     /// The last row that was read.
     last: ReclaimName,
 }
@@ -175,13 +179,20 @@ impl Batch {
         let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
         let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, inner.clock.wall());
         let live = LiveChunks::new(view)?;
-        let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), losers: 0, last };
+        let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), kept: 0, last };
+        // A version that is not stable yet may be in a new volume, which this node does not know yet.
+        let is_missing =
+            |stamp: Stamp, chunk: &ChunkRef| inner.is_beyond_end(chunk).unwrap_or(stamp.timestamp <= through);
         for row in due {
+            if is_needed_for_fall_back(view, &row, &is_missing)? {
+                batch.kept += 1;
+                continue;
+            }
             if has_conflicts
                 && let Superseded::Version(stamp) = row.name().superseded
                 && queries::kept_loser(view, (row.bucket, &row.key), stamp, now)?.is_some()
             {
-                batch.losers += 1;
+                batch.kept += 1;
                 continue;
             }
             batch.add_needles(inner, &live, &row)?;
@@ -391,7 +402,7 @@ impl Worker {
     async fn work_off(&self, partition: PartitionId, queue: &mut Queue) -> Result<(), String> {
         let until = Instant::now() + QUEUE_TIME_MAX;
         while Instant::now() < until {
-            let Some(Batch { rows, mut needles, losers, last }) = self.next_batch(partition, queue).await? else {
+            let Some(Batch { rows, mut needles, kept, last }) = self.next_batch(partition, queue).await? else {
                 queue.caught_up_at = Instant::now();
                 if queue.caught_up_at < queue.restart_at {
                     break;
@@ -399,7 +410,7 @@ impl Worker {
                 queue.restart();
                 continue;
             };
-            if losers > 0 {
+            if kept > 0 {
                 queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
             }
             needles.retain(|volume, _| !queue.failed.contains(volume));
@@ -446,9 +457,11 @@ impl Worker {
                 return Some((volume, reason));
             }
         }
-        self.inner.control.volume(volume)?; // an unknown volume was dropped, so nothing is left to delete
+        let record = self.inner.control.volume(volume)?; // an unknown volume was dropped, so nothing is left to delete
+        // The chunks of a lost write lie beyond the end of the volume. No replica will ever reach their offsets.
+        let end_offset = needles.end_offset.min(record.sealed_length.unwrap_or(u64::MAX));
         for keys in needles.keys.chunks(KEYS_IN_CALL_MAX) {
-            if let Err(error) = self.replicas.delete_all(volume, keys.to_vec(), needles.end_offset).await {
+            if let Err(error) = self.replicas.delete_all(volume, keys.to_vec(), end_offset).await {
                 return Some((volume, error.to_string()));
             }
         }
@@ -465,7 +478,7 @@ impl Worker {
         let (after, through) = (queue.after.clone(), self.unread(partition));
         let read = move |view: &GroupView| Batch::read(&inner, view, after.as_ref(), through, speed.batch_size());
         let batch = self.read(partition, read).await?;
-        pace.note_batch(speed, began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.losers));
+        pace.note_batch(speed, began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.kept));
         Ok(batch)
     }
 

@@ -97,6 +97,22 @@ impl KnownVolumes {
             self.registry_closed = self.registry_closed.max(reply.registry_closed);
         }
     }
+
+    /// The length of a volume as the source last listed it, in bytes. A dropped volume is listed with its last length.
+    pub fn length_of(&self, volume: VolumeId) -> Option<u64> {
+        self.volumes.get(&volume.get()).map(|info| info.committed_bytes)
+    }
+
+    /// The offset beyond which a volume has no bytes: 0 if it was dropped, and `u64::MAX` if it is not sealed. `None`
+    /// if the source has not listed the volume.
+    pub fn end_of(&self, volume: VolumeId) -> Option<u64> {
+        let info = self.volumes.get(&volume.get())?;
+        Some(match (info.dropped, info.sealed) {
+            (true, _) => 0,
+            (false, true) => info.committed_bytes,
+            (false, false) => u64::MAX,
+        })
+    }
 }
 
 impl Inner {

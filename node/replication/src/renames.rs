@@ -77,7 +77,15 @@ impl Inner {
     /// Leaves exactly one name for each object that a lost datacenter has renamed. Call it after this datacenter has
     /// fetched all remaining log entries of the lost datacenter from the survivors, and before the lost datacenter is
     /// forgotten.
-    pub(crate) async fn complete_renames_of(&self, lost: DatacenterId) -> Result<(), String> {
+    ///
+    /// A datacenter that is being rebuilt passes its own id, and two times in `between`. Up to the first time, its logs
+    /// have survived completely. All its writes up to the second time are committed. Only the names that were removed
+    /// between these times are restored.
+    pub(crate) async fn complete_renames_of(
+        &self,
+        lost: DatacenterId,
+        between: Option<(Timestamp, Timestamp)>,
+    ) -> Result<(), String> {
         let partitions = || self.meta.partitions().filter(|partition| !partition.is_catalog());
         let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
         for partition in partitions() {
@@ -106,6 +114,7 @@ impl Inner {
         // `known_through`, so only later removals can be affected. These removals are newer than the settled time, so
         // the rows of their renames have not been dropped yet. The loop above has therefore seen every such rename
         // whose new name has arrived, and has added the old names to `renamed`.
+        let (known_through, until) = between.unwrap_or((known_through, Timestamp::MAX));
         for partition in partitions() {
             let mut after = known_through;
             loop {
@@ -113,8 +122,8 @@ impl Inner {
                 let names = queries::removed_names(&view, lost, after, RENAMES_IN_BATCH).map_err(in_words)?;
                 let Some(last) = names.last() else { break };
                 after = last.removed.timestamp;
-                let left =
-                    names.into_iter().filter(|name| !renamed.contains(&(name.bucket, name.key.clone(), name.version)));
+                let left = names.into_iter().filter(|name| name.removed.timestamp <= until);
+                let left = left.filter(|name| !renamed.contains(&(name.bucket, name.key.clone(), name.version)));
                 try_join_all(left.map(|name| self.restore_old_name(partition, name))).await?;
             }
         }

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_control::WatermarkReport;
+use meridian_control::{VolumeState, WatermarkReport};
 use meridian_index::kv::KvRead;
 use meridian_index::{IndexError, queries};
 use meridian_replicator::{HoldReason, LogEntry, StreamState, WatermarkHold};
@@ -370,13 +370,16 @@ struct OwnBytes {
     unmirrored: u64,
 }
 
-/// The bytes of the volumes whose primary is `node`, as far as this node knows.
+/// The bytes of the volumes whose primary is `node`, as far as this node knows. A dropped volume keeps its
+/// length and its list of mirrors in the registry, but it has no bytes anywhere.
 fn volumes_of(inner: &Inner, node: NodeId) -> OwnBytes {
     let mut mirrored_to: BTreeMap<u32, u64> =
         inner.sources.ids().into_iter().map(|datacenter| (u32::from(datacenter.get()), 0)).collect();
     let (mut mirrored, mut unmirrored) = (0, 0);
     let registry = inner.control.registry();
-    for record in registry.volumes().iter().filter(|record| record.primary == node) {
+    for record in
+        registry.volumes().iter().filter(|record| record.primary == node && record.state != VolumeState::Dropped)
+    {
         let committed = || inner.length_at(node, record.id).unwrap_or(0);
         let bytes = record.sealed_length.unwrap_or_else(committed);
         for datacenter in &record.mirrors {

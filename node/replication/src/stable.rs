@@ -129,9 +129,10 @@ async fn follow_members(inner: &Inner) {
 }
 
 /// Converts a member's reply to a report. A source datacenter with an invalid id is omitted, so the member's progress
-/// for that source counts as zero.
+/// for that source counts as zero. All progress of a member counts as zero while the member is being rebuilt. Like a
+/// lost datacenter, it then holds the stable times back until its lost writes are reverted (`forgotten-leaves-last`).
 fn member_report(member: DatacenterId, reply: &StatusReply) -> MemberReport {
-    let sources = reply.sources.iter().filter_map(|source| {
+    let sources = reply.sources.iter().filter(|_| reply.rebuild.is_none()).filter_map(|source| {
         let id = u8::try_from(source.source).ok().and_then(|id| DatacenterId::new(id).ok())?;
         let (meta, data) = (Timestamp::from_raw(source.meta), Timestamp::from_raw(source.data));
         Some(SourceReport { source: id, meta, data })
@@ -202,5 +203,29 @@ impl Replication {
             held_by: held_by.map(|(from, to)| (self.name_of(from), self.name_of(to))),
             tombstones: states.map(|state| state.tombstones).sum(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_wire::replication::{RebuildStatus, SourceStatus};
+
+    use super::*;
+
+    #[test]
+    fn a_datacenter_that_is_being_rebuilt_holds_the_stable_times_back() {
+        let [a, b] = [1, 2].map(|id| DatacenterId::new(id).unwrap());
+        let reply = |source, rebuild| StatusReply {
+            sources: vec![SourceStatus { source, meta: 50, data: 50, ..SourceStatus::default() }],
+            stamped_through: 99,
+            rebuild,
+            ..StatusReply::default()
+        };
+        let mut view = StableView::new([a, b], StableTimes::default());
+        view.report(member_report(b, &reply(1, None)));
+        view.report(member_report(a, &reply(2, Some(RebuildStatus::default()))));
+        assert_eq!(view.times(), StableTimes::default());
+        view.report(member_report(a, &reply(2, None)));
+        assert_eq!(view.times().data, Timestamp::from_raw(50));
     }
 }

@@ -14,13 +14,13 @@
 //!
 //! Invariants: the horizon and the references of a partition are read from the same view. Only the datacenter that owns
 //! a volume decides which needles are unused, and all copies of the volume apply these deletes (`delete_sets`). A
-//! datacenter whose disks were restored from an older copy deletes nothing. It may have lost rows that other
-//! datacenters still have (rollback-detected).
+//! datacenter whose disks were lost, or restored from an older copy, keeps the unreferenced needles from before that
+//! event. It may have lost rows that other datacenters still have (rollback-detected).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use meridian_index::{HORIZON_STEP, IndexError, horizon_before, queries};
+use meridian_index::{HORIZON_STEP, IndexError, PartitionState, horizon_before, queries};
 use meridian_meta::ReadView;
 use meridian_object::{BLOB_START_SIZE, blob_expiry};
 use meridian_types::{Incarnation, NeedleKey, PartitionId, Timestamp, VolumeId};
@@ -54,6 +54,15 @@ struct Searched {
     through: u64,
     /// The earliest expiry time of the blobs before the offset `through`.
     expires_unix_ms: u64,
+}
+
+/// The needles that may be deleted if no row refers to them.
+#[derive(Debug, Clone, Copy)]
+struct Searchable {
+    /// The lowest horizon of all partitions. A row may still come to refer to a newer needle.
+    horizon: Timestamp,
+    /// Needles with lower keys were written before this datacenter lost rows.
+    first_key: NeedleKey,
 }
 
 /// For each searched volume, the needles that rows refer to.
@@ -139,10 +148,10 @@ impl Search {
             });
             let count = in_pass.count().max(1);
             let volumes: Vec<VolumeId> = due.drain(..count).map(|(volume, _)| volume).collect();
-            let (horizon, mut used) = self.used(&volumes).await?;
+            let (searchable, mut used) = self.used(&volumes).await?;
             for volume in volumes {
                 let known = used.remove(&volume).unwrap_or_default();
-                if let Err(reason) = self.search(volume, horizon, known).await {
+                if let Err(reason) = self.search(volume, searchable, known).await {
                     tracing::debug!(%volume, reason, "can't search a volume for unused needles; will retry");
                 }
             }
@@ -182,10 +191,11 @@ impl Search {
         due.map(|state| (state.header.volume, state.needles)).collect()
     }
 
-    /// Returns the lowest horizon of all partitions, and the referenced needles in `volumes`.
-    async fn used(&self, volumes: &[VolumeId]) -> Result<(Timestamp, Used), String> {
+    /// Returns the bounds of the search, and the referenced needles in `volumes`.
+    async fn used(&self, volumes: &[VolumeId]) -> Result<(Searchable, Used), String> {
         let meta = &self.replication.inner.meta;
         let (mut horizon, mut greatest, mut closed) = (Timestamp::MAX, Timestamp::ZERO, Timestamp::MAX);
+        let mut incarnation = Incarnation(0);
         let mut used: Used = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
         for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
             let view = match meta.local_view(partition) {
@@ -193,8 +203,9 @@ impl Search {
                 Err(_) => meta.read(partition).await.map_err(in_words)?,
             };
             let read = tokio::task::spawn_blocking(move || used_in(partition, &view, used));
-            let (of_partition, closed_at, found) = read.await.map_err(in_words)??;
-            (greatest, closed) = (greatest.max(of_partition), closed.min(closed_at));
+            let (of_partition, state, found) = read.await.map_err(in_words)??;
+            (greatest, closed) = (greatest.max(of_partition), closed.min(state.closed));
+            incarnation = incarnation.max(state.incarnation);
             (horizon, used) = (horizon.min(of_partition), found);
         }
         // The views are taken at different times, so an object that was renamed during the scan may be missing from the
@@ -208,10 +219,13 @@ impl Search {
         for keys in used.values_mut() {
             keys.sort_unstable();
         }
-        Ok((horizon, used))
+        let first_key = self.replication.inner.control.first_key_since(incarnation);
+        let first_key = first_key.ok_or("the registry does not record the last loss of rows yet")?;
+        Ok((Searchable { horizon, first_key }, used))
     }
 
-    async fn search(&mut self, volume: VolumeId, horizon: Timestamp, known: Vec<NeedleKey>) -> Result<(), String> {
+    async fn search(&mut self, volume: VolumeId, searchable: Searchable, known: Vec<NeedleKey>) -> Result<(), String> {
+        let Searchable { horizon, first_key } = searchable;
         let inner = &self.replication.inner;
         // Do not search while the clock is untrusted. The clock determines which blobs have expired, so with a wrong
         // clock the search could delete blobs that must still be readable.
@@ -237,6 +251,7 @@ impl Search {
                         let expires = expires.saturating_add(EXPIRED_MS_MIN);
                         searched.expires_unix_ms = searched.expires_unix_ms.min(expires);
                     }
+                    None if needle.key < first_key => {}
                     Some(_) | None => unused.push(needle),
                 }
             }
@@ -266,8 +281,12 @@ impl Search {
 }
 
 /// Adds to `used` the needles that a partition refers to, but only for the volumes that are already in `used`. Returns
-/// the partition's horizon, its closed timestamp, and the extended `used`.
-fn used_in(partition: PartitionId, view: &ReadView, mut used: Used) -> Result<(Timestamp, Timestamp, Used), String> {
+/// the partition's horizon, its state, and the extended `used`.
+fn used_in(
+    partition: PartitionId,
+    view: &ReadView,
+    mut used: Used,
+) -> Result<(Timestamp, PartitionState, Used), String> {
     let horizon = queries::horizon(view).map_err(in_words)?;
     if horizon == Timestamp::ZERO {
         return Err(format!("partition {partition} has no horizon yet"));
@@ -276,14 +295,11 @@ fn used_in(partition: PartitionId, view: &ReadView, mut used: Used) -> Result<(T
         return Err(format!("partition {partition} is being copied: rows that refer to needles are missing"));
     }
     let state = queries::state(view).map_err(in_words)?;
-    if state.incarnation > Incarnation(0) {
-        return Err("this datacenter's disks went back in time: others may have rows that it has lost".to_owned());
-    }
     let visited: Result<(), IndexError> = queries::visit_chunks(view, &mut |chunk| {
         if let Some(keys) = used.get_mut(&chunk.fid.volume) {
             keys.extend(chunk.fids().map(|fid| fid.key));
         }
     });
     visited.map_err(in_words)?;
-    Ok((horizon, state.closed, used))
+    Ok((horizon, state, used))
 }

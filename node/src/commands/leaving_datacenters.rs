@@ -6,20 +6,18 @@
 //!
 //! Invariant: no key is reverted before the list of lost writes is on disk.
 
-use std::fs::File;
-use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use meridian_replication::{
-    DepartureProgress, DepartureRequest, FallBackPage, LeaveRequest, LeavingDatacenter, LostWritePage, WaitReport,
-    WaitRequest,
+    DepartureProgress, DepartureRequest, FallBackPage, LeaveRequest, LeavingDatacenter, WaitReport, WaitRequest,
 };
 use serde::Serialize;
 use tokio::time::Instant;
 
+use super::lost_writes::{LostList, time};
 use super::short_bytes;
 use crate::cli::ConnectionArgs;
 use crate::cli_datacenters::{ForgetDatacenterArgs, RemoveDatacenterArgs};
@@ -28,9 +26,9 @@ use crate::output::{remark, say, say_json};
 
 /// How often the progress is requested, and how often it is printed.
 const POLL: Duration = Duration::from_secs(1);
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Deadline of a request that scans one page of the object index.
-const PAGE_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const PAGE_DEADLINE: Duration = Duration::from_secs(60);
 /// How long the final check is repeated while it still finds writes that are not fully replicated.
 const MISSING_MAX: Duration = Duration::from_secs(30);
 /// Timeout of one request that waits for the other datacenters to catch up.
@@ -89,7 +87,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
     check_nothing_is_missing(&client, &args.name).await?;
     let mut progress = Progress::new();
     let agreed = agree(&client, &args.name, &mut progress).await?;
-    let listed = list_lost(&client, DepartureRequest::of(&args.name), None).await?;
+    let listed = list_lost(&client, DepartureRequest::of(&args.name)).await?;
     if listed.lost > 0 {
         bail!(
             "{} writes of {} are not complete elsewhere, although it reported them as replicated; nothing was removed \
@@ -159,7 +157,7 @@ async fn check_nothing_is_missing(client: &AdminClient, name: &str) -> Result<()
     let until = Instant::now() + MISSING_MAX;
     loop {
         let request = DepartureRequest { dry_run: true, ..DepartureRequest::of(name) };
-        let listed = list_lost(client, request, None).await?;
+        let listed = list_lost(client, request).await?;
         if listed.lost == 0 {
             return Ok(());
         }
@@ -200,11 +198,22 @@ async fn preview(client: &AdminClient, name: &str, args: &ForgetDatacenterArgs) 
     let request = DepartureRequest { dry_run: true, ..DepartureRequest::of(name) };
     let state: DepartureProgress = client.post("/admin/v1/datacenters/give-up", &request, PAGE_DEADLINE).await?;
     let path = args.report.is_some().then(|| list_path(name, args));
-    let listed = match &path {
-        Some(path) => list_into(client, request, path, &state).await?,
-        None => list_lost(client, request, None).await?,
-    };
-    Ok((Departure::of(name, &state, &state, listed, path), state.waits_for))
+    let mut list = earlier_list(path.as_deref(), &state)?;
+    list.fetch(client, request).await?;
+    list.fetch_reverted(client, name).await?;
+    if let Some(path) = &path {
+        save(&list, path, &state)?;
+    }
+    Ok((Departure::of(name, &state, &state, Listed::of(&list), path), state.waits_for))
+}
+
+/// The writes that an earlier run of the command has listed in the file `path`.
+fn earlier_list(path: Option<&Path>, state: &DepartureProgress) -> Result<LostList> {
+    path.map_or_else(|| Ok(LostList::default()), |path| LostList::read(path, &state.name, state.known_until_ms))
+}
+
+fn save(list: &LostList, path: &Path, state: &DepartureProgress) -> Result<()> {
+    list.save(path, &Departure::of(&state.name, state, state, Listed::of(list), None))
 }
 
 /// The file for the lost writes of a datacenter.
@@ -221,14 +230,20 @@ async fn forget_one(client: &AdminClient, name: &str, args: &ForgetDatacenterArg
     let mut progress = Progress::new();
     let agreed = agree(client, name, &mut progress).await?;
     let path = list_path(name, args);
-    let mut listed = Listed::default();
+    // A search does not find the writes that an interrupted run has already reverted. They are in the file of that run,
+    // and in the records of the datacenter in which it ran.
+    let mut list = earlier_list(Some(&path), &agreed)?;
     if agreed.state == "lost" {
-        listed = list_into(client, DepartureRequest::of(name), &path, &agreed).await?;
-        remark(format!("{} lost writes are listed in {}", listed.lost, path.display()));
-        fall_back(client, name, listed.lost).await?;
+        list.fetch(client, DepartureRequest::of(name)).await?;
+        list.fetch_reverted(client, name).await?;
+        save(&list, &path, &agreed)?;
+        remark(format!("{} lost writes are listed in {}", list.count(), path.display()));
+        fall_back(client, name, list.count()).await?;
     }
+    list.fetch_reverted(client, name).await?;
+    save(&list, &path, &agreed)?;
     let forgotten = finish(client, name, &mut progress).await?;
-    let departure = Departure::of(name, &forgotten, &agreed, listed, (agreed.state == "lost").then_some(path));
+    let departure = Departure::of(name, &forgotten, &agreed, Listed::of(&list), Some(path));
     Ok((departure, Vec::new()))
 }
 
@@ -245,59 +260,23 @@ async fn agree(client: &AdminClient, name: &str, progress: &mut Progress) -> Res
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Listed {
     lost: u64,
     replaced_by_older: u64,
 }
 
-/// Fetches all lost writes and counts them. If `list` is given, each lost write is appended to that file as one line of
-/// JSON.
-async fn list_lost(
-    client: &AdminClient,
-    mut request: DepartureRequest,
-    mut list: Option<&mut BufWriter<File>>,
-) -> Result<Listed> {
-    let (mut listed, mut printed) = (Listed::default(), Instant::now());
-    loop {
-        let page: LostWritePage = client.post("/admin/v1/datacenters/lost-writes", &request, PAGE_DEADLINE).await?;
-        for write in &page.writes {
-            listed.lost += 1;
-            listed.replaced_by_older += u64::from(write.now.is_some());
-            if let Some(list) = &mut list {
-                serde_json::to_writer(&mut **list, write)?;
-                list.write_all(b"\n")?;
-            }
-        }
-        if page.next.is_none() {
-            return Ok(listed);
-        }
-        if printed.elapsed() >= PROGRESS_INTERVAL {
-            printed = Instant::now();
-            remark(format!("searching for lost writes: {} so far", listed.lost));
-        }
-        request.after = page.next;
+impl Listed {
+    fn of(list: &LostList) -> Self {
+        Self { lost: list.count(), replaced_by_older: list.replaced_by_older() }
     }
 }
 
-/// Writes the list of lost writes to `path`, and syncs the file.
-#[allow(clippy::disallowed_methods, reason = "the file belongs to a command, not to a running node")]
-async fn list_into(
-    client: &AdminClient,
-    request: DepartureRequest,
-    path: &Path,
-    state: &DepartureProgress,
-) -> Result<Listed> {
-    let context = || format!("write {}", path.display());
-    let mut list = BufWriter::new(File::create(path).with_context(context)?);
-    let listed = list_lost(client, request, Some(&mut list)).await?;
-    let Listed { lost, replaced_by_older } = listed;
-    let summary = Departure::of(&state.name, state, state, Listed { lost, replaced_by_older }, None);
-    serde_json::to_writer(&mut list, &serde_json::json!({ "summary": summary }))?;
-    list.write_all(b"\n")?;
-    let file = list.into_inner().map_err(std::io::IntoInnerError::into_error).with_context(context)?;
-    file.sync_all().with_context(context)?;
-    Ok(listed)
+/// Searches for lost writes, and counts them.
+async fn list_lost(client: &AdminClient, request: DepartureRequest) -> Result<Listed> {
+    let mut list = LostList::default();
+    list.fetch(client, request).await?;
+    Ok(Listed::of(&list))
 }
 
 /// Reverts the keys of lost writes to older versions, until no lost write is left.
@@ -364,8 +343,7 @@ fn report(connection: &ConnectionArgs, departure: &Departure, waits_for: &[Strin
         return say_json(departure).map(drop);
     }
     let Departure { datacenter, lost_writes, replaced_by_older, known_until_ms, unknown_writes, .. } = departure;
-    let at = i64::try_from(*known_until_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    let until = at.map_or_else(|| "an unknown time".to_owned(), |at| at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
+    let until = time(*known_until_ms);
     let would = if departure.state == "forgotten" { "" } else { "would be " };
     let mut text = format!(
         "{datacenter} {would}forgotten. {lost_writes} writes {would}lost with their bytes; {replaced_by_older} of \

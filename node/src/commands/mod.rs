@@ -13,6 +13,7 @@ mod inspect;
 mod inventory;
 mod kms;
 mod leaving_datacenters;
+mod lost_writes;
 mod membership;
 mod repair;
 mod replication;

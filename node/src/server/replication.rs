@@ -52,6 +52,7 @@ impl ReplicationParts {
         self.service.set(replication.clone());
         tasks.spawn_until_stop(mark_rollback(replication.clone(), self.identity));
         tasks.spawn_until_stop(replication.clone().reclaim(replicas.clone()));
+        tasks.spawn_until_stop(replication.clone().rebuild());
         tasks.spawn_until_stop(replication.clone().complete_renames());
         tasks.spawn_until_stop(replication.clone().delete_unused_needles(replicas.clone()));
         tasks.spawn_until_stop(replication.clone().verify(replicas.clone(), self.verification));

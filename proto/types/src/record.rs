@@ -57,6 +57,7 @@ pub enum RecordKind {
     MovedRow = 92,
     DecisionRow = 93,
     RenameRow = 94,
+    LostWriteRow = 110,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_control::{
-    Command, Control, ControlConfig, ControlError, ControlMachine, NodeInfo, Response, VolumeState,
+    Command, CommittedLengths, Control, ControlConfig, ControlError, ControlMachine, NodeInfo, Response, VolumeState,
 };
 use meridian_env::disk::FaultDisk;
 use meridian_env::{ClockConfig, Disk, HybridClock, RealDisk, SystemClock, entropy};
@@ -31,6 +31,28 @@ pub struct Stack {
     /// The disk of the volumes.
     pub disk: Arc<FaultDisk>,
     host: Arc<RaftHost>,
+}
+
+/// Reports that the mirrors of every volume have this many bytes.
+pub struct MirrorLength(pub u64);
+
+#[async_trait::async_trait]
+impl CommittedLengths for MirrorLength {
+    async fn committed(&self, _volume: VolumeId) -> u64 {
+        self.0
+    }
+
+    async fn mirrored(&self, _volume: VolumeId) -> Result<u64, String> {
+        Ok(self.0)
+    }
+
+    fn reported_mirrors(&self) -> meridian_topology::FileCensus {
+        meridian_topology::FileCensus::default()
+    }
+
+    fn has_last_bytes(&self, _volume: VolumeId) -> bool {
+        false
+    }
 }
 
 struct Alone;
@@ -121,6 +143,17 @@ impl Stack {
     }
 
     async fn try_start_with(directory: &Path, boot_counter: u64, options: VolumeOptions) -> Result<Self, ControlError> {
+        let stack = Self::before_replication(directory, boot_counter, options).await?;
+        stack.control.attach_known_lengths(Arc::new(MirrorLength(0)));
+        Ok(stack)
+    }
+
+    /// Starts a node that can't query its mirrors yet.
+    pub async fn before_replication(
+        directory: &Path,
+        boot_counter: u64,
+        options: VolumeOptions,
+    ) -> Result<Self, ControlError> {
         let disk = FaultDisk::new(RealDisk::new());
         let (host, clock, volumes) = open(directory, options, disk.clone());
         match Control::start(config(boot_counter), host.clone(), clock.clone(), replicas(boot_counter, &volumes)).await

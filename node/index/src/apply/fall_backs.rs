@@ -7,18 +7,20 @@
 //!   that version has been replaced since.
 //! - In every datacenter, the write set that restores a version also removes that version from the reclaim queue.
 
-use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Plant, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::moves::{end_of_loan, is_end_of_loan};
 use crate::command::{Mutation, Operation, Outcome};
 use crate::derived::{is_derived, position_of};
+use crate::keys;
 use crate::lost_versions::{LostVersion, replacement, superseded_by};
+use crate::lost_writes::LostWriteRow;
 use crate::machine::MachineError;
 use crate::old_names::RemovedName;
 use crate::queries;
 use crate::reclaim::{ReclaimName, Superseded};
-use crate::rows::{ObjectVersion, ReclaimRow, VersionId, VersionKind};
+use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind};
 
 impl Operation {
     /// Replaces a lost version with the newest complete version of the same key.
@@ -34,6 +36,16 @@ impl Operation {
             version: lost.version.version,
             lost: lost.version.stamp,
             to: lost.falls_back_name().map(Box::new),
+        }
+    }
+
+    /// Like `fall_back`, but also records the version as lost with the datacenter `lost_with`.
+    pub fn revert_lost(lost: &LostVersion, lost_with: DatacenterId) -> Self {
+        match Self::fall_back(lost) {
+            Self::FallBack { bucket, key, version, lost, to } => {
+                Self::RevertLost { bucket, key, version, lost, to, lost_with }
+            }
+            other => other,
         }
     }
 
@@ -95,6 +107,28 @@ impl<P: Plant> Apply<'_, '_, P> {
         let mutation = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) };
         self.append_log(stamp, mutation.encode());
         self.place_whole(bucket, &key, row, Some(existing))?;
+        Ok(outcome)
+    }
+
+    /// Applies a fall-back. If it takes effect, the same write set records the lost write.
+    pub(super) fn revert_lost(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        (version, lost): (VersionId, Stamp),
+        to: Option<ReclaimName>,
+        lost_with: DatacenterId,
+    ) -> Result<Outcome, MachineError> {
+        let existing = queries::version_row(self.view, bucket, &key, version)?;
+        let returned: Option<ReclaimRow> = match &to {
+            Some(name) => queries::read(self.view, &name.row_key())?,
+            None => None,
+        };
+        let outcome = self.fall_back(stamp, (bucket, key.clone()), (version, lost), to)?;
+        if let (Outcome::Stored { .. }, Some(existing)) = (&outcome, existing) {
+            let place = keys::lost_write(lost_with, lost, bucket, &key);
+            self.view.put(place, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());
+        }
         Ok(outcome)
     }
 

@@ -124,6 +124,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             // An operation is wrapped in each of these at most once.
             Operation::Traced { .. } | Operation::Repeated { .. } => Outcome::Misdirected,
+            Operation::RevertLost { bucket, key, version, lost, to, lost_with } => {
+                self.revert_lost(stamp, (bucket, key), (version, lost), to.map(|to| *to), lost_with)?
+            }
             Operation::LendChunks { bucket, key, version, to } => self.lend_chunks(stamp, bucket, &key, version, to)?,
             Operation::TakeChunksV1 { bucket, key, body, condition, name } => {
                 self.take_chunks(stamp, (bucket, key), (VersionMode::Null, *body), &condition, (name, Source::Written))?
@@ -242,6 +245,7 @@ impl Operation {
             | Operation::AbortUpload { .. }
             | Operation::DeleteVersion { .. }
             | Operation::FallBack { .. }
+            | Operation::RevertLost { .. }
             | Operation::RemoveImported { .. }
             | Operation::Withdraw { .. }
             | Operation::LendChunks { .. }

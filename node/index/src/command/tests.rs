@@ -159,6 +159,19 @@ fn fall_backs_have_fixed_bytes() {
 }
 
 #[test]
+fn recorded_fall_backs_have_fixed_bytes() {
+    let (bucket, key, version, lost_with) = (BUCKET, key("a"), VersionId::Null, stamp(4, 3).datacenter);
+    let operation = Operation::RevertLost { bucket, key, version, lost: stamp(4, 2), to: None, lost_with };
+    let command = Command::Local(vec![Proposal { request: request(1), stamp: stamp(1, 1), operation }]);
+    let bytes = command.encode();
+    assert_eq!(Command::decode(&bytes).unwrap(), command);
+    assert_eq!(
+        hex::encode(&bytes[..bytes.len() - 4]),
+        "0b01000100000000000000000000000000000001010123b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b701610004020003"
+    );
+}
+
+#[test]
 fn the_progress_of_webhooks_has_fixed_bytes() {
     let progress = DeliveryProgress { through: place(300), accepted: 7, refused: 1, missed: 0 };
     let target = EventTarget { bucket: BUCKET, id: "a".to_owned() };

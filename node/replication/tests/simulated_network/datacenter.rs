@@ -113,6 +113,7 @@ impl Datacenter {
         let (meta_too, control_too, volumes_too) = (meta.clone(), control.clone(), volumes.clone());
         let replication =
             Replication::start(config(index), &identity, meta_too, control_too, volumes_too, clock.clone()).unwrap();
+        control.attach_known_lengths(replication.committed_lengths());
         service.set(replication.clone());
         let objects = ObjectsConfig {
             cluster_keys: meridian_sigv4::ClusterKey::new([7; 32]).into(),

@@ -1,0 +1,130 @@
+//! Decides which chunks (pieces of an object's bytes) are lost with a datacenter, or with the disks of this one.
+//! Forgetting, removing and rebuilding all search for the versions that have such a chunk (`forgetting`).
+//!
+//! A datacenter holds more than its own volumes. It may have the only mirror of a volume whose datacenter was forgotten
+//! earlier. So the volumes of all forgotten datacenters are always checked too.
+//!
+//! Invariants: a chunk counts as lost only after every surviving datacenter has reported its mirrors (`one-adopter`); a
+//! chunk that was written after a rebuild began never counts as lost.
+
+use std::collections::BTreeMap;
+
+use meridian_control::VolumeState;
+use meridian_index::{ChunkRef, DatacenterState, queries};
+use meridian_types::{DatacenterId, NeedleKey, PartitionId, VolumeId};
+
+use crate::ReplicationError;
+use crate::driver::{Inner, Replication};
+
+/// How much is left of the volumes of some datacenters.
+#[derive(Debug, Default)]
+pub(crate) struct LostBytes {
+    /// The datacenters whose volumes are checked. For a datacenter that writes again, the value is the key of its first
+    /// new needle.
+    owners: BTreeMap<DatacenterId, Option<NeedleKey>>,
+    /// The surviving length of each volume, in bytes. Nothing is left of a volume that is not listed.
+    lengths: BTreeMap<VolumeId, u64>,
+}
+
+impl LostBytes {
+    fn add(
+        &mut self,
+        owner: DatacenterId,
+        first_new: Option<NeedleKey>,
+        lengths: impl IntoIterator<Item = (VolumeId, u64)>,
+    ) {
+        self.owners.insert(owner, first_new);
+        self.lengths.extend(lengths);
+    }
+
+    pub fn contains(&self, chunk: &ChunkRef) -> bool {
+        self.is_lost(chunk.fid.volume, chunk.fid.key, chunk.end_offset)
+    }
+
+    fn is_lost(&self, volume: VolumeId, key: NeedleKey, end_offset: u64) -> bool {
+        let is_checked = self.owners.get(&volume.datacenter()).is_some_and(|new| new.is_none_or(|new| key < new));
+        is_checked && end_offset > self.lengths.get(&volume).copied().unwrap_or(0)
+    }
+}
+
+impl Replication {
+    /// The bytes that are lost without `datacenter`. `lengths` are the surviving lengths of its own volumes.
+    pub(crate) async fn lost_with(
+        &self,
+        name: &str,
+        datacenter: DatacenterId,
+        lengths: &BTreeMap<VolumeId, u64>,
+    ) -> Result<LostBytes, ReplicationError> {
+        let mut lost = self.lost_inheritance(name, Some(datacenter)).await?;
+        lost.add(datacenter, None, lengths.clone());
+        Ok(lost)
+    }
+
+    /// The bytes that were lost with the disks of this datacenter. Call this during a rebuild, after the volumes have
+    /// been registered again.
+    pub(crate) async fn lost_with_disks(&self, name: &str) -> Result<LostBytes, ReplicationError> {
+        let control = &self.inner.control;
+        let first_new = control.rebuild().and_then(|record| control.first_key_since(record.incarnation));
+        let first_new = first_new.ok_or_else(|| Self::conflict(name, "it is not being rebuilt"))?;
+        let mut lost = self.lost_inheritance(name, None).await?;
+        let lengths = control.volumes().into_iter().map(|record| (record.id, record.sealed_length.unwrap_or(u64::MAX)));
+        lost.add(self.inner.own(), Some(first_new), lengths);
+        Ok(lost)
+    }
+
+    /// What is left of the volumes of forgotten datacenters, not counting the mirrors in `gone`.
+    async fn lost_inheritance(&self, name: &str, gone: Option<DatacenterId>) -> Result<LostBytes, ReplicationError> {
+        let mut lost = LostBytes::default();
+        for owner in self.forgotten_datacenters().await?.into_iter().filter(|owner| Some(*owner) != gone) {
+            let (survivors, reasons) = self.inner.survivors_without(owner, gone).await;
+            if let Some((silent, reason)) = reasons.into_iter().next() {
+                return Err(Self::conflict(name, format!("{} does not respond: {reason}", self.name_of(silent))));
+            }
+            lost.add(owner, None, survivors.volume_lengths());
+        }
+        Ok(lost)
+    }
+
+    pub(crate) async fn forgotten_datacenters(&self) -> Result<Vec<DatacenterId>, ReplicationError> {
+        let rows = queries::datacenters(&self.read(PartitionId::CATALOG).await?)?;
+        Ok(rows.into_iter().filter(|row| row.state == DatacenterState::Forgotten).map(|row| row.id).collect())
+    }
+}
+
+impl Inner {
+    /// Whether a chunk lies beyond the final length of its volume, for example because the volume was sealed after its
+    /// replicas were lost. `None` if this node does not know the volume. False for the volumes of forgotten
+    /// datacenters, because their lost versions have been reverted.
+    pub(crate) fn is_beyond_end(&self, chunk: &ChunkRef) -> Option<bool> {
+        let volume = chunk.fid.volume;
+        let end = match self.sources.get(volume.datacenter()) {
+            Some(source) => source.known_volumes.lock().end_of(volume)?,
+            None if volume.datacenter() == self.own() => match self.control.volume(volume)? {
+                record if record.state == VolumeState::Dropped => 0,
+                record => record.sealed_length.unwrap_or(u64::MAX),
+            },
+            None => u64::MAX,
+        };
+        Some(chunk.end_offset > end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_old_chunks_beyond_the_surviving_length_are_lost() {
+        let [rebuilt, forgotten, member] = [1, 2, 3].map(|id| DatacenterId::new(id).unwrap());
+        let volume = |counter, owner| VolumeId::new(counter, owner).unwrap();
+        let mut lost = LostBytes::default();
+        lost.add(rebuilt, Some(NeedleKey(1000)), [(volume(1, rebuilt), 500)]);
+        lost.add(forgotten, None, [(volume(1, forgotten), 70)]);
+        assert!(!lost.is_lost(volume(1, rebuilt), NeedleKey(5), 500));
+        assert!(lost.is_lost(volume(1, rebuilt), NeedleKey(6), 501));
+        assert!(lost.is_lost(volume(2, rebuilt), NeedleKey(999), 100), "the volume had no mirror");
+        assert!(!lost.is_lost(volume(3, rebuilt), NeedleKey(1000), 100), "the volume was created after the loss");
+        assert!(lost.is_lost(volume(1, forgotten), NeedleKey(2000), 71));
+        assert!(!lost.is_lost(volume(1, member), NeedleKey(5), 100));
+    }
+}
