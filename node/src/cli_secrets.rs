@@ -40,13 +40,13 @@ pub enum RotateCommand {
         #[arg(long)]
         retire: bool,
     },
-    /// Replace the certificates that identify the nodes. Run this command on the machine that has the CA key.
+    /// Replace the certificates that identify the nodes, and revoke the old ones. Run this command on the machine that
+    /// has the CA key.
     Certificates {
         #[command(flatten)]
         args: RotateArgs,
-        /// The directory that `init` created, which contains the CA key. Default: the directory of the ready file.
-        /// Without a ready file, the default is the current directory if `--endpoint` is given, and otherwise the
-        /// directory of `meridian dev`.
+        /// The directory that `init` created, which contains the CA key. Default: the directory of the ready file,
+        /// or the current directory if only `--endpoint` is given.
         #[arg(long, value_name = "D")]
         dir: Option<PathBuf>,
         /// Replace the CA too. Nodes trust the old and the new CA until you run this command with `--retire`.

@@ -1,6 +1,6 @@
 //! The admin client of the command line: one signed HTTP call to a REST endpoint.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -319,16 +319,22 @@ const PACKAGE_READY_FILE: &str = "/etc/meridian/ready.json";
 /// Reads the ready file at `named`. If `named` is `None`, reads the ready file of the default development cluster. If
 /// that file does not exist, reads the ready file of the Debian package.
 pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
-    if let Some(path) = named {
-        return read_ready(path);
-    }
-    let defaults = [crate::dev::default_directory().join("ready.json"), PACKAGE_READY_FILE.into()];
-    let Some(default) = defaults.iter().find(|path| path.exists()) else {
-        let advice = "no cluster is given: set --ready-file or MERIDIAN_READY_FILE to its ready.json, or \
-                    --endpoint with MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY";
-        return Err(UsageError(advice.to_owned()).into());
-    };
-    read_ready(default)
+    read_ready(&ready_path(named)?)
+}
+
+/// The path of the file that `find_ready` reads.
+///
+/// # Errors
+/// `UsageError` if no file is named, and none of the default files exists.
+pub fn ready_path(named: Option<&Path>) -> Result<PathBuf> {
+    first_ready_path(named, [crate::dev::default_directory().join("ready.json"), PACKAGE_READY_FILE.into()])
+}
+
+fn first_ready_path(named: Option<&Path>, defaults: [PathBuf; 2]) -> Result<PathBuf> {
+    let advice = "no cluster is given: set --ready-file or MERIDIAN_READY_FILE to its ready.json, or --endpoint with \
+                  MERIDIAN_ACCESS_KEY and MERIDIAN_SECRET_KEY";
+    let found = named.map(Path::to_owned).or_else(|| defaults.into_iter().find(|path| path.exists()));
+    found.ok_or_else(|| UsageError(advice.to_owned()).into())
 }
 
 #[cfg(test)]
@@ -338,6 +344,16 @@ mod tests {
 
     use super::*;
     use crate::cli::Cli;
+
+    #[test]
+    fn without_a_development_cluster_the_ready_file_of_the_package_is_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let defaults = ["development.json", "package.json"].map(|name| directory.path().join(name));
+        assert!(first_ready_path(None, defaults.clone()).is_err());
+        std::fs::write(&defaults[1], "").unwrap();
+        assert_eq!(first_ready_path(None, defaults.clone()).unwrap(), defaults[1]);
+        assert_eq!(first_ready_path(Some(Path::new("named")), defaults).unwrap(), Path::new("named"));
+    }
 
     #[test]
     fn connect_to_first_uses_only_the_nodes_of_the_first_datacenter() {

@@ -29,7 +29,7 @@ use crate::config::{
     LifecycleSection, LimitsSection, LogSection, MemberSection, NodeFile, NodeSection, ReplicationSection, RestSection,
     S3Section, Secrets, TimingSection,
 };
-use crate::pki::Authority;
+use crate::pki::{Authority, VALID_DAYS, Validity};
 
 /// The number of ports reserved for one datacenter. The ports of node j of datacenter i start at
 /// `port_base + 100 * i + 10 * j`.
@@ -362,7 +362,8 @@ impl ClusterPlan {
         let home = self.directory.join(&datacenter.name).join(&node.name);
         let tls = home.join("tls");
         create_directory(&tls)?;
-        let identity = authority.issue(&node.name.parse()?, &datacenter.name.parse()?)?;
+        let identity =
+            authority.issue(&node.name.parse()?, &datacenter.name.parse()?, Validity::from_now(VALID_DAYS))?;
         write_atomically(&tls.join("ca.pem"), authority.certificate_pem().as_bytes())?;
         write_atomically(&tls.join("node.pem"), identity.certificate_pem.as_bytes())?;
         write_atomically(&tls.join("node.key"), identity.key_pem.as_bytes())?;

@@ -17,7 +17,7 @@ use crate::address::Address;
 use crate::client::UsageError;
 use crate::config::{ClientTlsSection, DatacenterSection, MemberSection, NodeFile, NodeSection, Secrets};
 use crate::init::{NODE_PORTS, ReadyDatacenter, ReadyFile, ReadyNode, create_directory, read_ready, write_atomically};
-use crate::pki::Authority;
+use crate::pki::{Authority, VALID_DAYS, Validity};
 
 /// The addresses of the new node. Missing values are derived from the existing nodes.
 #[derive(Debug, Clone, Default)]
@@ -85,13 +85,23 @@ pub fn write_identity(
     (node, datacenter): (&str, &str),
     secrets: &Secrets,
 ) -> Result<()> {
+    write_certificate(authority, home, (node, datacenter), Validity::from_now(VALID_DAYS))?;
+    write_atomically(&home.join("secrets.toml"), toml::to_string(secrets)?.as_bytes())
+}
+
+/// Writes a new key, its certificate and the trusted CAs to `tls` in the directory of a node.
+pub fn write_certificate(
+    authority: &Authority,
+    home: &Path,
+    (node, datacenter): (&str, &str),
+    validity: Validity,
+) -> Result<()> {
     let tls = home.join("tls");
     create_directory(&tls)?;
-    let identity = authority.issue(&node.parse()?, &datacenter.parse()?)?;
+    let identity = authority.issue(&node.parse()?, &datacenter.parse()?, validity)?;
     write_atomically(&tls.join("ca.pem"), authority.certificate_pem().as_bytes())?;
     write_atomically(&tls.join("node.pem"), identity.certificate_pem.as_bytes())?;
-    write_atomically(&tls.join("node.key"), identity.key_pem.as_bytes())?;
-    write_atomically(&home.join("secrets.toml"), toml::to_string(secrets)?.as_bytes())
+    write_atomically(&tls.join("node.key"), identity.key_pem.as_bytes())
 }
 
 /// A cluster directory that a node is added to.

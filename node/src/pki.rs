@@ -9,11 +9,14 @@ use anyhow::{Context, Result};
 use jiff::ToSpan;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
+use meridian_env::{Clock, SystemClock};
 use meridian_types::{DatacenterName, NodeName};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm,
 };
+
+use crate::init::random;
 
 /// Years for which certificates are valid. `meridian secrets rotate certificates` renews them.
 const VALID_YEARS: i32 = 10;
@@ -23,6 +26,20 @@ pub const VALID_DAYS: u32 = 3652;
 pub struct Authority {
     certificate_pem: String,
     issuer: Issuer<'static, KeyPair>,
+}
+
+/// When a node's certificate is issued, and for how long.
+#[derive(Debug, Clone, Copy)]
+pub struct Validity {
+    /// A rotation revokes the certificates that were issued before its own.
+    pub issued_unix_ms: u64,
+    pub days: u32,
+}
+
+impl Validity {
+    pub fn from_now(days: u32) -> Self {
+        Self { issued_unix_ms: SystemClock::new().wall().unix_ms(), days }
+    }
 }
 
 pub struct NodeCertificate {
@@ -70,9 +87,9 @@ impl Authority {
     }
 
     /// Issues the key and the certificate of one node. The node uses them both as a TLS server and as a TLS client.
-    pub fn issue(&self, node: &NodeName, datacenter: &DatacenterName) -> Result<NodeCertificate> {
+    pub fn issue(&self, node: &NodeName, datacenter: &DatacenterName, validity: Validity) -> Result<NodeCertificate> {
         let key = KeyPair::generate().context("make a node's key")?;
-        let certificate_pem = self.sign(node, datacenter, key.public_key_raw().to_vec(), VALID_DAYS)?;
+        let certificate_pem = self.sign(node, datacenter, key.public_key_raw().to_vec(), validity)?;
         Ok(NodeCertificate { certificate_pem, key_pem: key.serialize_pem() })
     }
 
@@ -82,15 +99,17 @@ impl Authority {
         node: &NodeName,
         datacenter: &DatacenterName,
         public_key: Vec<u8>,
-        valid_days: u32,
+        validity: Validity,
     ) -> Result<String> {
         let server_name = meridian_wire::tls::server_name(node, datacenter);
         let mut params = CertificateParams::new(vec![server_name.clone()]).context("name a node")?;
         params.distinguished_name = name(&server_name);
+        let serial = meridian_wire::serial_number(validity.issued_unix_ms, random());
+        params.serial_number = Some(SerialNumber::from_slice(&serial));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         set_validity(&mut params);
-        let end = today().checked_add(i64::from(valid_days).days()).context("the certificate's last day")?;
+        let end = today().checked_add(i64::from(validity.days).days()).context("the certificate's last day")?;
         params.not_after = rcgen::date_time_ymd(i32::from(end.year()), end.month() as u8, end.day() as u8);
         let certificate = params.signed_by(&NodeKey(public_key), &self.issuer).context("sign a node's certificate")?;
         Ok(certificate.pem())

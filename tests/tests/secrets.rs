@@ -4,6 +4,8 @@
 //! The rotations run with one datacenter of three nodes, or with two such datacenters if `MERIDIAN_TEST_FULL=1`.
 
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -12,6 +14,9 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, Rest, S3, Shape, object_path, set_timing, wait_until};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -135,7 +140,7 @@ async fn wait_for_level(cluster: &Cluster) -> Result<()> {
     wait_until("the feature level that secrets need", SETTLED, async || {
         let status =
             run(cluster, &["status", "--json"]).ok().and_then(|text| serde_json::from_str::<Value>(&text).ok());
-        status.is_some_and(|status| status["log_feature_level"].as_u64() >= Some(2))
+        status.is_some_and(|status| status["log_feature_level"].as_u64() >= Some(3))
     })
     .await
 }
@@ -322,4 +327,80 @@ async fn a_cluster_key_is_retired_when_nothing_is_sealed_under_it() -> Result<()
         read_blob(&cluster, datacenter, &blob).await?;
     }
     Ok(())
+}
+
+type NodeConnection = StreamOwned<ClientConnection, TcpStream>;
+
+/// A TLS client with the key that is now in the directory `tls` of a node.
+fn copy_identity(cluster: &Cluster, node: &str) -> Result<ClientConfig> {
+    let tls = cluster.node_directory(node).join("tls");
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(tls.join("ca.pem"))?)?;
+    let chain = vec![CertificateDer::from_pem_file(tls.join("node.pem"))?];
+    Ok(ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(tls.join("node.key"))?)?)
+}
+
+/// Connects to the port `grpc` or `bulk` of dc-a-1, and returns whether that port responds.
+fn is_served(cluster: &Cluster, identity: &ClientConfig, port: &str) -> Result<(bool, NodeConnection)> {
+    let file: toml::Table =
+        toml::from_str(&std::fs::read_to_string(cluster.node_directory("dc-a").join("node.toml"))?)?;
+    let socket = TcpStream::connect(file["datacenter"][0]["node"][0][port].as_str().context("an address")?)?;
+    socket.set_read_timeout(Some(SETTLED))?;
+    let connection = ClientConnection::new(Arc::new(identity.clone()), "dc-a-1.dc-a.meridian".try_into()?)?;
+    let mut stream = StreamOwned::new(connection, socket);
+    // A server of HTTP/2 sends its settings without a request.
+    let is_served = if port == "grpc" { stream.read_exact(&mut [0]).is_ok() } else { responds(&mut stream) };
+    Ok((is_served, stream))
+}
+
+/// Sends a request to the bulk port, and reads the head of the response, which has no body.
+fn responds(stream: &mut NodeConnection) -> bool {
+    let (mut head, mut byte) = (Vec::new(), [0]);
+    let is_sent = stream.write_all(b"HEAD /v1/nothing HTTP/1.1\r\nHost: a\r\n\r\n").is_ok();
+    while is_sent && !head.ends_with(b"\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
+        head.extend(byte);
+    }
+    head.starts_with(b"HTTP/1.1 ")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_certificate_opens_nothing() -> Result<()> {
+    let mut cluster = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    cluster.s3("dc-a").create_bucket(BUCKET).await?;
+    wait_for_level(&cluster).await?;
+    let old = copy_identity(&cluster, "dc-b")?;
+    ensure!(is_served(&cluster, &old, "grpc")?.0);
+    let (was_served, mut open) = is_served(&cluster, &old, "bulk")?;
+    ensure!(was_served && responds(&mut open));
+
+    run(&cluster, &["secrets", "rotate", "certificates"])?;
+    ensure!(!responds(&mut open), "an open connection has outlived its certificate");
+    let spare = copy_identity(&cluster, "dc-b")?;
+    for is_restarted in [false, true] {
+        if is_restarted {
+            cluster.kill_all()?;
+            cluster.spawn_all()?;
+            cluster.wait_ready().await?;
+        }
+        for port in ["grpc", "bulk"] {
+            ensure!(!is_served(&cluster, &old, port)?.0, "{port} serves an old certificate");
+            ensure!(is_served(&cluster, &spare, port)?.0, "{port} refuses the new files of a node");
+        }
+        cluster.s3("dc-a").call(Method::PUT, &object_path(BUCKET, "key"), &[], "text").await?.ok()?;
+        cluster.wait_replicated("dc-b", &[])?;
+    }
+
+    // A stopped node keeps its certificate, and the command says so.
+    wait_for_level(&cluster).await?;
+    cluster.stop("dc-b")?;
+    let output = cluster.cli(&["secrets", "rotate", "certificates", "--without", "dc-b-1"])?;
+    let remarks = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && remarks.contains("of dc-b-1 stay valid"), "{remarks}");
+    ensure!(is_served(&cluster, &spare, "bulk")?.0 && !is_served(&cluster, &old, "bulk")?.0);
+    cluster.spawn("dc-b")?;
+    cluster.wait_ready().await?;
+    wait_complete(&cluster).await
 }

@@ -74,6 +74,8 @@ struct Stamp {
     modified: (i64, i64),
     size: u64,
     inode: u64,
+    /// The mode, the owner and the group. A correction of these makes a refused key usable.
+    access: (u32, u32, u32),
 }
 
 /// The certificates and keys that the server currently presents to clients.
@@ -166,7 +168,8 @@ impl ClientTls {
 fn stamp(path: &Path) -> Option<Stamp> {
     let metadata = std::fs::metadata(path).ok()?;
     let modified = (metadata.mtime(), metadata.mtime_nsec());
-    Some(Stamp { modified, size: metadata.size(), inode: metadata.ino() })
+    let access = (metadata.mode(), metadata.uid(), metadata.gid());
+    Some(Stamp { modified, size: metadata.size(), inode: metadata.ino(), access })
 }
 
 /// Selects the server's identity by the name that a client requests.
@@ -335,6 +338,18 @@ mod tests {
         let files = Files::new();
         let too_many = ClientTls::open(files.identity(), vec![files.identity(); IDENTITIES_MAX]);
         assert!(matches!(too_many, Err(TlsFileError::TooMany)));
+    }
+
+    #[test]
+    fn a_key_is_loaded_after_only_its_mode_was_corrected() {
+        let files = Files::new();
+        let tls = files.open().unwrap();
+        let (certificate, key) = pair();
+        files.write(&certificate, &key);
+        files.set_mode(0o644);
+        assert!(!tls.look(false));
+        files.set_mode(0o600);
+        assert!(tls.look(false));
     }
 
     #[test]

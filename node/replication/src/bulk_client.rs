@@ -17,7 +17,6 @@ use meridian_wire::tls::Identity;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsConnector;
 
 use crate::bulk_server::COMMITTED_HEADER;
 
@@ -164,7 +163,7 @@ impl BulkClient {
         let failed = |source| BulkError::Connect { address: self.address.clone(), source };
         let connect = async {
             let pipe = self.dialer.connect(&self.address).await?;
-            TlsConnector::from(self.identity.rustls_client()).connect(self.server_name.clone(), pipe).await
+            self.identity.connect_bulk(self.server_name.clone(), pipe).await
         };
         let stream = tokio::time::timeout(self.connect_timeout, connect)
             .await

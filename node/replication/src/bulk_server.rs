@@ -77,7 +77,7 @@ pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
 
 /// Serves the bulk port until `shutdown` completes. Only the nodes in `members` are served. A new connection uses the
 /// certificate that is current in `identity` at the time of the connection. A node's connections are closed when the
-/// node is removed from the cluster.
+/// node is removed from the cluster, or its certificate is revoked.
 pub async fn serve_bulk(
     listener: impl Listener,
     (identity, members): (Identity, Members),
@@ -120,7 +120,7 @@ pub async fn serve_bulk(
         let Some((_, acceptor)) = &tls else { continue };
         let handshake = handshakes.begin(acceptor.accept(stream));
         let (volumes, watcher) = (Arc::clone(&volumes), graceful.watcher());
-        let (stopping, members) = (stop.subscribe(), members.clone());
+        let (stopping, members, identity) = (stop.subscribe(), members.clone(), identity.clone());
         let (replicas, forwarded, slots) = (Arc::clone(&replicas), Arc::clone(&forwarded), Arc::clone(&slots));
         tokio::spawn(async move {
             let _permit = permit;
@@ -132,7 +132,7 @@ pub async fn serve_bulk(
             let certificate = certificates.and_then(|chain| chain.first()).map(|leaf| leaf.clone().into_owned());
             // A resumed TLS session skips the handshake's membership check, so the first request checks membership too.
             let checked = Arc::new(AtomicU64::new(0));
-            let stream = members.admit(stream);
+            let stream = members.admit(stream, &identity);
             let service = service_fn(move |request: Request<Incoming>| {
                 let version = members.version();
                 let is_member = checked.load(Ordering::Relaxed) == version

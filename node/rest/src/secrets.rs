@@ -26,6 +26,9 @@ pub enum SecretKind {
     Gossip,
     /// The access key and the secret key of the administrator.
     Admin,
+    /// Not a secret: the certificates that a rotation has revoked. They travel with the secrets, so that a node that
+    /// has a newer secret also refuses the older certificates. From feature level 3 on.
+    Revocation,
 }
 
 /// The versions of the secrets and their state on the nodes. Field names are part of the API. Versions are 8 hex
@@ -62,6 +65,9 @@ pub struct NodeSecrets {
     /// Why the node does not respond, or can't store the secrets that it receives.
     pub problem: Option<String>,
     pub certificate_expires_unix_ms: Option<u64>,
+    /// `None` if the node does not respond, or its certificate does not state the time.
+    #[serde(default)]
+    pub certificate_issued_unix_ms: Option<u64>,
 }
 
 /// Names a node of any datacenter.
@@ -91,6 +97,9 @@ pub enum SecretsStep {
     /// Normally, the version is removed only after all temporary credentials issued under it have expired. If
     /// `end_sessions` is true, the step does not wait for these credentials to expire.
     Retire { end_sessions: bool },
+    /// Revokes all certificates that were issued before a time, except those of the nodes `without`. Refused unless
+    /// every other node responds and has a newer certificate. From feature level 3 on.
+    Revoke { issued_before_unix_ms: u64, without: Vec<NodePlace> },
 }
 
 /// A certificate for the key that a node created in the last `NextKeys` step.

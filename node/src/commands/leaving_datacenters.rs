@@ -18,6 +18,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::lost_writes::{LostList, time};
+use super::secrets::advise_rotation;
 use super::short_bytes;
 use crate::cli::ConnectionArgs;
 use crate::cli_datacenters::{ForgetDatacenterArgs, RemoveDatacenterArgs};
@@ -98,6 +99,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveDatacenterArgs) ->
         );
     }
     let forgotten = finish(&client, &args.name, &mut progress).await?;
+    advise_rotation(&args.name);
     let departure = Departure::of(&args.name, &forgotten, &agreed, listed, None);
     if connection.json {
         say_json(&departure)?;
@@ -189,6 +191,9 @@ pub async fn forget(connection: &ConnectionArgs, args: &ForgetDatacenterArgs) ->
         let (departure, waits_for) =
             if args.dry_run { preview(&client, name, args).await? } else { forget_one(&client, name, args).await? };
         report(connection, &departure, &waits_for)?;
+        if !args.dry_run {
+            advise_rotation(name);
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

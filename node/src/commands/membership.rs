@@ -12,6 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::secrets::advise_rotation;
 use super::short_bytes;
 use crate::cli::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
 use crate::client::{AdminClient, CALL_DEADLINE, UsageError};
@@ -116,6 +117,7 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     };
     let is_gone = Some(args.old.as_str()).filter(|_| is_lost);
     let (id, config) = (Some(added.id), Some(directory.write(&added, &place, is_gone)?));
+    advise_rotation(&args.old);
     report(connection, &Addition { name, datacenter, id, config, bytes, replaces })
 }
 
@@ -189,6 +191,9 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
             remark(format!("{} is leaving; {}", removed.name, amount(&removed)));
         }
         wait_until_gone(&client, &removed.name).await?;
+    }
+    if removal != Removal::Cancel && !args.dry_run {
+        advise_rotation(&removed.name);
     }
     if connection.json {
         say_json(&removed)?;

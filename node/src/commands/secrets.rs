@@ -17,11 +17,11 @@ use tokio::time::Instant;
 use super::user::show;
 use crate::cli::ConnectionArgs;
 use crate::cli_secrets::{RotateArgs, RotateCommand, SecretsCommand};
-use crate::client::{AdminClient, UsageError, find_ready};
-use crate::dev::default_directory;
+use crate::client::{AdminClient, UsageError, find_ready, ready_path};
 use crate::init::{read_ready, write_atomically};
+use crate::new_node::write_certificate;
 use crate::output::{Table, remark, say, say_json, table};
-use crate::pki::Authority;
+use crate::pki::{Authority, Validity};
 use crate::secrets::REPORT_CONTEXT;
 
 /// The URL path of all requests that these commands send.
@@ -35,6 +35,15 @@ const CERTIFICATES_IN_STEP: usize = 16;
 /// Maximum number of attempts to install a certificate. An attempt fails if the node restarts, because the private key
 /// that the node generated for the certificate is lost in the restart.
 const ATTEMPTS_MAX: usize = 3;
+
+/// What to do about the secrets on the disks of a node or datacenter that is no longer part of the cluster.
+pub(super) fn advise_rotation(name: &str) {
+    remark(format!(
+        "the disks of {name} hold the administrator's keys, the gossip key and the cluster key; unless you erase these \
+         disks, run `meridian secrets rotate admin --overlap 0s`, `meridian secrets rotate gossip --retire` and \
+         `meridian secrets rotate cluster-key` after the removal"
+    ));
+}
 
 pub async fn secrets(connection: &ConnectionArgs, command: SecretsCommand) -> Result<ExitCode> {
     let mut rotation = Rotation { client: AdminClient::connect(connection)?, connection, args: None };
@@ -69,7 +78,15 @@ pub async fn secrets(connection: &ConnectionArgs, command: SecretsCommand) -> Re
                         rotation.retire(SecretKind::Gossip).await?;
                     }
                 }
-                RotateCommand::Admin { overlap, .. } => rotation.rotate(SecretKind::Admin, Some(overlap)).await?,
+                RotateCommand::Admin { overlap, args } => {
+                    rotation.rotate(SecretKind::Admin, Some(overlap)).await?;
+                    if !args.without.is_empty() {
+                        remark(format!(
+                            "the old keys still work at {} until the change arrives",
+                            args.without.join(", ")
+                        ));
+                    }
+                }
                 RotateCommand::Certificates { dir, new_ca, retire, days, .. } => {
                     let directory = directory(connection, dir)?;
                     rotation.renew(&directory, (new_ca, retire), days).await?;
@@ -215,12 +232,7 @@ impl Rotation<'_> {
     /// Writes the administrator's new keys to the ready file (`ready.json`, from which commands read the cluster's
     /// endpoints and keys). Prints the keys if there is no ready file.
     fn keep_admin(&mut self, (access_key, secret_key): (String, String)) -> Result<()> {
-        let file = match (&self.connection.ready_file, &self.connection.endpoint) {
-            (Some(file), _) => Some(file.clone()),
-            (None, None) => Some(default_directory().join("ready.json")),
-            (None, Some(_)) => None,
-        };
-        match file {
+        match ready_file(self.connection)? {
             Some(file) => {
                 let mut ready = read_ready(&file)?;
                 (ready.access_key, ready.secret_key) = (access_key.clone(), secret_key.clone());
@@ -233,7 +245,7 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// Replaces the certificates of all nodes. With `new_ca`, also replaces the CA.
+    /// Replaces the certificates of all nodes, and revokes the old ones. With `new_ca`, also replaces the CA.
     async fn renew(&self, directory: &Path, (new_ca, retire): (bool, bool), days: u32) -> Result<()> {
         let ca = CaDirectory::open(directory)?;
         let silent = |listing: &SecretsListing| {
@@ -247,11 +259,52 @@ impl Rotation<'_> {
             ca.take_next(&trusted)?;
         }
         let authority = ca.authority()?;
-        self.install(authority.certificate_pem(), &self.places().await?, Some((&authority, days))).await?;
+        // The new certificates must be the newest ones, even if this machine's clock is behind.
+        let nodes = self.listing().await?.nodes;
+        let newest = nodes.iter().filter_map(|node| node.certificate_issued_unix_ms).max().unwrap_or(0);
+        let mut validity = Validity::from_now(days);
+        validity.issued_unix_ms = validity.issued_unix_ms.max(newest.saturating_add(1));
+        self.install(authority.certificate_pem(), &self.places().await?, Some((&authority, validity))).await?;
         if retire {
             let present = ca.present()?;
             self.install(&present, &self.places().await?, None).await?;
             ca.trust(&present)?;
+        }
+        // A node that loses its data directory falls back to the files in `tls`, which are about to be revoked.
+        let authority = ca.authority()?;
+        for node in &nodes {
+            let home = directory.join(&node.datacenter).join(&node.node);
+            if home.join("tls").is_dir() {
+                write_certificate(&authority, &home, (&node.node, &node.datacenter), validity)?;
+            }
+        }
+        let without = nodes.into_iter().filter(|node| self.without().contains(node.node.as_str()));
+        let without = without.map(|node| NodePlace { datacenter: node.datacenter, node: node.node }).collect();
+        match self.revoke(validity.issued_unix_ms, without).await {
+            // Retiring the CA has already locked the old certificates out, at any feature level.
+            Err(error) if new_ca && retire => tracing::debug!(%error, "no revocation was stored"),
+            revoked => revoked?,
+        }
+        remark(format!(
+            "a node that loses its data directory needs its new `tls` from {}\nan old node key could fetch all secrets \
+             until now: if one has leaked, rotate the other secrets next",
+            directory.display()
+        ));
+        Ok(())
+    }
+
+    /// Makes all nodes refuse the certificates that were issued before a time, except those of the nodes `without`.
+    async fn revoke(&self, issued_before_unix_ms: u64, without: Vec<NodePlace>) -> Result<()> {
+        let spared: Vec<String> = without.iter().map(|place| place.node.clone()).collect();
+        let report = self.step(&SecretsStep::Revoke { issued_before_unix_ms, without }).await?;
+        if let Some((place, reason)) = report.problems.first() {
+            bail!("{}: {reason}; it may still accept the old certificates; run the command again", place.node);
+        }
+        if !spared.is_empty() {
+            remark(format!(
+                "the old certificates of {} stay valid; run the command again when these nodes are up",
+                spared.join(", ")
+            ));
         }
         Ok(())
     }
@@ -264,7 +317,7 @@ impl Rotation<'_> {
     }
 
     /// Installs the trusted CA certificates on the nodes. With a `signer`, also issues a new certificate to each node.
-    async fn install(&self, trusted: &str, places: &[NodePlace], signer: Option<(&Authority, u32)>) -> Result<()> {
+    async fn install(&self, trusted: &str, places: &[NodePlace], signer: Option<(&Authority, Validity)>) -> Result<()> {
         let mut left = places.to_vec();
         let mut problems = Vec::new();
         for _ in 0..ATTEMPTS_MAX {
@@ -275,10 +328,10 @@ impl Rotation<'_> {
                         .iter()
                         .map(|place| NewCertificate { place: place.clone(), certificate_pem: None })
                         .collect(),
-                    Some((authority, days)) => {
+                    Some((authority, validity)) => {
                         let made = self.step(&SecretsStep::NextKeys { nodes: places.to_vec() }).await?;
                         problems.extend(made.problems);
-                        made.keys.into_iter().map(|made| sign(authority, made, days)).collect::<Result<_>>()?
+                        made.keys.into_iter().map(|made| sign(authority, made, validity)).collect::<Result<_>>()?
                     }
                 };
                 let authorities_pem = trusted.to_owned();
@@ -330,9 +383,9 @@ fn left_under(sealed: &BTreeMap<String, SealedTexts>) -> String {
     format!("the oldest cluster key is still needed\n{}\n{advice}, and run the command again", lines.join("\n"))
 }
 
-fn sign(authority: &Authority, (place, public_key): (NodePlace, String), days: u32) -> Result<NewCertificate> {
+fn sign(authority: &Authority, (place, public_key): (NodePlace, String), validity: Validity) -> Result<NewCertificate> {
     let public_key = hex::decode(public_key).context("read a node's public key")?;
-    let certificate = authority.sign(&place.node.parse()?, &place.datacenter.parse()?, public_key, days)?;
+    let certificate = authority.sign(&place.node.parse()?, &place.datacenter.parse()?, public_key, validity)?;
     Ok(NewCertificate { place, certificate_pem: Some(certificate) })
 }
 
@@ -415,14 +468,18 @@ fn first_certificate(pem: &str) -> Result<String> {
     Ok(format!("{first}{END}\n"))
 }
 
+/// The ready file that the command uses; `None` if only an endpoint is given.
+fn ready_file(connection: &ConnectionArgs) -> Result<Option<PathBuf>> {
+    match (&connection.ready_file, &connection.endpoint) {
+        (None, Some(_)) => Ok(None),
+        (named, _) => ready_path(named.as_deref()).map(Some),
+    }
+}
+
 /// The directory with the CA key.
 fn directory(connection: &ConnectionArgs, given: Option<PathBuf>) -> Result<PathBuf> {
-    let beside = connection.ready_file.as_deref().and_then(Path::parent).map(Path::to_owned);
-    let current = || match connection.endpoint {
-        None => default_directory(),
-        Some(_) => PathBuf::from("."),
-    };
-    Ok(given.or(beside).unwrap_or_else(current))
+    let beside = ready_file(connection)?.as_deref().and_then(Path::parent).map(Path::to_owned);
+    Ok(given.or(beside).unwrap_or_else(|| PathBuf::from(".")))
 }
 
 fn rows_of(listing: &SecretsListing) -> Table {
@@ -432,6 +489,7 @@ fn rows_of(listing: &SecretsListing) -> Table {
             SecretKind::ClusterKey => "cluster-key",
             SecretKind::Gossip => "gossip",
             SecretKind::Admin => "admin",
+            SecretKind::Revocation => "revocation",
         };
         let since = known.used_since_unix_ms.or(known.created_unix_ms).map_or_else(String::new, day_and_time);
         let ends = known.ends_unix_ms.map_or_else(String::new, day_and_time);

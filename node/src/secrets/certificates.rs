@@ -5,7 +5,8 @@
 //! (CAs, certificate and key) is stored as one file in the data directory, because the configuration may be read-only
 //! for the node. The configured certificate is in the directory that the setting `node.tls` names. The renewed identity
 //! overrides the certificate that was in this directory at the time of the renewal. If the operator later puts another
-//! certificate into `node.tls`, the node uses that certificate instead.
+//! certificate into `node.tls`, the node uses that certificate instead, unless the renewed one was issued at the same
+//! time or later.
 //!
 //! Invariants: a new certificate is installed only if it names this node and is signed by a trusted CA. An installation
 //! can also replace the list of trusted CAs, so the signing CA must be in both the old and the new list. A wrong
@@ -13,6 +14,7 @@
 //! a CA is removed from the trusted CAs, the node never trusts it again. Replaying an old installation request that
 //! lists the CA does not restore the trust.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -91,18 +93,26 @@ impl NodeCertificate {
     /// Reads the identity of the node that is called `server_name`.
     ///
     /// # Errors
-    /// Returns the errors of `Identity::load`, or `Pem` if the file of the renewed identity is damaged.
+    /// Returns the errors of `Identity::load`. Returns `Read` or `Pem` if the file of the renewed identity exists, but
+    /// can't be read or is damaged.
     pub fn load(tls: &Path, data: &Path, server_name: String) -> Result<Self, IdentityError> {
         let (mut identity, file) = (Identity::load(tls)?, data.join(FILE));
         let configured = identity.certificate_pem();
         let mut signers = Vec::new();
-        if let Ok(bytes) = std::fs::read(&file) {
+        let bytes = match std::fs::read(&file) {
+            Ok(bytes) => Some(bytes),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(source) => return Err(IdentityError::Read { path: file, source }),
+        };
+        if let Some(bytes) = bytes {
             let stored = Stored::decode(&bytes)
                 .map_err(|error| IdentityError::Pem { what: "the renewed certificate", reason: error.to_string() })?;
             signers = stored.signers;
             let renewed = stored.renewed;
-            if renewed.replaces == configured {
-                identity = Identity::from_pem(&renewed.authorities, &renewed.certificate, &renewed.key)?;
+            let newer = Identity::from_pem(&renewed.authorities, &renewed.certificate, &renewed.key)?;
+            // A rotation also writes spare certificates, which may be in `tls`. A later rotation revokes them.
+            if renewed.replaces == configured || (1..=newer.issued_unix_ms()).contains(&identity.issued_unix_ms()) {
+                identity = newer;
             }
         }
         let (signers, next_key) = (Mutex::new(signers), Mutex::default());
@@ -271,9 +281,13 @@ mod tests {
     use meridian_wire::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 
     use super::*;
-    use crate::pki::Authority;
+    use crate::pki::{Authority, Validity};
 
     const NAME: &str = "dc-a-1.dc-a.meridian";
+
+    fn issued_at(issued_unix_ms: u64) -> Validity {
+        Validity { issued_unix_ms, days: 20 }
+    }
 
     #[test]
     fn the_expiry_is_read_from_utc_time_and_from_generalized_time() {
@@ -292,8 +306,8 @@ mod tests {
         let (authority, other) = (Authority::create("t").unwrap(), Authority::create("t").unwrap());
         let (node, datacenter) = ("dc-a-1".parse().unwrap(), "dc-a".parse().unwrap());
         let ca = authority.certificate_pem();
-        let configure = || {
-            let issued = authority.issue(&node, &datacenter).unwrap();
+        let configure = |issued_unix_ms| {
+            let issued = authority.issue(&node, &datacenter, issued_at(issued_unix_ms)).unwrap();
             let write = |name, text: &str| write_atomically(&directory.path().join(name), text.as_bytes()).unwrap();
             write(CA_FILE, ca);
             write(CERTIFICATE_FILE, &issued.certificate_pem);
@@ -301,11 +315,11 @@ mod tests {
             issued.certificate_pem
         };
         let load = || NodeCertificate::load(directory.path(), data.path(), NAME.to_owned()).unwrap();
-        configure();
+        configure(1);
         let held = load();
         let key = held.make_key().unwrap();
         let signed = |authority: &Authority, node: &str| {
-            authority.sign(&node.parse().unwrap(), &datacenter, key.clone(), 20).unwrap()
+            authority.sign(&node.parse().unwrap(), &datacenter, key.clone(), issued_at(2)).unwrap()
         };
         held.install(ca, &signed(&authority, "dc-a-2")).unwrap_err();
         held.install(ca, &signed(&other, "dc-a-1")).unwrap_err();
@@ -321,7 +335,7 @@ mod tests {
         let both = format!("{ca}{}", other.certificate_pem());
         let key = held.make_key().unwrap();
         let node = "dc-a-1".parse().unwrap();
-        held.install(&both, &other.sign(&node, &datacenter, key, 20).unwrap()).unwrap();
+        held.install(&both, &other.sign(&node, &datacenter, key, issued_at(3)).unwrap()).unwrap();
         held.install(other.certificate_pem(), "").unwrap();
         for held in [held, load()] {
             held.install(&both, "").unwrap();
@@ -330,7 +344,16 @@ mod tests {
             assert_eq!(held.identity.authorities_pem().trim(), other.certificate_pem().trim());
         }
 
-        let by_hand = configure();
+        for spare_unix_ms in [2, 3] {
+            configure(spare_unix_ms);
+            assert_eq!(load().identity.authorities_pem().trim(), other.certificate_pem().trim(), "a spare has won");
+        }
+        let by_hand = configure(4);
         assert_eq!(load().identity.certificate_pem(), by_hand, "the operator's newer certificate must win");
+
+        std::fs::remove_file(data.path().join(FILE)).unwrap();
+        std::fs::create_dir(data.path().join(FILE)).unwrap();
+        let unreadable = NodeCertificate::load(directory.path(), data.path(), NAME.to_owned());
+        assert!(matches!(unreadable, Err(IdentityError::Read { .. })), "an unreadable file counted as missing");
     }
 }

@@ -23,7 +23,7 @@ use meridian_wire::secrets::{
     ExchangeReply, ExchangeRequest, InstallRequest, NextKeyReply, NextKeyRequest, SealedTextsReply, SealedTextsRequest,
 };
 use meridian_wire::tls::server_name;
-use meridian_wire::{Dialer, LinkTimings, LocalNode, Members, PeerCertificates, call};
+use meridian_wire::{Dialer, LinkTimings, LocalNode, Members, PeerCertificates, UNTRUSTED, call};
 use parking_lot::RwLock;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -49,6 +49,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 pub struct NodeState {
     pub versions: Versions,
     pub certificate_expires_unix_ms: Option<u64>,
+    /// 0 if the certificate does not state when it was issued.
+    pub certificate_issued_unix_ms: u64,
 }
 
 /// The response of each node, or why it did not respond.
@@ -289,7 +291,7 @@ impl SecretExchange {
         let versions = Versions::decode(&reply.versions).map_err(|error| error.to_string())?;
         self.merge(versions.clone()).await.map_err(|error| format!("{error:#}"))?;
         let certificate_expires_unix_ms = Some(reply.certificate_expires_ms).filter(|expires| *expires > 0);
-        Ok(NodeState { versions, certificate_expires_unix_ms })
+        Ok(NodeState { versions, certificate_expires_unix_ms, certificate_issued_unix_ms: reply.certificate_issued_ms })
     }
 
     /// Merges the versions that another node knows.
@@ -309,7 +311,8 @@ impl SecretExchange {
 
     fn own_state(&self) -> NodeState {
         let certificate_expires_unix_ms = self.certificate_expires_unix_ms();
-        NodeState { versions: self.0.keeper.versions(), certificate_expires_unix_ms }
+        let certificate_issued_unix_ms = self.0.certificate.identity().issued_unix_ms();
+        NodeState { versions: self.0.keeper.versions(), certificate_expires_unix_ms, certificate_issued_unix_ms }
     }
 
     /// When this node's certificate expires.
@@ -326,7 +329,8 @@ impl SecretExchange {
 
     fn reply(&self, versions: &Versions) -> ExchangeReply {
         let certificate_expires_ms = self.certificate_expires_unix_ms().unwrap_or(0);
-        ExchangeReply { versions: versions.encode().into(), certificate_expires_ms }
+        let certificate_issued_ms = self.0.certificate.identity().issued_unix_ms();
+        ExchangeReply { versions: versions.encode().into(), certificate_expires_ms, certificate_issued_ms }
     }
 }
 
@@ -376,6 +380,9 @@ fn place(datacenter: &Datacenter, node: &Member) -> NodePlace {
 
 fn in_words(status: &Status) -> String {
     match status.code() {
+        _ if status.message().contains(UNTRUSTED) => {
+            format!("{UNTRUSTED}; copy its `tls` from the cluster directory, and restart it")
+        }
         Code::Unimplemented => "its release does not support this; upgrade it".to_owned(),
         Code::Unavailable | Code::DeadlineExceeded => "does not respond".to_owned(),
         _ => status.message().to_owned(),

@@ -14,6 +14,8 @@ use meridian_gossip::{GossipKey, GossipKeys};
 use meridian_rest::SecretKind;
 use meridian_sigv4::{BlobIdKey, ClusterKey, ClusterKeys, KeyVersion, RetiredKey, SecretKey};
 use meridian_types::{ClusterId, DatacenterId};
+use meridian_wire::Revocation;
+use meridian_wire::tls::Identity;
 use parking_lot::{Mutex, RwLock};
 
 use crate::config::{NodeConfig, Secrets};
@@ -45,12 +47,15 @@ struct Inner {
     cluster_keys: ClusterKeys,
     gossip_keys: GossipKeys,
     admin_keys: RwLock<Arc<[AdminKey]>>,
+    identity: Identity,
 }
 
 impl SecretKeeper {
+    /// `identity` receives the revocations of certificates, now and whenever the versions change.
+    ///
     /// # Errors
     /// If a secret is not valid, or the file of versions in the data directory is damaged.
-    pub fn new(config: &NodeConfig) -> Result<Self> {
+    pub fn new(config: &NodeConfig, identity: &Identity) -> Result<Self> {
         let (first, file) = (config.secrets.clone(), config.data.join(FILE));
         let versions = match std::fs::read(&file) {
             Ok(bytes) => Versions::decode(&bytes).with_context(|| {
@@ -67,6 +72,7 @@ impl SecretKeeper {
             cluster_keys: first.cluster_key_sealer()?.into(),
             gossip_keys: gossip_key.into(),
             admin_keys: RwLock::default(),
+            identity: identity.clone(),
             first,
             versions: Mutex::default(),
         };
@@ -132,6 +138,7 @@ struct Parts {
     retired_keys: Vec<RetiredKey>,
     gossip_keys: Vec<GossipKey>,
     admin_keys: Arc<[AdminKey]>,
+    revocations: Vec<Revocation>,
 }
 
 impl Inner {
@@ -180,10 +187,12 @@ impl Inner {
             retired_keys: retired.into_iter().map(retired_key).collect::<Result<_>>()?,
             gossip_keys: gossip.map(gossip_key).collect::<Result<_>>()?,
             admin_keys: of(SecretKind::Admin).into_iter().map(admin_key).collect::<Result<_>>()?,
+            revocations: versions.revocations(),
         })
     }
 
     fn give(&self, parts: Parts) {
+        self.identity.set_revocations(parts.revocations);
         let (mut cluster_keys, mut gossip_keys) = (parts.cluster_keys.into_iter(), parts.gossip_keys.into_iter());
         if let Some(in_use) = cluster_keys.next() {
             self.cluster_keys.replace(in_use, cluster_keys, parts.retired_keys);

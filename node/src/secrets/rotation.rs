@@ -16,6 +16,8 @@ use meridian_rest::{
 };
 use meridian_sigv4::{NONCE_LENGTH, Purpose, SecretKey};
 use meridian_types::FeatureLevel;
+use meridian_wire::Revocation;
+use meridian_wire::tls::server_name;
 
 use crate::init::random;
 use crate::secrets::exchange::{NodeState, Responses, SecretExchange};
@@ -26,6 +28,8 @@ use crate::secrets::versions::{RotatedSecret, Versions};
 pub const REPORT_CONTEXT: &str = "secrets";
 /// The lowest feature level (version of the data formats) at which nodes support versions of secrets.
 const LEVEL: FeatureLevel = FeatureLevel(2);
+/// The lowest feature level at which nodes refuse revoked certificates.
+const REVOCATION_LEVEL: FeatureLevel = FeatureLevel(3);
 /// The longest time that the nodes need, during a rotation, to switch to the new version.
 const SWITCH_MS_MAX: u64 = 60_000;
 const KINDS: [SecretKind; 3] = [SecretKind::ClusterKey, SecretKind::Gossip, SecretKind::Admin];
@@ -45,6 +49,11 @@ pub async fn list(exchange: &SecretExchange) -> SecretsListing {
         datacenter: place.datacenter.clone(),
         problem: response.as_ref().err().cloned(),
         certificate_expires_unix_ms: response.as_ref().ok().and_then(|state| state.certificate_expires_unix_ms),
+        certificate_issued_unix_ms: response
+            .as_ref()
+            .ok()
+            .map(|state| state.certificate_issued_unix_ms)
+            .filter(|issued| *issued > 0),
     });
     SecretsListing { versions, nodes: nodes.collect() }
 }
@@ -98,6 +107,16 @@ pub async fn change(
         );
     }
     let report = match step {
+        SecretsStep::Create { kind } | SecretsStep::Use { kind, .. } if !KINDS.contains(&kind) => {
+            bail!("a revocation has no versions: use the step `revoke`");
+        }
+        SecretsStep::Revoke { .. } if level < REVOCATION_LEVEL => bail!(
+            "the old certificates stay valid: revoking them needs feature level {REVOCATION_LEVEL} in all datacenters, \
+             but only level {level} is confirmed; upgrade all nodes, or replace the CA with --new-ca --retire"
+        ),
+        SecretsStep::Revoke { issued_before_unix_ms, without } => {
+            revoke(exchange, issued_before_unix_ms, &without).await?
+        }
         SecretsStep::Create { kind } => create(exchange, kind).await?,
         SecretsStep::Use { kind, version, others_end_after_ms } => {
             let version = u32::from_str_radix(&version, 16).context("a version has 8 hex digits")?;
@@ -166,6 +185,40 @@ async fn create(exchange: &SecretExchange, kind: SecretKind) -> Result<StepRepor
     Ok(StepReport { version: Some(format!("{version:08x}")), admin, ..StepReport::default() })
 }
 
+/// Revokes the certificates that were issued before a time, except those of the nodes `without`. The report lists the
+/// other nodes that have not stored the revocation.
+async fn revoke(exchange: &SecretExchange, issued_before_unix_ms: u64, without: &[NodePlace]) -> Result<StepReport> {
+    let is_renewed = |state: &NodeState| state.certificate_issued_unix_ms >= issued_before_unix_ms;
+    let locked_out = failing(exchange.exchange_all().await, without, is_renewed, "it has an old certificate");
+    if let Some((place, reason)) = locked_out.first() {
+        bail!("{}: {reason}; the old certificates stay valid; run the command again", place.node);
+    }
+    let name =
+        |place: &NodePlace| -> Result<String> { Ok(server_name(&place.node.parse()?, &place.datacenter.parse()?)) };
+    let revocation = Revocation { issued_before_unix_ms, except: without.iter().map(name).collect::<Result<_>>()? };
+    let stored = revocation.clone();
+    store(exchange, move |versions| versions.revoke(new_version(), &stored)).await?;
+    let has_it = |state: &NodeState| state.versions.revocations().contains(&revocation);
+    let problems = failing(exchange.exchange_all().await, without, has_it, "it has not stored the revocation");
+    Ok(StepReport { problems, ..StepReport::default() })
+}
+
+/// The nodes outside `without` that do not respond, or whose state fails `is_met`. The latter get the reason `unmet`.
+fn failing(
+    responses: Responses<NodeState>,
+    without: &[NodePlace],
+    is_met: impl Fn(&NodeState) -> bool,
+    unmet: &str,
+) -> Vec<(NodePlace, String)> {
+    let failing = responses.into_iter().filter_map(|(place, response)| match response {
+        _ if without.contains(&place) => None,
+        Ok(state) if is_met(&state) => None,
+        Ok(_) => Some((place, unmet.to_owned())),
+        Err(reason) => Some((place, reason)),
+    });
+    failing.collect()
+}
+
 /// Removes the oldest version of the cluster key if no data is sealed (encrypted) under it any more. If such data
 /// exists, the version is kept and the report lists that data.
 async fn retire(exchange: &SecretExchange, write_ms_max: u64, end_sessions: bool) -> Result<StepReport> {
@@ -232,13 +285,16 @@ fn too_early(replaced_unix_ms: u64, now_unix_ms: u64, write_ms_max: u64, end_ses
 
 fn new_secret(kind: SecretKind) -> RotatedSecret {
     let value = match kind {
-        SecretKind::ClusterKey | SecretKind::Gossip => hex::encode(random::<32>()),
         SecretKind::Admin => format!("MRDN{}:{}", hex::encode_upper(random::<8>()), hex::encode(random::<20>())),
+        _ => hex::encode(random::<32>()),
     };
-    // Avoid 0, which is the version that `meridian init` created.
-    let version = u32::from_le_bytes(random()).max(1);
-    let created_unix_ms = SystemClock::new().wall().unix_ms();
+    let (version, created_unix_ms) = (new_version(), SystemClock::new().wall().unix_ms());
     RotatedSecret { kind, version, value, created_unix_ms, used_since_unix_ms: None, ends_unix_ms: None }
+}
+
+fn new_version() -> u32 {
+    // Avoid 0, which is the version that `meridian init` created.
+    u32::from_le_bytes(random()).max(1)
 }
 
 async fn store(exchange: &SecretExchange, change: impl FnOnce(&mut Versions) + Send + 'static) -> Result<()> {
@@ -262,7 +318,9 @@ mod tests {
     #[test]
     fn a_key_is_not_retired_while_a_node_may_use_it() {
         let place = |node: &str| NodePlace { node: node.to_owned(), datacenter: "dc-a".to_owned() };
-        let state = |versions: Versions| Ok(NodeState { versions, certificate_expires_unix_ms: None });
+        let state = |versions: Versions| {
+            Ok(NodeState { versions, certificate_expires_unix_ms: None, certificate_issued_unix_ms: 0 })
+        };
         let secret = new_secret(SecretKind::ClusterKey);
         let new = secret.version;
         let mut rotated = Versions::default();

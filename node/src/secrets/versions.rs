@@ -21,6 +21,7 @@ use std::fmt;
 use meridian_rest::SecretKind;
 use meridian_sigv4::ClusterKey;
 use meridian_types::{RecordError, RecordKind, decode_record, encode_record};
+use meridian_wire::Revocation;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of versions of all secrets together. Versions are kept for ever, because old ciphertexts refer to
@@ -37,8 +38,9 @@ pub struct RotatedSecret {
     pub version: u32,
     /// The value is empty for version 0, whose secret is in `secrets.toml`. For the administrator's credentials, the
     /// value is `ACCESS_KEY:SECRET_KEY`. For a retired cluster key, the value is `BLOB_IDS` followed by the key that
-    /// verifies blob ids.
+    /// verifies blob ids. For a revocation, the value lists the certificate names that it spares, separated by spaces.
     pub value: String,
+    /// A revocation covers the certificates that were issued before this time.
     pub created_unix_ms: u64,
     pub used_since_unix_ms: Option<u64>,
     pub ends_unix_ms: Option<u64>,
@@ -137,6 +139,29 @@ impl Versions {
         let new =
             self.later(kind).filter(|secret| secret.used_since_unix_ms.is_none() && secret.ends_unix_ms.is_none());
         new.max_by_key(|secret| (secret.created_unix_ms, secret.version)).map(|secret| secret.version)
+    }
+
+    /// The certificates that rotations have revoked.
+    pub fn revocations(&self) -> Vec<Revocation> {
+        let revocation = |entry: &RotatedSecret| Revocation {
+            issued_before_unix_ms: entry.created_unix_ms,
+            except: entry.value.split_whitespace().map(str::to_owned).collect(),
+        };
+        self.later(SecretKind::Revocation).map(revocation).collect()
+    }
+
+    /// Adds a revocation under the number `version`, unless the same revocation is already known.
+    pub fn revoke(&mut self, version: u32, revocation: &Revocation) {
+        if !self.revocations().contains(revocation) {
+            self.merge([RotatedSecret {
+                kind: SecretKind::Revocation,
+                version,
+                value: revocation.except.join(" "),
+                created_unix_ms: revocation.issued_before_unix_ms,
+                used_since_unix_ms: None,
+                ends_unix_ms: None,
+            }]);
+        }
     }
 
     /// When a version was replaced by the next one.
@@ -261,6 +286,19 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(Versions::decode(&flipped).is_err(), "bit {bit}");
         }
+    }
+
+    #[test]
+    fn a_revocation_is_stored_once_and_travels_with_the_secrets() {
+        let revocation = Revocation { issued_before_unix_ms: 10, except: vec!["a".to_owned(), "b".to_owned()] };
+        let mut versions = Versions::default();
+        versions.revoke(7, &revocation);
+        versions.revoke(8, &revocation);
+        let bytes = versions.encode();
+        assert_eq!(hex::encode(&bytes[..bytes.len() - 4]), "3e01010307036120620a0000");
+        let mut other = Versions::from_iter([new(1, 1)]);
+        other.merge(Versions::decode(&bytes).unwrap());
+        assert_eq!(other.revocations(), [revocation]);
     }
 
     #[test]

@@ -93,9 +93,9 @@ impl Consensus {
         let disk = OwnDisk::new(config.datacenter.id, store.clone(), &identity);
         let service = ReplicationService::new(local_node(&config), members.clone(), Arc::clone(clock), disk.memory());
         let links_from = (local_node(&config), members.clone(), timings);
-        let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config)?, certificate);
+        let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config, &tls)?, certificate);
         let incoming = meridian_wire::secured(meridian_wire::incoming(listeners.grpc), &tls);
-        let incoming = meridian_wire::gated(incoming, &members);
+        let incoming = meridian_wire::gated(incoming, &members, &tls);
         let grpc = meridian_wire::server(members.clone(), &timings)
             .add_service(host.service())
             .add_service(meridian_wire::replication_server(service.clone()))

@@ -26,7 +26,7 @@ use meridian_store::{Batch, GroupId, Store};
 use meridian_topology::DiskState;
 use meridian_types::{DatacenterId, Incarnation, NodeId, PartitionId, Timestamp, VolumeId};
 use meridian_wire::LinkTimings;
-use meridian_wire::tls::Identity as TlsIdentity;
+use meridian_wire::tls::server_name;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -35,6 +35,7 @@ use crate::cluster_map::ClusterMap;
 use crate::config::NodeConfig;
 use crate::identity::Identity;
 use crate::init::write_atomically;
+use crate::secrets::{NodeCertificate, SecretKeeper};
 use crate::server::ProcessMemory;
 use crate::server::listeners::unusable_identity;
 use crate::server::replication::replication_config;
@@ -144,7 +145,12 @@ impl<'a> Restart<'a> {
     async fn run(&self, identity: &mut Identity, request: &RestartRequest<'_>) -> Result<RestartReport> {
         self.check_lost(request.lost)?;
         let replication = replication_config(&self.config, identity.boot_counter(), LinkTimings::default());
-        let tls = TlsIdentity::load(&self.config.tls).map_err(unusable_identity)?;
+        let name = server_name(&self.config.member.name, &self.config.datacenter.name);
+        let certificate =
+            NodeCertificate::load(&self.config.tls, &self.config.data, name).map_err(unusable_identity)?;
+        let tls = certificate.identity().clone();
+        // The keeper passes the stored revocations to `tls`.
+        SecretKeeper::new(&self.config, &tls)?;
         let reports = query_peers(&replication, &tls, &self.storage.clock, identity.disk()).await?;
         if reports.is_removed {
             bail!(UsageError(format!("{} was removed from its datacenter", self.config.member.name)));

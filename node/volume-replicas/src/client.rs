@@ -23,7 +23,6 @@ use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsConnector;
 
 use crate::error::{PeerError, Refusal};
 
@@ -133,7 +132,7 @@ impl PeerClient {
         let connect = async {
             let tcp = TcpStream::connect(&self.address).await?;
             tcp.set_nodelay(true)?;
-            TlsConnector::from(self.identity.rustls_client()).connect(self.server_name.clone(), tcp).await
+            self.identity.connect_bulk(self.server_name.clone(), tcp).await
         };
         let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
             .await

@@ -18,6 +18,7 @@ use meridian_types::{ClusterId, DatacenterId, NodeId};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
+use tokio::sync::watch;
 use tonic::service::Interceptor;
 
 use crate::common::Caller;
@@ -108,7 +109,7 @@ impl PeerCertificates {
 /// The nodes of the cluster, by the names in their certificates (`tls::server_name`). Clones share the list, so that
 /// all ports learn at once when a node is added or removed.
 #[derive(Debug, Clone)]
-pub struct Members(Arc<RwLock<Known>>, LinkGate);
+pub struct Members(Arc<RwLock<Known>>, LinkGate, watch::Sender<()>);
 
 type Names = BTreeMap<Peer, String>;
 
@@ -129,6 +130,7 @@ impl Members {
         Self(
             Arc::new(RwLock::new(Known { version: 1, members, removed: Arc::default(), forgotten: Arc::default() })),
             LinkGate::default(),
+            watch::Sender::new(()),
         )
     }
 
@@ -143,6 +145,13 @@ impl Members {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let forgotten = Arc::clone(&known.forgotten);
         *known = Known { version: known.version + 1, members, removed: Arc::new(removed), forgotten };
+        drop(known);
+        self.2.send_replace(());
+    }
+
+    /// Receives a message whenever the list of members is replaced.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.2.subscribe()
     }
 
     /// Sets the certificate names of forgotten datacenters.
@@ -196,7 +205,7 @@ impl Members {
     }
 }
 
-fn names_any<'a>(certificate: &CertificateDer<'_>, names: impl IntoIterator<Item = &'a String>) -> bool {
+pub(crate) fn names_any<'a>(certificate: &CertificateDer<'_>, names: impl IntoIterator<Item = &'a String>) -> bool {
     let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
     let is_named = |name: &String| {
         ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())

@@ -14,7 +14,6 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::TlsConnector;
 use tonic::transport::Channel;
 
 use crate::channel::{ChannelError, LinkTimings, endpoint};
@@ -90,8 +89,11 @@ impl Dialer {
         let connect_timeout = timings.connect_timeout;
         Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
             let (dialer, address, name) = (dialer.clone(), address.clone(), name.clone());
-            let tls = TlsConnector::from(identity.grpc_client());
-            let connect = async move { tls.connect(name, dialer.connect(&address).await?).await };
+            let identity = identity.clone();
+            let connect = async move {
+                let pipe = dialer.connect(&address).await?;
+                identity.connect_grpc(name, pipe).await
+            };
             // This does not use tonic's connect timeout, which reports an unreachable peer as an unknown error.
             async move {
                 let connected = tokio::time::timeout(connect_timeout, connect).await;

@@ -8,7 +8,8 @@
 //! - A message of another cluster or of an unknown protocol version is refused (FAILED_PRECONDITION) before any other
 //!   field is read; a field out of range is refused (INVALID_ARGUMENT), never truncated.
 //! - No connection is made or accepted unless both sides present a certificate from the cluster's own certificate
-//!   authority, and no request is served if its certificate does not name a member of the cluster.
+//!   authority, and no request is served if its certificate does not name a member of the cluster. A
+//!   connection breaks when the certificate of its peer is revoked.
 //! - Every message size, flow-control window and waiting time has a named limit, in `limits` or `LinkTimings`.
 
 mod caller;
@@ -22,9 +23,11 @@ mod incoming;
 pub mod limits;
 mod link_gate;
 mod member_verifier;
+mod revocation;
 mod secured;
 mod server;
 pub mod tls;
+mod trusted_stream;
 
 pub use caller::{
     CallerError, FORGOTTEN_NOTICE, LocalNode, Members, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Peer, PeerCertificates,
@@ -36,9 +39,11 @@ pub use entries::{EntriesError, PackedEntries, pack_entries, unpack_entries};
 pub use fields::FieldError;
 pub use handshakes::Handshakes;
 pub use incoming::{Connection, Incoming, incoming, incoming_limited};
-pub use link_gate::{GatedStream, LinkGate, gated};
+pub use link_gate::{Admitted, GatedStream, LinkGate, gated};
+pub use revocation::{Revocation, serial_number};
 pub use secured::{Secured, secured};
 pub use server::{comparison_server, raft_server, replication_server, server};
+pub use trusted_stream::{TrustedStream, UNTRUSTED};
 
 /// The generated code, in the package tree of the .proto files.
 mod generated {

@@ -20,6 +20,8 @@ use tonic::codegen::tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::Connected;
 
 use crate::caller::Members;
+use crate::tls::Identity;
+use crate::trusted_stream::{TrustedStream, chain_of};
 
 /// The error message for connections that the gate refuses or breaks. The status screen shows it too.
 const CLOSED: &str = "the links of this datacenter are closed for a drill";
@@ -91,13 +93,20 @@ impl LinkGate {
 }
 
 impl Members {
-    /// Wraps an accepted connection. If the peer's certificate belongs to a node of another datacenter, the connection
-    /// breaks when the gate closes.
-    pub fn admit<IO>(&self, stream: TlsStream<IO>) -> GatedStream<TlsStream<IO>> {
-        let chain = stream.get_ref().1.peer_certificates();
-        let certificate = chain.and_then(|chain| chain.first()).map(|leaf| leaf.clone().into_owned());
-        let members = self.clone();
+    /// Wraps an accepted connection. It breaks when `identity` no longer trusts the peer's certificate, and when the
+    /// peer ceases to be a member. A connection from another datacenter also breaks when the gate closes.
+    pub fn admit<IO>(&self, stream: TlsStream<IO>, identity: &Identity) -> Admitted<IO> {
+        let chain = chain_of(stream.get_ref().1);
+        let (members, certificate) = (self.clone(), chain.first().cloned());
         let cut = async move { members.cut_off(certificate).await };
+        let changes = vec![identity.changes(), self.changes()];
+        let (members, identity, mut was_member) = (self.clone(), identity.clone(), false);
+        // A peer that connects after its removal stays connected. Each of its requests is refused with the reason.
+        let stream = TrustedStream::new(stream, changes, move || {
+            let is_member = chain.first().is_some_and(|leaf| members.include(leaf));
+            was_member |= is_member;
+            is_member == was_member && identity.trusts(&chain)
+        });
         GatedStream { stream, gate: self.gate().clone(), cut: Some(Box::pin(cut)) }
     }
 
@@ -111,16 +120,20 @@ impl Members {
     }
 }
 
-/// Wraps the connections of the gRPC port: those from other datacenters break when the gate of `members` closes.
+/// A connection that a node has accepted from another node.
+pub type Admitted<IO> = GatedStream<TrustedStream<TlsStream<IO>>>;
+
+/// Wraps the connections of the gRPC port, as `Members::admit` describes.
 pub fn gated<S, IO>(
     secured: S,
     members: &Members,
-) -> impl Stream<Item = io::Result<GatedStream<TlsStream<IO>>>> + use<S, IO>
+    identity: &Identity,
+) -> impl Stream<Item = io::Result<Admitted<IO>>> + use<S, IO>
 where
     S: Stream<Item = io::Result<TlsStream<IO>>>,
 {
-    let members = members.clone();
-    secured.map(move |accepted| accepted.map(|stream| members.admit(stream)))
+    let (members, identity) = (members.clone(), identity.clone());
+    secured.map(move |accepted| accepted.map(|stream| members.admit(stream, &identity)))
 }
 
 /// A connection that breaks when the future `cut` completes. That future is polled in two cases only: while the gate is

@@ -28,9 +28,15 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::sync::watch;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::caller::Members;
+use crate::dialer::Pipe;
 use crate::member_verifier::MemberVerifier;
+use crate::revocation::{Revocation, issued_unix_ms};
+use crate::trusted_stream::{TrustedStream, chain_of};
 
 /// The CA certificate in a node's directory. The file holds several certificates while the CA is being replaced.
 pub const CA_FILE: &str = "ca.pem";
@@ -74,9 +80,17 @@ pub fn install_provider() {
 }
 
 /// A node's certificate and key, and the authority that it trusts. All clones share this state. After `replace`, new
-/// connections use the new certificate, key and authority. Connections that are already open continue.
+/// connections use the new certificate, key and authority. An open connection continues as long as the certificate of
+/// its peer is trusted.
 #[derive(Clone)]
-pub struct Identity(Arc<RwLock<Arc<Loaded>>>);
+pub struct Identity(Arc<Shared>);
+
+struct Shared {
+    loaded: RwLock<Arc<Loaded>>,
+    revocations: RwLock<Vec<Revocation>>,
+    /// Notifies the open connections after `loaded` or `revocations` has changed.
+    changes: watch::Sender<()>,
+}
 
 struct Loaded {
     /// Increases with each `replace`.
@@ -84,6 +98,8 @@ struct Loaded {
     ca_pem: String,
     certificate_pem: String,
     key_pem: String,
+    /// Verifies that a trusted CA has signed a certificate.
+    verifier: Arc<dyn ClientCertVerifier>,
     bulk_client: Arc<ClientConfig>,
     grpc_client: Arc<ClientConfig>,
     grpc_server: Arc<ServerConfig>,
@@ -117,31 +133,98 @@ impl Identity {
     pub fn from_pem(ca_pem: &str, certificate_pem: &str, key_pem: &str) -> Result<Self, IdentityError> {
         install_provider();
         let client = |protocol| client(protocol, authority(ca_pem)?, chain(certificate_pem)?, key(key_pem)?);
-        let grpc_server = server(GRPC_ALPN, client_verifier(ca_pem)?, chain(certificate_pem)?, key(key_pem)?)?;
-        Ok(Self(Arc::new(RwLock::new(Arc::new(Loaded {
+        let verifier = client_verifier(ca_pem)?;
+        let grpc_server = server(GRPC_ALPN, Arc::clone(&verifier), chain(certificate_pem)?, key(key_pem)?)?;
+        let loaded = RwLock::new(Arc::new(Loaded {
             version: 1,
             ca_pem: ca_pem.to_owned(),
             certificate_pem: certificate_pem.to_owned(),
             key_pem: key_pem.to_owned(),
+            verifier,
             bulk_client: Arc::new(client(BULK_ALPN)?),
             grpc_client: Arc::new(client(GRPC_ALPN)?),
             grpc_server: Arc::new(grpc_server),
-        })))))
+        }));
+        Ok(Self(Arc::new(Shared { loaded, revocations: RwLock::default(), changes: watch::Sender::new(()) })))
     }
 
-    /// Replaces the identity of all clones by `new`.
+    /// Replaces the identity of all clones by `new`. The revocations stay.
     pub fn replace(&self, new: &Identity) {
-        let Loaded { ca_pem, certificate_pem, key_pem, bulk_client, grpc_client, grpc_server, .. } = &*new.loaded();
-        let mut loaded = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let Loaded { ca_pem, certificate_pem, key_pem, verifier, bulk_client, grpc_client, grpc_server, .. } =
+            &*new.loaded();
+        let mut loaded = self.0.loaded.write().unwrap_or_else(PoisonError::into_inner);
         *loaded = Arc::new(Loaded {
             version: loaded.version + 1,
             ca_pem: ca_pem.clone(),
             certificate_pem: certificate_pem.clone(),
             key_pem: key_pem.clone(),
+            verifier: Arc::clone(verifier),
             bulk_client: Arc::clone(bulk_client),
             grpc_client: Arc::clone(grpc_client),
             grpc_server: Arc::clone(grpc_server),
         });
+        drop(loaded);
+        self.0.changes.send_replace(());
+    }
+
+    /// Replaces the list of revocations. Open connections to peers with a revoked certificate break.
+    pub fn set_revocations(&self, revocations: Vec<Revocation>) {
+        *self.0.revocations.write().unwrap_or_else(PoisonError::into_inner) = revocations;
+        self.0.changes.send_replace(());
+    }
+
+    /// When this node's certificate was issued, in milliseconds since the Unix epoch; 0 if it does not state that.
+    pub fn issued_unix_ms(&self) -> u64 {
+        chain(&self.loaded().certificate_pem).map_or(0, |chain| issued_unix_ms(&chain[0]))
+    }
+
+    /// Whether the first certificate of `chain` is signed by a trusted CA, and is not revoked.
+    pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else { return false };
+        let is_signed = self.loaded().verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok();
+        let revocations = self.0.revocations.read().unwrap_or_else(PoisonError::into_inner);
+        is_signed && !revocations.iter().any(|revocation| revocation.covers(leaf))
+    }
+
+    /// Receives a message whenever the result of `trusts` may have changed.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.0.changes.subscribe()
+    }
+
+    /// Performs the TLS handshake with the bulk port of the node `name` (see `server_name`). The caller must limit its
+    /// duration.
+    ///
+    /// # Errors
+    /// The error of the handshake, or `PermissionDenied` if the certificate of that node is revoked.
+    pub async fn connect_bulk<IO: Pipe>(
+        &self,
+        name: ServerName<'static>,
+        pipe: IO,
+    ) -> io::Result<TrustedStream<TlsStream<IO>>> {
+        self.connect(self.rustls_client(), name, pipe).await
+    }
+
+    /// As `connect_bulk`, for the gRPC port.
+    pub(crate) async fn connect_grpc<IO: Pipe>(
+        &self,
+        name: ServerName<'static>,
+        pipe: IO,
+    ) -> io::Result<TrustedStream<TlsStream<IO>>> {
+        let config = Arc::clone(&self.loaded().grpc_client);
+        self.connect(config, name, pipe).await
+    }
+
+    async fn connect<IO: Pipe>(
+        &self,
+        config: Arc<ClientConfig>,
+        name: ServerName<'static>,
+        pipe: IO,
+    ) -> io::Result<TrustedStream<TlsStream<IO>>> {
+        let stream = TlsConnector::from(config).connect(name, pipe).await?;
+        let (identity, chain) = (self.clone(), chain_of(stream.get_ref().1));
+        let mut stream = TrustedStream::new(stream, vec![self.changes()], move || identity.trusts(&chain));
+        stream.check()?;
+        Ok(stream)
     }
 
     /// Checks that one of the trusted CAs has signed the node's certificate, and that the certificate is valid for
@@ -188,16 +271,11 @@ impl Identity {
         Ok(Arc::new(server(BULK_ALPN, verifier, chain(certificate_pem)?, key(key_pem)?)?))
     }
 
-    /// The client configuration of the bulk port. It uses TLS 1.3 and HTTP/1.1. The caller passes the expected name of
-    /// the server (see `server_name`) to the TLS connector. One configuration serves all connections until the identity
-    /// is replaced, so that TLS sessions can be resumed.
+    /// The client configuration of the bulk port. It uses TLS 1.3 and HTTP/1.1. One configuration serves all
+    /// connections until the identity is replaced, so that TLS sessions can be resumed. It knows no revocations, so
+    /// nodes connect with `connect_bulk`.
     pub fn rustls_client(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.loaded().bulk_client)
-    }
-
-    /// As `rustls_client`, for the gRPC port.
-    pub(crate) fn grpc_client(&self) -> Arc<ClientConfig> {
-        Arc::clone(&self.loaded().grpc_client)
     }
 
     /// The server configuration of the gRPC port. It requires client certificates. `MembersOnly` checks the names in
@@ -207,7 +285,7 @@ impl Identity {
     }
 
     fn loaded(&self) -> Arc<Loaded> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.loaded.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

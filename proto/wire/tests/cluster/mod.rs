@@ -74,6 +74,14 @@ impl Authority {
         (certificate.pem(), key.serialize_pem())
     }
 
+    /// A node whose certificate states when it was issued.
+    pub fn node_issued_at(&self, name: &str, issued_unix_ms: u64) -> Identity {
+        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(vec![name.to_owned()]).unwrap());
+        params.serial_number = Some(meridian_wire::serial_number(issued_unix_ms, [0; 8]).into());
+        let certificate = params.signed_by(&key, &self.0).unwrap();
+        Identity::from_pem(&self.ca_pem(), &certificate.pem(), &key.serialize_pem()).unwrap()
+    }
+
     pub fn node(&self, name: &str) -> Identity {
         self.node_trusting(name, &self.ca_pem())
     }
