@@ -38,14 +38,14 @@ pub enum KmsCommand {
     },
 }
 
-/// Which key lists (kms.toml files) to change. A node reloads its changed list within a second.
+/// Which cluster or key list (kms.toml) to change.
 #[derive(Debug, Clone, Args)]
 pub struct KeyPlace {
-    /// The cluster directory that `meridian init` or `meridian dev` created. The key list of every node in this
-    /// directory is changed. Default: the directory of the ready file.
+    /// The cluster directory that `meridian init` or `meridian dev` created. If the cluster does not run, the kms.toml
+    /// of every node in this directory is changed. Default: the directory of the ready file.
     #[arg(long, value_name = "D", conflicts_with = "file")]
     pub dir: Option<PathBuf>,
-    /// A single kms.toml. The file must be the same on every node.
+    /// Change only this kms.toml. A node adds the keys in its file to those of the cluster.
     #[arg(long, value_name = "F")]
     pub file: Option<PathBuf>,
 }

@@ -371,8 +371,8 @@ pub struct AccessLogSection {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EncryptionSection {
-    /// The list of named keys that `meridian kms` maintains. The path is relative to `node.toml`. If the file does not
-    /// exist, only the built-in key `aws/s3` is available.
+    /// A list of named keys that the node adds to the catalog. The path is relative to `node.toml`. The file need not
+    /// exist.
     pub keys: PathBuf,
     /// Accept customer keys (SSE-C) over plain HTTP. Use only if traffic between clients and this node can't be
     /// intercepted.

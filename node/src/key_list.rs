@@ -1,4 +1,5 @@
-//! `kms.toml`: the named keys of SSE-KMS. `meridian kms` writes it, nodes read it.
+//! `kms.toml`: named keys of SSE-KMS that a node adds to the catalog. `meridian kms` writes the file only when the
+//! catalog can't take a change: before the cluster runs, and below feature level 3.
 //!
 //! ```text
 //! version = 1
@@ -18,7 +19,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use meridian_object::{KmsKeys, KmsRefusal, MANAGED_KEY_ID};
+use meridian_index::is_kms_key_id;
+use meridian_object::{KMS_KEYS_MAX, KmsKey, KmsKeys, MANAGED_KEY_ID, ObjectError};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +31,6 @@ use crate::init::write_atomically;
 const LIST_VERSION: u32 = 1;
 /// The maximum delay before a node notices that the file has changed.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// A node of a development cluster creates a missing key on first use, but only until the list has this many keys.
-const KEYS_MADE_MAX: usize = 10_000;
 
 /// The keys of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,17 +38,7 @@ const KEYS_MADE_MAX: usize = 10_000;
 pub struct KeyList {
     version: u32,
     #[serde(default, rename = "key")]
-    keys: Vec<KeyEntry>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct KeyEntry {
-    pub id: String,
-    /// At least 1.
-    pub versions: u32,
-    #[serde(default)]
-    pub disabled: bool,
+    keys: Vec<KmsKey>,
 }
 
 impl Default for KeyList {
@@ -99,7 +89,7 @@ impl KeyList {
     }
 
     /// Returns all keys sorted by id, including the built-in key.
-    pub fn entries(&self) -> Vec<KeyEntry> {
+    pub fn entries(&self) -> Vec<KmsKey> {
         let mut entries = self.keys.clone();
         if self.find(MANAGED_KEY_ID).is_none() {
             entries.push(managed());
@@ -108,12 +98,12 @@ impl KeyList {
         entries
     }
 
-    pub fn find(&self, id: &str) -> Option<&KeyEntry> {
+    pub fn find(&self, id: &str) -> Option<&KmsKey> {
         self.keys.iter().find(|key| key.id == id)
     }
 
     /// Mutable access to the key with this id. The built-in key is added to the list if it has no entry yet.
-    pub fn entry(&mut self, id: &str) -> Option<&mut KeyEntry> {
+    pub fn entry(&mut self, id: &str) -> Option<&mut KmsKey> {
         if id == MANAGED_KEY_ID && self.find(id).is_none() {
             self.keys.push(managed());
         }
@@ -129,19 +119,18 @@ impl KeyList {
         if id == MANAGED_KEY_ID || self.find(id).is_some() {
             return Ok(false);
         }
-        self.keys.push(KeyEntry { id: id.to_owned(), versions: 1, disabled: false });
+        self.keys.push(KmsKey::new(id));
         Ok(true)
     }
 }
 
-fn managed() -> KeyEntry {
-    KeyEntry { id: MANAGED_KEY_ID.to_owned(), versions: 1, disabled: false }
+fn managed() -> KmsKey {
+    KmsKey::new(MANAGED_KEY_ID)
 }
 
 /// Accepts ids in AWS's form and plain names.
 fn check_id(id: &str) -> Result<()> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_/:.".contains(&byte);
-    if id.is_empty() || id.len() > 256 || id.starts_with("arn:") || !id.bytes().all(is_plain) {
+    if !is_kms_key_id(id) {
         let advice = "use up to 256 letters, digits and the characters - _ / : . (an ARN is not accepted)";
         bail!(UsageError(format!("{id:?} is not a key id: {advice}")));
     }
@@ -153,6 +142,7 @@ fn check_id(id: &str) -> Result<()> {
 #[derive(Debug)]
 pub struct KeyFile {
     path: PathBuf,
+    /// A node of a development cluster creates a missing key on first use.
     make_keys: bool,
     known: Mutex<Known>,
 }
@@ -174,12 +164,12 @@ impl KeyFile {
         Ok(Self { path, make_keys, known: Mutex::new(known) })
     }
 
-    fn entry(&self, id: &str) -> Option<KeyEntry> {
+    fn read<T>(&self, read: impl FnOnce(&KeyList) -> T) -> T {
         let mut known = self.known.lock();
         if known.looked.elapsed() >= FRESH_FOR {
             self.refresh(&mut known);
         }
-        known.list.find(id).cloned().or_else(|| (id == MANAGED_KEY_ID).then(managed))
+        read(&known.list)
     }
 
     fn refresh(&self, known: &mut Known) {
@@ -194,10 +184,10 @@ impl KeyFile {
         }
     }
 
-    fn make(&self, id: &str) -> Result<KeyEntry> {
+    fn add(&self, id: &str) -> Result<KmsKey> {
         let added = KeyList::update(&self.path, |list| {
-            if list.keys.len() >= KEYS_MADE_MAX {
-                bail!("there are {KEYS_MADE_MAX} keys already");
+            if list.keys.len() >= KMS_KEYS_MAX {
+                bail!("there are {KMS_KEYS_MAX} keys already");
             }
             list.add(id)?;
             list.find(id).cloned().context("the key was just added")
@@ -213,22 +203,20 @@ fn look(path: &Path) -> Option<(SystemTime, u64)> {
 }
 
 impl KmsKeys for KeyFile {
-    fn version_to_seal(&self, name: &str) -> Result<u32, KmsRefusal> {
-        let entry = match self.entry(name) {
-            Some(entry) => entry,
-            None if self.make_keys && check_id(name).is_ok() => {
-                self.make(name).map_err(|error| KmsRefusal::Unavailable(format!("{error:#}")))?
-            }
-            None => return Err(KmsRefusal::NotFound(name.to_owned())),
-        };
-        if entry.disabled { Err(KmsRefusal::Disabled(entry.id)) } else { Ok(entry.versions) }
+    fn find(&self, id: &str) -> Option<KmsKey> {
+        self.read(|list| list.find(id).cloned())
     }
 
-    fn check_open(&self, name: &str) -> Result<(), KmsRefusal> {
-        match self.entry(name) {
-            Some(entry) if entry.disabled => Err(KmsRefusal::Disabled(entry.id)),
-            _ => Ok(()),
-        }
+    fn all(&self) -> Vec<KmsKey> {
+        self.read(|list| list.keys.clone())
+    }
+
+    fn make(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
+        let made = (self.make_keys && is_kms_key_id(id)).then(|| self.add(id)).transpose();
+        made.map_err(|error| ObjectError::Unavailable {
+            reason: format!("create key {id}: {error:#}"),
+            retry_after_s: 1,
+        })
     }
 }
 
@@ -275,23 +263,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kms.toml");
         let file = KeyFile::open(path.clone(), false).unwrap();
-        assert_eq!(file.version_to_seal(MANAGED_KEY_ID), Ok(1));
-        assert_eq!(file.version_to_seal("reports"), Err(KmsRefusal::NotFound("reports".to_owned())));
-        assert_eq!(file.check_open("reports"), Ok(()), "an unlisted key must still decrypt");
+        assert_eq!((file.find("reports"), file.make("reports").unwrap()), (None, None));
         KeyList::update(&path, |list| list.add("reports")).unwrap();
         file.refresh(&mut file.known.lock());
-        assert_eq!(file.version_to_seal("reports"), Ok(1));
+        assert_eq!(file.all(), [KmsKey::new("reports")]);
         KeyList::update(&path, |list| {
             list.entry("reports").unwrap().disabled = true;
             Ok(())
         })
         .unwrap();
         file.refresh(&mut file.known.lock());
-        assert_eq!(file.version_to_seal("reports"), Err(KmsRefusal::Disabled("reports".to_owned())));
-        assert_eq!(file.check_open("reports"), Err(KmsRefusal::Disabled("reports".to_owned())));
+        assert!(file.find("reports").unwrap().disabled);
         std::fs::write(&path, "no list").unwrap();
         file.refresh(&mut file.known.lock());
-        assert_eq!(file.check_open("reports"), Err(KmsRefusal::Disabled("reports".to_owned())), "list was dropped");
+        assert!(file.find("reports").unwrap().disabled, "list was dropped");
     }
 
     #[test]
@@ -299,8 +284,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kms.toml");
         let file = KeyFile::open(path.clone(), true).unwrap();
-        assert_eq!(file.version_to_seal("reports"), Ok(1));
+        assert_eq!(file.make("reports").unwrap(), Some(KmsKey::new("reports")));
         assert_eq!(KeyList::load(&path).unwrap().entries().len(), 2);
-        assert_eq!(file.version_to_seal("a b"), Err(KmsRefusal::NotFound("a b".to_owned())));
+        assert_eq!(file.make("a b").unwrap(), None);
     }
 }

@@ -150,7 +150,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::User(command) => commands::user(&cli.connection, command).await,
         Command::Group(command) => commands::group(&cli.connection, command).await,
         Command::Bucket(command) => commands::bucket(&cli.connection, command).await,
-        Command::Kms(command) => commands::kms(&cli.connection, command),
+        Command::Kms(command) => commands::kms(&cli.connection, command).await,
         Command::Secrets(command) => commands::secrets(&cli.connection, command).await,
         Command::Import(command) => commands::import(&cli.connection, command).await,
         Command::Mount(args) => mount::mount(&cli.connection, &args).await,

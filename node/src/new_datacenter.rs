@@ -114,7 +114,7 @@ impl ClusterFiles {
         entry: &DatacenterEntry,
         public: Option<&String>,
     ) -> Result<Vec<PathBuf>> {
-        let ModelNode { model, secrets, home: model_home } = &self.settings;
+        let ModelNode { model, secrets, key_list } = &self.settings;
         let authority = load_authority(&self.path, &model.cluster.name)?;
         let own = DatacenterSection { id: added.id, name: entry.name.clone(), nodes: members(&entry.nodes, member)? };
         let other = |other: &DatacenterEntry| -> Result<DatacenterSection> {
@@ -123,12 +123,11 @@ impl ClusterFiles {
         };
         let mut datacenters = added.others.iter().map(other).collect::<Result<Vec<_>>>()?;
         datacenters.push(own);
-        let key_list = std::fs::read(model_home.join(&model.encryption.keys)).ok();
         let mut configs = Vec::new();
         for node in &entry.nodes {
             let home = self.home(&entry.name, &node.name);
             write_identity(&authority, &home, (&node.name, &entry.name), secrets)?;
-            if let Some(keys) = &key_list {
+            if let Some(keys) = key_list {
                 write_atomically(&home.join(&model.encryption.keys), keys)?;
             }
             let section = NodeSection {

@@ -34,9 +34,10 @@ pub struct Place {
 
 /// An existing node that serves as a template. New nodes copy its settings and secrets.
 pub struct ModelNode {
-    pub home: PathBuf,
     pub model: NodeFile,
     pub secrets: Secrets,
+    /// The content of its `kms.toml`, if it has one.
+    pub key_list: Option<Vec<u8>>,
 }
 
 impl ModelNode {
@@ -62,7 +63,15 @@ impl ModelNode {
         let read = |file: PathBuf| std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()));
         let model: NodeFile = toml::from_str(&read(home.join("node.toml"))?).context("read node.toml")?;
         let secrets = toml::from_str(&read(home.join(&model.node.secrets))?).context("read the secrets")?;
-        Ok(Self { home, model, secrets })
+        let key_list = read_if_present(&home.join(&model.encryption.keys))?;
+        Ok(Self { model, secrets, key_list })
+    }
+}
+
+fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("read {}", path.display())),
     }
 }
 
@@ -113,6 +122,7 @@ pub struct ClusterDirectory {
     /// The configuration and the secrets of an existing node. The new node copies them.
     model: NodeFile,
     secrets: Secrets,
+    key_list: Option<Vec<u8>>,
 }
 
 impl ClusterDirectory {
@@ -131,8 +141,8 @@ impl ClusterDirectory {
             let names: Vec<&str> = ready.datacenters.iter().map(|dc| dc.name.as_str()).collect();
             UsageError(format!("name the datacenter of {name} with --datacenter: {}", names.join(", ")))
         })?;
-        let ModelNode { model, secrets, .. } = ModelNode::find(path, &ready, Some(found))?;
-        Ok(Self { path: path.to_owned(), ready, datacenter: found, model, secrets })
+        let ModelNode { model, secrets, key_list } = ModelNode::find(path, &ready, Some(found))?;
+        Ok(Self { path: path.to_owned(), ready, datacenter: found, model, secrets, key_list })
     }
 
     pub fn datacenter(&self) -> &str {
@@ -213,6 +223,9 @@ impl ClusterDirectory {
         }
         let authority = load_authority(&self.path, &self.model.cluster.name)?;
         write_identity(&authority, &home, (&node.name, &datacenter), &self.secrets)?;
+        if let Some(keys) = &self.key_list {
+            write_atomically(&home.join(&self.model.encryption.keys), keys)?;
+        }
         let mut file = self.model.clone();
         file.node = NodeSection {
             name: node.name.clone(),

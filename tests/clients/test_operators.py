@@ -128,12 +128,12 @@ def test_an_endpoint_of_the_default_development_cluster_needs_no_keys(cluster, t
     assert other.returncode == 2 and "MERIDIAN_ACCESS_KEY" in other.stderr, other.stderr
 
 
-def test_kms_key_files_are_found_in_the_directory_of_the_ready_file(cluster):
+def test_kms_keys_are_created_in_the_cluster_of_the_ready_file(cluster):
     directory = cluster.directory / "dev"
     line = [cluster.program, "kms", "create", "beside", "--ready-file", str(directory / "ready.json")]
     done = subprocess.run(line, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
-    assert sum('"beside"' in path.read_text() for path in directory.glob("*/*/kms.toml")) == 3
+    assert "beside" in run(cluster, "kms", "list").stdout
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_kms_key_files_are_found_in_the_directory_of_the_ready_file(cluster):
         (["bucket", "create", "No_Bucket"], "No_Bucket"),
         (["status", "--endpoint", "127.0.0.1:9001"], "http://HOST:PORT"),
         (["kms", "list", "--dir", "/nowhere"], "/nowhere/ready.json"),
-        (["kms", "create", "astray"], "--dir"),
+        (["kms", "rotate", "astray"], "kms list"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )

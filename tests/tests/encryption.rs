@@ -346,3 +346,60 @@ async fn kms_keys_are_managed_by_the_operator_over_tls_only() -> Result<()> {
     assert_eq!(get(&a, "/operated/first", &[]).await?.ok()?.body, "x");
     Ok(())
 }
+
+/// Waits until a write under `key` gets this error code at `node`; an empty code stands for success.
+async fn wait_for_code(cluster: &Cluster, node: &str, key: &str, expected: &str) -> Result<()> {
+    let (s3, kms) = (cluster.s3(node), [(SSE, "aws:kms"), (KEY_ID, key)]);
+    wait_until(&format!("{expected:?} for {key} at {node}"), Duration::from_secs(120), async || {
+        s3.call(Method::PUT, "/agreed/x", &kms, "x").await.is_ok_and(|response| code(&response).1 == expected)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_nodes_agree_on_kms_keys_and_take_over_key_files() -> Result<()> {
+    const DISABLED: &str = "KMS.DisabledException";
+    let mut cluster = Cluster::create(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) })?;
+    let run = |cluster: &Cluster, words: &[&str]| {
+        let output = cluster.cli(words)?;
+        anyhow::ensure!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
+    };
+    // Before the cluster runs, the command writes files. Only the file of dc-b has the key `old`.
+    run(&cluster, &["kms", "create", "early"])?;
+    let file = cluster.node_directory("dc-b").join("kms.toml");
+    let file = file.to_str().context("a path of text")?;
+    run(&cluster, &["kms", "create", "old", "--file", file])?;
+    run(&cluster, &["kms", "disable", "old", "--file", file])?;
+    cluster.run().await?;
+    cluster.s3("dc-a").create_bucket("agreed").await?;
+    wait_for_code(&cluster, "dc-a", "early", "").await?;
+    wait_for_code(&cluster, "dc-a", "old", DISABLED).await?;
+    run(&cluster, &["kms", "enable", "old"])?;
+    wait_for_code(&cluster, "dc-b", "old", "").await?;
+
+    run(&cluster, &["kms", "create", "payroll"])?;
+    cluster.s3("dc-a").call(Method::PUT, "/agreed/pay", &[(SSE, "aws:kms"), (KEY_ID, "payroll")], "x").await?.ok()?;
+    run(&cluster, &["kms", "disable", "payroll"])?;
+    let list = cluster.node_directory("dc-a").join("kms.toml");
+    let content = std::fs::read(&list)?;
+    std::fs::remove_file(&list)?;
+    std::fs::create_dir(&list)?;
+    let unread = run(&cluster, &["node", "add", "dc-a-2"]).err().context("an unreadable list counted as missing")?;
+    assert!(unread.to_string().contains("kms.toml"), "{unread}");
+    std::fs::remove_dir(&list)?;
+    std::fs::write(&list, content)?;
+    run(&cluster, &["node", "add", "dc-a-2"])?;
+    cluster.join("dc-a-2")?;
+    cluster.wait_ready().await?;
+    assert!(cluster.node_directory("dc-a-2").join("kms.toml").exists());
+    wait_for_code(&cluster, "dc-a-2", "old", "").await?;
+    wait_for_code(&cluster, "dc-a-2", "payroll", DISABLED).await?;
+    assert_eq!(code(&get(&cluster.s3("dc-a-2"), "/agreed/pay", &[]).await?), (400, DISABLED.to_owned()));
+
+    // An edit of a running node's file disables a key everywhere, even after an operator has enabled the key.
+    run(&cluster, &["kms", "enable", "early"])?;
+    cluster.wait_replicated("dc-b", &[])?;
+    run(&cluster, &["kms", "disable", "early", "--file", file])?;
+    wait_for_code(&cluster, "dc-a-2", "early", DISABLED).await
+}

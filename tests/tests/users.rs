@@ -153,3 +153,26 @@ async fn the_may_command_shows_why_a_request_is_allowed_or_denied() -> Result<()
     assert!(String::from_utf8_lossy(&wrong.stderr).contains("s3:GetObject"), "{wrong:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_rights_names_the_datacenters_that_do_not_have_it() -> Result<()> {
+    let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
+    cli(&cluster, &["user", "create", "ann", "--access-key", "ANN", "--secret-key", "secret", "--json"])?;
+    cli(&cluster, &["group", "create", "ops", "--json"])?;
+    cluster.stop("dc-c")?;
+    let disable = ["user", "key", "disable", "ann", "ANN", "--json"];
+    wait_until("the confirmation by dc-b alone", Duration::from_secs(120), async || {
+        cli(&cluster, &disable).is_ok_and(|done| done["not_confirmed_by"] == serde_json::json!(["dc-c"]))
+    })
+    .await?;
+    for (words, still) in [
+        (&disable[..5], "the key still works"),
+        (&["group", "remove", "ops", "ann"][..], "the old rights still hold"),
+        (&["user", "delete", "ann"][..], "keys still work"),
+    ] {
+        let output = cluster.cli(words)?;
+        let warning = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && warning.contains("dc-c") && warning.contains(still), "{words:?}: {warning}");
+    }
+    Ok(())
+}

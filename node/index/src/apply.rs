@@ -13,6 +13,7 @@ mod derived;
 mod events;
 mod fall_backs;
 mod imports;
+mod kms_keys;
 mod local;
 mod log_cut;
 mod moves;

@@ -24,6 +24,7 @@ use crate::compared_rows::ComparedRow;
 use crate::copy_rows::{CopiedPart, CopyPhase, CopyReason, CopyRow};
 use crate::datacenter_rows::{DatacenterRefusal, DatacenterRow};
 use crate::events::EventMove;
+use crate::kms_rows::{KmsKeyChange, KmsKeyRow};
 use crate::moves::{LoanDecision, LoanName};
 use crate::old_names::OldName;
 use crate::reclaim::ReclaimName;
@@ -408,6 +409,11 @@ pub enum Operation {
         to: Option<Box<ReclaimName>>,
         lost_with: meridian_types::DatacenterId,
     },
+    /// Catalog only. From feature level 3 on.
+    ChangeKmsKey {
+        id: String,
+        change: KmsKeyChange,
+    },
 }
 
 impl Operation {
@@ -677,6 +683,8 @@ pub enum Mutation {
         body: Box<ObjectBody>,
         from: Box<(BucketId, OldName)>,
     },
+    /// From feature level 3 on.
+    KmsKey(KmsKeyRow),
 }
 
 /// The newest known version of an encoded mutation.
@@ -720,7 +728,7 @@ impl Mutation {
 
     /// Whether the mutation belongs to the catalog's log rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
-        matches!(self, Self::Bucket(_) | Self::User(_) | Self::Group(_) | Self::Datacenter(_))
+        matches!(self, Self::Bucket(_) | Self::User(_) | Self::Group(_) | Self::Datacenter(_) | Self::KmsKey(_))
     }
 
     /// Whether an encoded mutation writes an object or a delete marker. Such a row stays until it is superseded.

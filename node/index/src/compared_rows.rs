@@ -19,6 +19,7 @@ use crate::catalog_rows::StoredBucket;
 use crate::datacenter_rows::{DatacenterRow, merge_datacenter};
 use crate::error::IndexError;
 use crate::keys;
+use crate::kms_rows::KmsKeyRow;
 use crate::merge::{Merge, merge, merge_bucket, merge_group, merge_user};
 use crate::queries::decode;
 use crate::rows::{ObjectVersion, VersionKind};
@@ -32,6 +33,7 @@ pub enum ComparedRow {
     User(Box<UserRow>),
     Group(Box<GroupRow>),
     Datacenter(Box<DatacenterRow>),
+    KmsKey(Box<KmsKeyRow>),
 }
 
 /// The value that a datacenter stores under the key of a row.
@@ -65,6 +67,7 @@ impl ComparedRow {
             }
             Some(b'b') => decode(row, value).map(|bucket| Self::Bucket(Box::new(bucket))),
             Some(b'w') => decode(row, value).map(|user| Self::User(Box::new(user))),
+            Some(b'g') if row.starts_with(keys::KMS_KEYS) => decode(row, value).map(|key| Self::KmsKey(Box::new(key))),
             Some(b'g') => decode(row, value).map(|group| Self::Group(Box::new(group))),
             Some(b'D') => decode(row, value).map(|datacenter| Self::Datacenter(Box::new(datacenter))),
             _ => Err(IndexError::key(row)),
@@ -82,6 +85,7 @@ impl ComparedRow {
             Self::Bucket(stored) => keys::bucket(&stored.row.name),
             Self::User(user) => keys::user(&user.name),
             Self::Group(group) => keys::group(&group.name),
+            Self::KmsKey(key) => keys::kms_key(&key.id),
             Self::Datacenter(datacenter) => keys::datacenter(datacenter.id),
         }
     }
@@ -102,6 +106,7 @@ impl ComparedRow {
             }
             Self::User(user) => postcard::to_extend(user, bytes),
             Self::Group(group) => postcard::to_extend(group, bytes),
+            Self::KmsKey(key) => postcard::to_extend(key, bytes),
             Self::Datacenter(datacenter) => postcard::to_extend(datacenter, bytes),
         };
         encoded.expect("our types serialise into memory")
@@ -129,6 +134,7 @@ impl ComparedRow {
                     .collect()
             }
             Self::Group(group) => of(&group.policies).chain([group.state_changed, group.updated]).collect(),
+            Self::KmsKey(key) => key.decided.into_iter().chain([key.updated]).collect(),
             Self::Datacenter(datacenter) => vec![datacenter.changed],
         }
     }
@@ -171,6 +177,7 @@ impl ComparedRow {
             }
             (Self::User(one), Self::User(other)) => Some(Self::User(Box::new(merge_user(Some(one), other)))),
             (Self::Group(one), Self::Group(other)) => Some(Self::Group(Box::new(merge_group(Some(one), other)))),
+            (Self::KmsKey(one), Self::KmsKey(other)) => Some(Self::KmsKey(Box::new(one.merged(other)))),
             (Self::Datacenter(one), Self::Datacenter(other)) => {
                 Some(Self::Datacenter(Box::new(merge_datacenter(Some(one), other))))
             }

@@ -236,6 +236,9 @@ impl Difference {
     pub fn name(&self) -> (Option<BucketId>, String) {
         match keys::parse_object_name(&self.row) {
             Some((bucket, key)) if self.row.starts_with(keys::OBJECTS) => (Some(bucket), key.to_string()),
+            _ if self.row.starts_with(keys::KMS_KEYS) => {
+                (None, format!("KMS key {}", String::from_utf8_lossy(&self.row[keys::KMS_KEYS.len()..])))
+            }
             _ if self.row.starts_with(keys::DATACENTERS) => {
                 (None, format!("datacenter {}", self.row.last().copied().unwrap_or_default()))
             }

@@ -250,7 +250,11 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let body = row.kind.body()?;
             Some(ObjectEvent { size: body.size, etag: body.etag.clone(), ..event(kind, bucket, key, version)? })
         }
-        Mutation::Bucket(_) | Mutation::User(_) | Mutation::Group(_) | Mutation::Datacenter(_) => None,
+        Mutation::Bucket(_)
+        | Mutation::User(_)
+        | Mutation::Group(_)
+        | Mutation::Datacenter(_)
+        | Mutation::KmsKey(_) => None,
     }
 }
 

@@ -31,6 +31,7 @@
 //! w name                                            catalog: user
 //! y access key 00 user name                         catalog: access key → user
 //! g name                                            catalog: group
+//! g 00 id                                           catalog: KMS key
 //! E bucket(16) configuration                        how far a webhook has received the events of this partition
 //! D datacenter(1)                                   catalog: a datacenter of the cluster
 //! x                                                 catalog: how often users and groups have changed here
@@ -82,6 +83,9 @@ pub(crate) const OPEN_WRITE_FREEZE_COUNT: &[u8] = b"h";
 pub(crate) const BUCKETS: &[u8] = b"b";
 pub(crate) const USERS: &[u8] = b"w";
 pub(crate) const GROUPS: &[u8] = b"g";
+/// KMS keys are in the range of the groups, whose names contain no NUL. A letter of their own would add a range to the
+/// comparison of datacenters, which older releases would refuse.
+pub(crate) const KMS_KEYS: &[u8] = b"g\0";
 pub(crate) const DATACENTERS: &[u8] = b"D";
 pub(crate) const EVENT_PROGRESS: &[u8] = b"E";
 pub(crate) const USER_CHANGES: &[u8] = b"x";
@@ -440,6 +444,10 @@ pub(crate) fn user(name: &str) -> Vec<u8> {
 
 pub(crate) fn group(name: &str) -> Vec<u8> {
     join(b'g', &[name.as_bytes()])
+}
+
+pub(crate) fn kms_key(id: &str) -> Vec<u8> {
+    [KMS_KEYS, id.as_bytes()].concat()
 }
 
 /// `configuration` is an id that is unique in its bucket.

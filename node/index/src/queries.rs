@@ -486,7 +486,8 @@ pub fn group(kv: &dyn KvRead, name: &str) -> Result<Option<GroupRow>, IndexError
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn groups(kv: &dyn KvRead) -> Result<Vec<GroupRow>, IndexError> {
-    collect(kv, keys::GROUPS, &keys::successor(keys::GROUPS.to_vec()), usize::MAX, |key, value| {
+    let start = keys::successor(keys::KMS_KEYS.to_vec());
+    collect(kv, &start, &keys::successor(keys::GROUPS.to_vec()), usize::MAX, |key, value| {
         let group: GroupRow = decode(key, value)?;
         Ok(group.is_active().then_some(group))
     })

@@ -24,9 +24,9 @@ use meridian_sigv4::{ClusterKey, NONCE_LENGTH, Purpose, SealError, key_version};
 use meridian_types::{BucketId, ObjectKey};
 use zeroize::{Zeroize, Zeroizing};
 
+use crate::ObjectError;
 use crate::default_encryption::{DefaultEncryption, DefaultMethod};
 use crate::objects::Inner;
-use crate::{KmsRefusal, ObjectError};
 
 /// The id of the built-in key. This key seals the data keys of SSE-S3. It is also used for SSE-KMS if no key id is
 /// given.
@@ -134,7 +134,7 @@ impl Inner {
             }
             (RequestedEncryption::BucketDefault, None) => return Ok(None),
             (RequestedEncryption::Managed, _) | (RequestedEncryption::BucketDefault, Some(DefaultMethod::Managed)) => {
-                let version = self.config.kms.version_to_seal(MANAGED_KEY_ID).map_err(refused)?;
+                let version = self.version_to_seal(MANAGED_KEY_ID)?;
                 let sealer = named_key(&cluster_key.key, MANAGED_KEY_ID, version);
                 return Ok(Some((EncryptionMethod::Managed { version }, sealer, cluster_key.version)));
             }
@@ -146,7 +146,7 @@ impl Inner {
             }
         };
         let key_id = key_id.unwrap_or_else(|| MANAGED_KEY_ID.to_owned());
-        let version = self.config.kms.version_to_seal(key_name(&key_id)).map_err(refused)?;
+        let version = self.version_to_seal(key_name(&key_id))?;
         let sealer = named_key(&cluster_key.key, key_name(&key_id), version);
         Ok(Some((EncryptionMethod::Kms { key_id, version, context, bucket_key }, sealer, cluster_key.version)))
     }
@@ -229,7 +229,7 @@ impl Inner {
 
     /// Returns the key that unseals a sealed data key.
     fn opener(&self, sealed: &[u8], name: &str, version: u32) -> Result<ClusterKey, ObjectError> {
-        self.config.kms.check_open(name).map_err(refused)?;
+        self.enabled_kms_key(name)?;
         let cluster_key = key_version(sealed).and_then(|version| self.config.cluster_keys.get(version));
         let cluster_key = cluster_key.map_err(|error| match error {
             SealError::UnknownKey(_) => ObjectError::unavailable(error.to_string()),
@@ -268,15 +268,6 @@ fn sealing_context(bucket: BucketId, key: &ObjectKey, method: &EncryptionMethod)
 
 pub(crate) fn invalid_request(message: &str) -> ObjectError {
     ObjectError::Refused { code: "InvalidRequest", message: message.to_owned() }
-}
-
-fn refused(refusal: KmsRefusal) -> ObjectError {
-    let message = refusal.to_string();
-    match refusal {
-        KmsRefusal::NotFound(_) => ObjectError::Refused { code: "KMS.NotFoundException", message },
-        KmsRefusal::Disabled(_) => ObjectError::Refused { code: "KMS.DisabledException", message },
-        KmsRefusal::Unavailable(_) => ObjectError::unavailable(message),
-    }
 }
 
 #[cfg(test)]

@@ -1,50 +1,285 @@
-//! The interface to the list of named encryption keys for SSE-KMS.
+//! The named encryption keys of SSE-KMS: which keys exist, their versions, and which are disabled.
 //!
-//! The list contains no key material. A key's versions are derived from the cluster key (see the module `encryption`),
-//! so a node with an outdated list can still read objects.
+//! This state is in the catalog (`key-state-in-the-catalog`). A node may also have a list in a file (`kms.toml`), as
+//! all nodes had before feature level 3. The list counts from the node's start on, and the node adds it to the catalog.
+//! Neither contains key material: a key's versions are derived from the cluster key (see the module `encryption`), so a
+//! node can read an object before the row of its key has arrived.
 //!
-//! Invariants: a key that is not in the list can't be used to encrypt (seal) new data. Such a key can still decrypt
-//! existing data. Decryption is refused only if the list marks the key as disabled.
+//! Invariants: an unknown key can't be used to encrypt (seal) new data. Such a key can still decrypt existing data.
+//! Decryption is refused only if the key is disabled.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
-/// Why a key can't be used.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum KmsRefusal {
-    #[error("Invalid keyId {0}")]
-    NotFound(String),
-    #[error("{0} is disabled.")]
-    Disabled(String),
-    /// The list is not available now.
-    #[error("the list of keys can't be used: {0}")]
-    Unavailable(String),
+use meridian_index::{
+    KmsKeyChange, KmsKeyRow, Operation, Outcome, UserRefusal, is_kms_key_id, kms_key_row, kms_key_rows,
+};
+use meridian_types::{FeatureLevel, PartitionId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::objects::Inner;
+use crate::propose::{meta_error, unexpected};
+use crate::read_row::index_error;
+use crate::{MANAGED_KEY_ID, ObjectError, Objects};
+
+/// From this feature level on, the catalog has rows of KMS keys.
+pub const KMS_CATALOG_LEVEL: FeatureLevel = FeatureLevel(3);
+/// No key is created while the cluster has this many.
+pub const KMS_KEYS_MAX: usize = 10_000;
+/// How often a node looks for entries of its list that the catalog does not have yet.
+const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of one key. Field names are part of the API and of `kms.toml`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KmsKey {
+    pub id: String,
+    /// At least 1.
+    pub versions: u32,
+    #[serde(default)]
+    pub disabled: bool,
 }
 
-/// A node's list of keys.
+impl KmsKey {
+    /// An enabled key with one version.
+    pub fn new(id: &str) -> Self {
+        Self { id: id.to_owned(), versions: 1, disabled: false }
+    }
+
+    fn adoption(&self) -> KmsKeyChange {
+        KmsKeyChange::Adopt { versions: self.versions, disabled: self.disabled }
+    }
+}
+
+impl From<KmsKeyRow> for KmsKey {
+    fn from(row: KmsKeyRow) -> Self {
+        Self { id: row.id, versions: row.versions, disabled: row.disabled }
+    }
+}
+
+/// A node's own list of keys.
 pub trait KmsKeys: fmt::Debug + Send + Sync + 'static {
-    /// The newest version of a key.
-    ///
-    /// # Errors
-    /// `NotFound`, `Disabled`, `Unavailable`.
-    fn version_to_seal(&self, name: &str) -> Result<u32, KmsRefusal>;
+    fn find(&self, id: &str) -> Option<KmsKey>;
 
-    /// Checks that data encrypted under this key may be decrypted.
+    fn all(&self) -> Vec<KmsKey>;
+
+    /// Called when a client names an unknown key. Returns `None` unless this node creates keys on first use.
     ///
     /// # Errors
-    /// `Disabled`.
-    fn check_open(&self, name: &str) -> Result<(), KmsRefusal>;
+    /// `Unavailable` if the key can't be stored.
+    fn make(&self, id: &str) -> Result<Option<KmsKey>, ObjectError>;
 }
 
-/// The implementation for stores without a key list. It accepts every key name, and always returns version 1.
+/// The implementation for stores without a key list. It accepts every key name.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct EveryKey;
 
 impl KmsKeys for EveryKey {
-    fn version_to_seal(&self, _name: &str) -> Result<u32, KmsRefusal> {
-        Ok(1)
+    fn find(&self, _id: &str) -> Option<KmsKey> {
+        None
     }
 
-    fn check_open(&self, _name: &str) -> Result<(), KmsRefusal> {
+    fn all(&self) -> Vec<KmsKey> {
+        Vec::new()
+    }
+
+    fn make(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
+        Ok(Some(KmsKey::new(id)))
+    }
+}
+
+impl Objects {
+    /// The key with this name (see `key_name`), if it exists.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub async fn kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
+        let row = self.inner.newest_kms_row(id).await?;
+        Ok(self.inner.with_listed(id, row))
+    }
+
+    /// All keys sorted by id, including the built-in key.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub async fn kms_keys(&self) -> Result<Vec<KmsKey>, ObjectError> {
+        let view = self.inner.read(PartitionId::CATALOG).await?;
+        let rows = kms_key_rows(&view, usize::MAX).map_err(index_error)?;
+        let mut rows: BTreeMap<String, KmsKeyRow> = rows.into_iter().map(|row| (row.id.clone(), row)).collect();
+        let listed = self.inner.config.kms.all().into_iter().map(|key| key.id);
+        let ids: BTreeSet<String> = rows.keys().cloned().chain(listed).chain([MANAGED_KEY_ID.to_owned()]).collect();
+        Ok(ids.iter().filter_map(|id| self.inner.with_listed(id, rows.remove(id))).collect())
+    }
+
+    /// # Errors
+    /// `InvalidArgument` for an id that clients can't use. `Refused` with the code `KMS.AlreadyExistsException` if the
+    /// key exists, or `KMS.LimitExceededException` at `KMS_KEYS_MAX` keys. `Unavailable` below `KMS_CATALOG_LEVEL`.
+    pub async fn create_kms_key(&self, id: &str) -> Result<KmsKey, ObjectError> {
+        if !is_kms_key_id(id) {
+            let reason = "use up to 256 letters, digits and the characters - _ / : . (an ARN is not accepted)";
+            return Err(ObjectError::InvalidArgument { argument: "id", reason: reason.to_owned() });
+        }
+        let keys = self.kms_keys().await?;
+        if keys.iter().any(|key| key.id == id) {
+            return Err(refused(id, UserRefusal::Exists));
+        }
+        if keys.len() >= KMS_KEYS_MAX {
+            return Err(refused(id, UserRefusal::TooMany));
+        }
+        self.inner.propose_kms(id, KmsKeyChange::Create).await?;
+        Ok(KmsKey::new(id))
+    }
+
+    /// Adds a version to a key.
+    ///
+    /// # Errors
+    /// `Refused` with the code `KMS.NotFoundException`; `Unavailable` below `KMS_CATALOG_LEVEL`.
+    pub async fn rotate_kms_key(&self, id: &str) -> Result<KmsKey, ObjectError> {
+        self.change_kms_key(id, KmsKeyChange::Rotate).await
+    }
+
+    /// # Errors
+    /// As `rotate_kms_key`.
+    pub async fn set_kms_key_disabled(&self, id: &str, disabled: bool) -> Result<KmsKey, ObjectError> {
+        self.change_kms_key(id, KmsKeyChange::SetDisabled(disabled)).await
+    }
+
+    async fn change_kms_key(&self, id: &str, change: KmsKeyChange) -> Result<KmsKey, ObjectError> {
+        let missing = || refused(id, UserRefusal::NotFound);
+        self.inner.adopt_kms_key(id).await?.ok_or_else(missing)?;
+        self.inner.propose_kms(id, change).await?;
+        self.kms_key(id).await?.ok_or_else(missing)
+    }
+
+    /// Adds the entries of this node's list to the catalog, now and whenever the list changes. Runs until the future is
+    /// dropped.
+    pub async fn adopt_listed_kms_keys(self) {
+        let (inner, mut adopted) = (&self.inner, BTreeMap::<String, KmsKey>::new());
+        let at_start: BTreeMap<_, _> = inner.config.kms.all().into_iter().map(|key| (key.id.clone(), key)).collect();
+        loop {
+            let listed = if inner.has_kms_level() { inner.config.kms.all() } else { Vec::new() };
+            for key in listed {
+                if adopted.get(&key.id) == Some(&key) {
+                    continue;
+                }
+                // An entry that was there at the start may be older than the catalog. An edit since then is an order.
+                let before = adopted.get(&key.id).or_else(|| at_start.get(&key.id));
+                let is_disabling = key.disabled && !before.is_some_and(|before| before.disabled);
+                if let Err(error) = self.adopt_listed(&key, is_disabling).await {
+                    tracing::debug!(key = key.id, %error, "a key of kms.toml is not in the catalog yet");
+                    break;
+                }
+                adopted.insert(key.id.clone(), key);
+            }
+            tokio::time::sleep(ADOPTION_INTERVAL).await;
+        }
+    }
+
+    async fn adopt_listed(&self, listed: &KmsKey, is_disabling: bool) -> Result<(), ObjectError> {
+        let key = self.inner.adopt_kms_key(&listed.id).await?;
+        match key.filter(|key| key.disabled != listed.disabled) {
+            Some(_) if is_disabling => self.inner.propose_kms(&listed.id, KmsKeyChange::SetDisabled(true)).await?,
+            Some(key) => tracing::warn!(
+                key = key.id,
+                disabled = key.disabled,
+                "kms.toml differs from the catalog, which decides; change the key with `meridian kms enable` or \
+                 `meridian kms disable`, or remove its entry from the file"
+            ),
+            None => {}
+        }
         Ok(())
     }
+}
+
+impl Inner {
+    /// The newest version of a key.
+    ///
+    /// # Errors
+    /// `Refused` for a missing or disabled key; `Unavailable`, `Storage`.
+    pub(crate) fn version_to_seal(&self, id: &str) -> Result<u32, ObjectError> {
+        let key = match self.enabled_kms_key(id)? {
+            None => self.config.kms.make(id)?,
+            known => known,
+        };
+        let missing = || ObjectError::Refused { code: "KMS.NotFoundException", message: format!("Invalid keyId {id}") };
+        key.map(|key| key.versions).ok_or_else(missing)
+    }
+
+    /// Looks up a key in this node's replica of the catalog, which may lag.
+    ///
+    /// # Errors
+    /// `Refused` if the key is disabled; `Unavailable`, `Storage`.
+    pub(crate) fn enabled_kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
+        let view = self.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+        match self.with_listed(id, kms_key_row(&view, id).map_err(index_error)?) {
+            Some(key) if key.disabled => {
+                Err(ObjectError::Refused { code: "KMS.DisabledException", message: format!("{id} is disabled.") })
+            }
+            key => Ok(key),
+        }
+    }
+
+    async fn newest_kms_row(&self, id: &str) -> Result<Option<KmsKeyRow>, ObjectError> {
+        let view = self.read(PartitionId::CATALOG).await?;
+        kms_key_row(&view, id).map_err(index_error)
+    }
+
+    /// The state that a key has once this node's list is in the catalog. The built-in key always exists.
+    fn with_listed(&self, id: &str, row: Option<KmsKeyRow>) -> Option<KmsKey> {
+        match (row, self.config.kms.find(id)) {
+            (Some(row), Some(listed)) => Some(KmsKey {
+                versions: row.versions.max(listed.versions),
+                disabled: row.disabled || (listed.disabled && row.decided.is_none()),
+                id: row.id,
+            }),
+            (Some(row), None) => Some(row.into()),
+            (None, listed) => listed.or_else(|| (id == MANAGED_KEY_ID).then(|| KmsKey::new(id))),
+        }
+    }
+
+    /// Stores in the catalog what only this node knows about a key. Returns the key, or `None` if it does not exist.
+    async fn adopt_kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
+        let row = self.newest_kms_row(id).await?;
+        let key = self.with_listed(id, row.clone());
+        let stored = row.map(KmsKey::from);
+        if let Some(key) = key.as_ref().filter(|key| stored.as_ref() != Some(*key)) {
+            self.propose_kms(id, key.adoption()).await?;
+        }
+        Ok(key)
+    }
+
+    /// Whether all datacenters understand the rows. A node that has started during a cut does not know their levels,
+    /// but any stored row proves the level.
+    fn has_kms_level(&self) -> bool {
+        let has_row = || {
+            let view = self.meta.local_view(PartitionId::CATALOG);
+            view.is_ok_and(|view| kms_key_rows(&view, 1).is_ok_and(|rows| !rows.is_empty()))
+        };
+        self.buckets.feature_level() >= KMS_CATALOG_LEVEL || has_row()
+    }
+
+    async fn propose_kms(&self, id: &str, change: KmsKeyChange) -> Result<(), ObjectError> {
+        if !self.has_kms_level() {
+            self.require_level(KMS_CATALOG_LEVEL, "keep KMS keys in the catalog").await?;
+        }
+        let operation = Operation::ChangeKmsKey { id: id.to_owned(), change };
+        match self.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+            Outcome::UserStored => Ok(()),
+            Outcome::UserRefused(refusal) => Err(refused(id, refusal)),
+            outcome => Err(unexpected("a change of a KMS key", &outcome)),
+        }
+    }
+}
+
+fn refused(id: &str, refusal: UserRefusal) -> ObjectError {
+    let (code, message) = match refusal {
+        UserRefusal::Exists => (
+            "KMS.AlreadyExistsException",
+            format!("key {id} already exists; give it a new version with `meridian kms rotate`"),
+        ),
+        UserRefusal::TooMany => ("KMS.LimitExceededException", format!("key {id}: too many keys or versions")),
+        _ => ("KMS.NotFoundException", format!("there is no key {id}; see `meridian kms list`")),
+    };
+    ObjectError::Refused { code, message }
 }

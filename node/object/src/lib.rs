@@ -87,7 +87,7 @@ pub use get::{GetOutcome, GetRequest};
 pub use head::{HeadOutcome, ObjectInfo};
 pub use identity::{ExplainedUser, Identity, KeyHolder, policy_arn};
 pub use import::{ImportOutcome, ImportedBody, ImportedRow, ImportedSlot, ImportedVersion};
-pub use kms::{EveryKey, KmsKeys, KmsRefusal};
+pub use kms::{EveryKey, KMS_CATALOG_LEVEL, KMS_KEYS_MAX, KmsKey, KmsKeys};
 pub use lifecycle::{
     DAY_MS, Expiry, LifecycleConfig, LifecycleCounts, LifecycleFilter, LifecycleRule, NoncurrentExpiry, expiry_of,
 };

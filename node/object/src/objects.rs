@@ -48,7 +48,7 @@ pub struct ObjectsConfig {
     pub spool: Arc<Spool>,
     /// The cluster keys, which encrypt secret keys. The cluster keys are the same in every datacenter.
     pub cluster_keys: ClusterKeys,
-    /// The keys that objects may be encrypted under.
+    /// This node's own list of KMS keys, which adds to the keys in the catalog.
     pub kms: Arc<dyn KmsKeys>,
     /// The names of the webhooks that this node sends events to.
     pub webhooks: BTreeSet<String>,

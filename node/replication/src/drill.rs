@@ -324,6 +324,7 @@ fn described(mutation: Mutation, name_of: impl Fn(BucketId) -> String) -> DrillW
         Mutation::Bucket(row) => write("bucket", row.name.to_string(), String::new()),
         Mutation::User(row) => write("user", String::new(), row.name),
         Mutation::Group(row) => write("group", String::new(), row.name),
+        Mutation::KmsKey(row) => write("kms-key", String::new(), row.id),
         _ => write("datacenter", String::new(), String::new()),
     }
 }

@@ -46,6 +46,7 @@ mod events;
 mod files;
 mod history;
 mod imports;
+mod kms;
 mod metrics;
 mod openapi;
 mod secrets;
@@ -60,6 +61,7 @@ pub use admin::{AdminKeys, DrainRequest, NodeView, Readiness, Removal, RemoveReq
 pub use blob::BlobAuth;
 pub use buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo};
 pub use console::{S3Body, S3Handler};
+pub use kms::{KmsKeyAction, KmsKeyRequest};
 pub use metrics::{NodeMetrics, RequestKind};
 pub use secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,

@@ -203,6 +203,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         .merge(datacenters::routes())
         .merge(departures::routes())
         .merge(users::routes())
+        .merge(crate::kms::routes())
         .merge(buckets::routes())
         .merge(drill::routes())
         .merge(events::routes())

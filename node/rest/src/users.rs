@@ -15,6 +15,8 @@
 //!                                                            "key": "k"}: whether that is allowed, and why
 //! ```
 //!
+//! The response to a change of a right lists in `not_confirmed_by` the datacenters that may not have the change yet.
+//!
 //! Invariants: a secret key is returned only once, in the response to the request that created it.
 
 use std::collections::{BTreeMap, HashMap};
@@ -302,11 +304,24 @@ async fn delete_group_policy(State(state): State<AdminState>, Path((group, name)
 }
 
 async fn change(state: &AdminState, user: &str, change: UserChange) -> Response {
-    json_outcome(state.objects.change_user(user, change).await.map(|()| serde_json::json!({})))
+    change_outcome(state, state.objects.change_user(user, change).await.map(|()| serde_json::json!({}))).await
 }
 
 async fn change_group(state: &AdminState, group: &str, change: GroupChange) -> Response {
-    json_outcome(state.objects.change_group(group, change).await.map(|()| serde_json::json!({})))
+    change_outcome(state, state.objects.change_group(group, change).await.map(|()| serde_json::json!({}))).await
+}
+
+/// The response to a change that may take a right away. Adds the field `not_confirmed_by` to a JSON object: the
+/// datacenters in which the old rights may still hold.
+pub(crate) async fn change_outcome(
+    state: &AdminState,
+    mut outcome: Result<serde_json::Value, ObjectError>,
+) -> Response {
+    if let Ok(fields) = &mut outcome {
+        let behind = state.replication.datacenters_without_catalog_changes().await;
+        fields["not_confirmed_by"] = behind.into();
+    }
+    json_outcome(outcome)
 }
 
 impl From<UserRow> for UserInfo {

@@ -14,11 +14,14 @@ use super::inspect::{encode, time_of};
 use super::usage;
 use crate::cli::{ConnectionArgs, GroupCommand, KeyCommand, PolicyCommand, UserCommand};
 use crate::client::AdminClient;
-use crate::output::{Table, say, say_json, table};
+use crate::output::{Table, remark, say, say_json, table};
 
 const NO_BODY: Option<&()> = None;
 /// The user name that `meridian user may` accepts for requests without a signature.
 const ANONYMOUS: &str = "anonymous";
+/// What holds in a datacenter that does not have a change yet.
+const KEY_WORKS: &str = "the key still works";
+const RIGHTS_HOLD: &str = "the old rights still hold";
 
 pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
@@ -54,7 +57,9 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
         }
         UserCommand::Delete { name } => {
             let done: Value = client.send(Method::DELETE, &user_path(&name), NO_BODY).await?;
-            show(connection, &done, || format!("Deleted user {name}; its buckets stay."))
+            show_change(connection, &done, "the user's keys still work", || {
+                format!("Deleted user {name}; its buckets stay.")
+            })
         }
         UserCommand::May { name, action, resource } => may(connection, &client, name, action, &resource).await,
         UserCommand::Key { command } => key(connection, &client, command).await,
@@ -106,7 +111,7 @@ async fn key(connection: &ConnectionArgs, client: &AdminClient, command: KeyComm
         KeyCommand::Delete { user, access_key } => {
             let path = format!("{}/keys/{}", user_path(&user), encode(&access_key));
             let done: Value = client.send(Method::DELETE, &path, NO_BODY).await?;
-            show(connection, &done, || format!("Deleted access key {access_key} of user {user}."))
+            show_change(connection, &done, KEY_WORKS, || format!("Deleted access key {access_key} of user {user}."))
         }
     }
 }
@@ -120,8 +125,8 @@ async fn set_active(
 ) -> Result<ExitCode> {
     let path = format!("{}/keys/{}", user_path(user), encode(access_key));
     let done: Value = client.send(Method::PUT, &path, Some(&json!({ "active": active }))).await?;
-    let state = if active { "enabled" } else { "disabled" };
-    show(connection, &done, || format!("Access key {access_key} of user {user} is {state}."))
+    let (state, still) = if active { ("enabled", "the key is still refused") } else { ("disabled", KEY_WORKS) };
+    show_change(connection, &done, still, || format!("Access key {access_key} of user {user} is {state}."))
 }
 
 async fn policy(
@@ -136,11 +141,11 @@ async fn policy(
             let document = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
             let request = json!({ "document": document });
             let done: Value = client.send(Method::PUT, &path(&name, &policy), Some(&request)).await?;
-            show(connection, &done, || format!("{name} has policy {policy} now."))
+            show_change(connection, &done, RIGHTS_HOLD, || format!("{name} has policy {policy} now."))
         }
         PolicyCommand::Delete { name, policy } => {
             let done: Value = client.send(Method::DELETE, &path(&name, &policy), NO_BODY).await?;
-            show(connection, &done, || format!("{name} no longer has policy {policy}."))
+            show_change(connection, &done, RIGHTS_HOLD, || format!("{name} no longer has policy {policy}."))
         }
     }
 }
@@ -160,15 +165,15 @@ pub async fn group(connection: &ConnectionArgs, command: GroupCommand) -> Result
         GroupCommand::Delete { name } => {
             let path = format!("/admin/v1/groups/{}", encode(&name));
             let done: Value = client.send(Method::DELETE, &path, NO_BODY).await?;
-            show(connection, &done, || format!("Deleted group {name}."))
+            show_change(connection, &done, RIGHTS_HOLD, || format!("Deleted group {name}."))
         }
         GroupCommand::Add { name, user } => {
             let done: Value = client.send(Method::PUT, &member(&name, &user), NO_BODY).await?;
-            show(connection, &done, || format!("User {user} is in group {name}."))
+            show_change(connection, &done, RIGHTS_HOLD, || format!("User {user} is in group {name}."))
         }
         GroupCommand::Remove { name, user } => {
             let done: Value = client.send(Method::DELETE, &member(&name, &user), NO_BODY).await?;
-            show(connection, &done, || format!("User {user} is no longer in group {name}."))
+            show_change(connection, &done, RIGHTS_HOLD, || format!("User {user} is no longer in group {name}."))
         }
         GroupCommand::Policy { command } => policy(connection, &client, "groups", command).await,
     }
@@ -186,6 +191,27 @@ pub(super) fn show<T: Display>(
 ) -> Result<ExitCode> {
     if connection.json { say_json(value) } else { say(text()) }?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Like `show`, for the response `done` to a change of rights. If other datacenters have not confirmed the change, warns
+/// that `still` holds there.
+pub(super) fn show_change<T: Display>(
+    connection: &ConnectionArgs,
+    done: &Value,
+    still: &str,
+    text: impl FnOnce() -> T,
+) -> Result<ExitCode> {
+    let code = show(connection, done, text)?;
+    let behind: Vec<&str> =
+        done["not_confirmed_by"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    if !behind.is_empty() {
+        let names = behind.join(",");
+        remark(format!(
+            "warning: not confirmed by {names}: {still} there until the change arrives; wait for it with `meridian \
+             replication wait --until now --in {names}`"
+        ));
+    }
+    Ok(code)
 }
 
 fn created(made: &Created) -> String {

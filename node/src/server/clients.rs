@@ -58,6 +58,7 @@ pub(super) fn serve(
         let (objects, stopped) = (objects.clone(), tasks.stopped());
         async move { objects.finish_left_renames(stopped).await }
     });
+    tasks.spawn_until_stop(objects.clone().adopt_listed_kms_keys());
     tasks.spawn_until_stop(ports.clone().follow());
     let events = events(&config, consensus)?;
     tasks.spawn_until_stop(events.clone().run());

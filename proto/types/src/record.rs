@@ -58,6 +58,7 @@ pub enum RecordKind {
     DecisionRow = 93,
     RenameRow = 94,
     LostWriteRow = 110,
+    KmsKeyRow = 146,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

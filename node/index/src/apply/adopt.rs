@@ -25,6 +25,7 @@ use crate::command::Response;
 use crate::copy_rows::{CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copy_row};
 use crate::datacenter_rows::DatacenterRow;
 use crate::keys;
+use crate::kms_rows::KmsKeyRow;
 use crate::kv::KvRead;
 use crate::machine::MachineError;
 use crate::moves::MovedRow;
@@ -69,6 +70,7 @@ enum Copied {
     BucketName(Bytes),
     User(Box<UserRow>),
     Group(Box<GroupRow>),
+    KmsKey(Box<KmsKeyRow>),
     Datacenter(Box<DatacenterRow>),
 }
 
@@ -81,6 +83,7 @@ impl Copied {
             Self::Bucket(stored) => stored.row.updated.timestamp,
             Self::User(user) => user.updated.timestamp,
             Self::Group(group) => group.updated.timestamp,
+            Self::KmsKey(row) => row.updated.timestamp,
             Self::Datacenter(row) => row.changed.timestamp,
             Self::Superseded { .. }
             | Self::Conflict { .. }
@@ -268,6 +271,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 let user: UserRow = decoded(value)?;
                 is_valid_user(&user).then(|| Copied::User(Box::new(user))).ok_or_else(misplaced)
             }
+            b'g' if place.starts_with(keys::KMS_KEYS) => {
+                let row: KmsKeyRow = decoded(value)?;
+                row.is_valid().then(|| Copied::KmsKey(Box::new(row))).ok_or_else(misplaced)
+            }
             b'g' => {
                 let group: GroupRow = decoded(value)?;
                 is_valid_group(&group).then(|| Copied::Group(Box::new(group))).ok_or_else(misplaced)
@@ -326,6 +333,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Copied::User(user) => self.place_user(*user),
             Copied::Group(group) => self.place_group(*group),
+            Copied::KmsKey(row) => self.place_kms_key(*row),
             Copied::Datacenter(row) => self.place_datacenter(&row),
         }
     }

@@ -47,6 +47,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 ComparedRow::Bucket(stored) => self.place_bucket(*stored)?,
                 ComparedRow::User(user) => self.place_user(*user)?,
                 ComparedRow::Group(group) => self.place_group(*group)?,
+                ComparedRow::KmsKey(row) => self.place_kms_key(*row)?,
                 ComparedRow::Datacenter(datacenter) => self.place_datacenter(&datacenter)?,
             }
         }

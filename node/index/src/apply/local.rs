@@ -118,6 +118,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             Operation::ChangeBucket { bucket, change } => self.change_setting(stamp, bucket, change)?,
             Operation::ChangeUser { name, change } => self.change_user(stamp, name, change)?,
             Operation::ChangeGroup { name, change } => self.change_group(stamp, name, change)?,
+            Operation::ChangeKmsKey { id, change } => self.change_kms_key(stamp, &id, change)?,
             Operation::ChangeDatacenter { row, before } => self.change_datacenter(stamp, *row, before)?,
             Operation::FallBack { bucket, key, version, lost, to } => {
                 self.fall_back(stamp, (bucket, key), (version, lost), to.map(|to| *to))?
@@ -268,6 +269,7 @@ impl Operation {
             | Operation::ChangeBucket { .. }
             | Operation::ChangeUser { .. }
             | Operation::ChangeGroup { .. }
+            | Operation::ChangeKmsKey { .. }
             | Operation::ChangeDatacenter { .. }
             | Operation::UnderWriteFreeze { .. } => true,
             Operation::Traced { operation, .. } | Operation::Repeated { operation, .. } => operation.is_for_catalog(),

@@ -157,11 +157,17 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Mutation::Group(group) if group.updated != entry.stamp => Err(stamped_otherwise(group.updated)),
             Mutation::Group(group) if !is_valid_group(group) => Err("a group has an invalid name".to_owned()),
+            Mutation::KmsKey(row) if row.updated != entry.stamp => Err(stamped_otherwise(row.updated)),
+            Mutation::KmsKey(row) if !row.is_valid() => Err("a KMS key has an invalid id or no version".to_owned()),
             Mutation::Datacenter(row) if row.changed != entry.stamp => Err(stamped_otherwise(row.changed)),
             Mutation::Datacenter(row) if !row.is_valid() => {
                 Err(format!("the row of datacenter {} has too many nodes", row.name))
             }
-            Mutation::Bucket(_) | Mutation::User(_) | Mutation::Group(_) | Mutation::Datacenter(_) => Ok(mutation),
+            Mutation::Bucket(_)
+            | Mutation::User(_)
+            | Mutation::Group(_)
+            | Mutation::Datacenter(_)
+            | Mutation::KmsKey(_) => Ok(mutation),
         }
     }
 
@@ -203,6 +209,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             Mutation::Bucket(row) => self.place_bucket(StoredBucket { row, origin, cursors: entry.cursors }),
             Mutation::User(user) => self.place_user(user),
             Mutation::Group(group) => self.place_group(group),
+            Mutation::KmsKey(row) => self.place_kms_key(row),
             Mutation::Datacenter(row) => self.place_datacenter(&row),
             mutation => match version_of(entry, mutation) {
                 Some((bucket, key, row)) => self.merge_version(bucket, &key, row),

@@ -216,6 +216,7 @@ fn target(entry: &LogEntry) -> Target {
             | Mutation::Annotated { .. }
             | Mutation::User(_)
             | Mutation::Group(_)
+            | Mutation::KmsKey(_)
             | Mutation::Datacenter(_),
         )
         | Err(_) => Target::Nothing,

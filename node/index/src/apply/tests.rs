@@ -6,6 +6,7 @@ mod datacenters;
 mod derived;
 mod homes;
 mod imports;
+mod kms_keys;
 mod local;
 mod moves;
 mod reclaim;
