@@ -20,6 +20,18 @@ const READ_ONLY = {
 const path = (...parts) => parts.map(encodeURIComponent).join("/");
 
 /**
+ * Shows a warning above the page if other datacenters have not confirmed a change of rights.
+ * @param {{ not_confirmed_by?: string[] } | null} done */
+function warnOfOldRights(done) {
+  document.querySelector("body > .warning")?.remove();
+  const names = (done?.not_confirmed_by ?? []).join(", ");
+  if (!names) return;
+  const text = `Not confirmed by ${names}: the old keys and rights still work there until the change arrives. `;
+  const close = h("button.small", { type: "button", onclick: () => warnOfOldRights({}) }, "Close");
+  document.getElementById("main")?.before(h("div.warning", { role: "alert" }, text, close));
+}
+
+/**
  * Shows a new access key. The server returns its secret only once.
  * @param {any} created
  */
@@ -68,7 +80,7 @@ function remove(context, title, note, what, then) {
       [],
       "Delete",
       async () => {
-        await context.api.admin("DELETE", what);
+        warnOfOldRights(await context.api.admin("DELETE", what));
         close();
         then ? then() : await context.refresh();
       },
@@ -101,12 +113,13 @@ function editPolicy(context, owner, name, document) {
       [name ? null : field("Name", "name", { required: true, maxlength: 128, autofocus: true }), area],
       "Save",
       async (fields) => {
-        await context.api.admin(
+        const done = await context.api.admin(
           "PUT",
           `${owner}/${path("policies", name || fields.name.trim())}`,
           {},
           { document: fields.document },
         );
+        warnOfOldRights(done);
         close();
         await context.refresh();
       },
@@ -155,7 +168,7 @@ async function user(context, name) {
   const [found, groups] = await Promise.all([api.get(own), api.get("groups")]);
   const change =
     (/** @type {string} */ method, /** @type {string} */ what, /** @type {unknown} */ body) => async () => {
-      await api.admin(method, what, {}, body);
+      warnOfOldRights(await api.admin(method, what, {}, body));
       await context.refresh();
     };
   const keys = found.access_keys.map((/** @type {any} */ key) => [

@@ -193,8 +193,8 @@ pub(super) fn show<T: Display>(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Like `show`, for the response `done` to a change of rights. If other datacenters have not confirmed the change, warns
-/// that `still` holds there.
+/// Like `show`, for the response `done` to a change of rights. If other datacenters have not confirmed the change,
+/// warns that `still` holds there.
 pub(super) fn show_change<T: Display>(
     connection: &ConnectionArgs,
     done: &Value,

@@ -134,10 +134,13 @@ impl Versions {
         used.max().map_or(0, |(_, version)| version)
     }
 
-    /// The newest version that has never been in use and has not ended.
+    /// The newest version that has never been in use and has not ended. A version that is older than a revocation does
+    /// not count, because a revoked certificate may have fetched it.
     pub fn pending(&self, kind: SecretKind) -> Option<u32> {
         let new =
             self.later(kind).filter(|secret| secret.used_since_unix_ms.is_none() && secret.ends_unix_ms.is_none());
+        let revoked_before = self.later(SecretKind::Revocation).map(|entry| entry.created_unix_ms).max().unwrap_or(0);
+        let new = new.filter(|secret| secret.created_unix_ms >= revoked_before);
         new.max_by_key(|secret| (secret.created_unix_ms, secret.version)).map(|secret| secret.version)
     }
 
@@ -299,6 +302,7 @@ mod tests {
         let mut other = Versions::from_iter([new(1, 1)]);
         other.merge(Versions::decode(&bytes).unwrap());
         assert_eq!(other.revocations(), [revocation]);
+        assert_eq!(other.pending(KIND), None, "a rotation would resume with a secret that an old key has fetched");
     }
 
     #[test]
