@@ -148,7 +148,11 @@ impl Imports {
             let bucket = name.parse::<BucketName>().map_err(|error| invalid(format!("bucket {name}: {error}")))?;
             let row = self.objects.head_bucket(&bucket).await?;
             match self.linked(&row)? {
-                None => new.push((name, bucket, expected, row.settings.home)),
+                None => {
+                    // Clients write under the bucket's default encryption, even if no imported object uses its key.
+                    self.objects.create_source_key(&row, None).await?;
+                    new.push((name, bucket, expected, row.settings.home));
+                }
                 Some(linked) if linked.link.name == request.name && linked.link.endpoint == request.endpoint => {
                     let with_new_key = |link: ImportLink| ImportLink {
                         access_key: request.access_key.clone(),

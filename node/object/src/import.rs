@@ -14,14 +14,16 @@ use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, PartitionId, Timestamp};
 
 use crate::bytes_in::{BodyCipher, ProposedChunks, greatest_stamp, store_body};
-use crate::encryption::{NewEncryption, invalid_request};
+use crate::encryption::{NewEncryption, invalid_request, key_name};
 use crate::objects::Inner;
 use crate::old_store::is_importing;
 use crate::propose::{meta_error, refusal, unexpected};
 use crate::put::check_md5;
 use crate::read_row::index_error;
 use crate::user::random;
-use crate::{BodyFinish, ByteStream, DefaultMethod, ObjectError, Objects, RequestedEncryption, VersionName};
+use crate::{
+    BodyFinish, ByteStream, DefaultEncryption, DefaultMethod, ObjectError, Objects, RequestedEncryption, VersionName,
+};
 
 /// The feature level from which all datacenters understand imports.
 const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
@@ -157,6 +159,27 @@ impl Objects {
             return Err(ObjectError::unavailable("a concurrent write stored another version at this position"));
         }
         outcome
+    }
+
+    /// Creates the KMS key that the source uses with `method`, unless it exists. Without `method`, creates the key of
+    /// the bucket's default encryption.
+    ///
+    /// # Errors
+    /// Those of `create_kms_key`.
+    pub async fn create_source_key(
+        &self,
+        bucket: &BucketRow,
+        method: Option<DefaultMethod>,
+    ) -> Result<(), ObjectError> {
+        let method = method.or(DefaultEncryption::of(bucket)?.map(|default| default.method));
+        let Some(DefaultMethod::Kms { key_id: Some(id) }) = method else { return Ok(()) };
+        match self.create_kms_key(key_name(&id)).await {
+            // The read waits for a concurrent creation to be applied.
+            Err(ObjectError::Refused { code: "KMS.AlreadyExistsException", .. }) => {
+                self.kms_key(key_name(&id)).await.map(drop)
+            }
+            created => created.map(drop),
+        }
     }
 
     /// The id of the row in which a version will be stored. `None` if the version is here already, or if an import must
@@ -418,11 +441,16 @@ impl Inner {
         key: &ObjectKey,
         method: Option<DefaultMethod>,
     ) -> Result<Option<NewEncryption>, ObjectError> {
-        let requested = match method {
+        let requested = match method.clone() {
             None => RequestedEncryption::BucketDefault,
             Some(DefaultMethod::Managed) => RequestedEncryption::Managed,
             Some(DefaultMethod::Kms { key_id }) => RequestedEncryption::Kms { key_id, context: None, bucket_key: None },
         };
+        match self.new_encryption(bucket, key, &requested) {
+            Err(ObjectError::Refused { code: "KMS.NotFoundException", .. }) => {}
+            done => return done,
+        }
+        Objects { inner: self.clone() }.create_source_key(bucket, method).await?;
         self.new_encryption(bucket, key, &requested)
     }
 
