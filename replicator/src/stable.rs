@@ -10,7 +10,7 @@
 //! ```text
 //!   time      for the writes stamped up to this time, every member has   what may then be deleted
 //!   meta      the mutations (W_meta)
-//!   data      the mutations, and the bytes that it mirrors (W_data)      superseded bytes
+//!   data      the mutations, and the bytes that it mirrors (W_data)      superseded bytes, once settled too
 //!   settled   the mutations, and all mutations concurrent with them      tombstones and cursors of rows
 //! ```
 //!
@@ -57,6 +57,13 @@ impl StableTimes {
             data: self.data.max(other.data),
             settled: self.settled.max(other.settled),
         }
+    }
+
+    /// The bytes of a version may be deleted if it was superseded at or below this time. Every member then has the
+    /// successor's bytes, and no lock that the successor had not seen can still arrive and restore the version
+    /// (locks-outlive-unseen-removals).
+    pub fn reclaimable(self) -> Timestamp {
+        self.data.min(self.settled)
     }
 }
 
@@ -277,8 +284,9 @@ mod tests {
         assert_eq!((view.times().meta, view.times().settled), (time(50), Timestamp::ZERO));
         all(&mut view, 200, 119);
         assert_eq!(view.times().settled, Timestamp::ZERO, "a write stamped 120 may be under way");
+        assert_eq!(view.times().reclaimable(), Timestamp::ZERO, "that write may be a lock");
         all(&mut view, 220, 120);
-        assert_eq!(view.times().settled, time(50));
+        assert_eq!((view.times().settled, view.times().reclaimable()), (time(50), time(50)));
     }
 
     #[test]

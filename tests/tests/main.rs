@@ -32,6 +32,7 @@ mod leaving_datacenter;
 mod left_write_freezes;
 mod lifecycle;
 mod link_limits;
+mod locks;
 mod loss_budget;
 mod lost_datacenter;
 mod many_volumes;

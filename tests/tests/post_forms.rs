@@ -83,8 +83,15 @@ impl Target {
     }
 
     async fn send(&self, body: Bytes) -> Result<HttpResponse> {
+        self.send_with(&[], body).await
+    }
+
+    async fn send_with(&self, headers: &[(&str, &str)], body: Bytes) -> Result<HttpResponse> {
         let client: Client<_, Full<Bytes>> = Client::builder(TokioExecutor::new()).build_http();
-        let request = Request::post(format!("{}/{}", self.endpoint, self.bucket))
+        let request = Request::post(format!("{}/{}", self.endpoint, self.bucket));
+        let request = headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(*name, *value))
             .header("content-type", format!("multipart/form-data; boundary={BOUNDARY}"))
             .header("content-length", body.len())
             .body(Full::new(body))?;
@@ -174,6 +181,18 @@ async fn signed_forms_store_their_file_with_the_given_fields() -> Result<()> {
     let large: Vec<u8> = (0..9 << 20).map(|at: usize| (at * 7 + at / 253) as u8).collect();
     target.post(&[("key", "large")], &[json!(["content-length-range", 0, large.len()])], &large).await?.ok()?;
     assert!(get(&s3, "/forms/large").await?.ok()?.body == large);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signed_form_must_repeat_meridians_headers_in_its_fields() -> Result<()> {
+    let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
+    cluster.s3("dc-a").create_bucket("forms").await?;
+    let (target, ack) = (Target::of(&cluster, "forms")?, ("x-meridian-ack", "local"));
+    for (form, status) in [(vec![("key", "k")], 403_u16), (vec![("key", "k"), ack], 204)] {
+        let form = target.sign(fields(&form), &[], "2099-01-01T00:00:00Z");
+        assert_eq!(target.send_with(&[ack], form_body(&form, Some(("file.txt", b"x")))).await?.status, status);
+    }
     Ok(())
 }
 

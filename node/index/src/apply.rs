@@ -15,6 +15,7 @@ mod fall_backs;
 mod imports;
 mod kms_keys;
 mod local;
+mod locks;
 mod log_cut;
 mod moves;
 mod objects;

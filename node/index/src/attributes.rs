@@ -5,7 +5,7 @@
 //! that are changed later, each with the timestamp (stamp) of its change. An annotation does not change the stamp of
 //! the write, and only the stamps of the writes decide which version is current. So a change of tags in one datacenter
 //! can't undo a new write of the same key in another datacenter. Within one version, the latest change of each
-//! annotation wins.
+//! annotation wins. Locks are the exception: a change replaces only the locks that it has seen (see `locks`).
 //!
 //! Invariants: `Annotations::join` is commutative, associative and idempotent (property test in `merge`); a merge never
 //! shortens a retention date that was set in COMPLIANCE mode.
@@ -14,6 +14,7 @@ use meridian_types::Stamp;
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::Encryption;
+use crate::locks::{Guards, Locks};
 
 /// Headers, user metadata and tags, returned to clients unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +79,10 @@ pub struct Annotations {
     /// this field.
     #[serde(skip)]
     pub metadata: Option<Stamped<Vec<(String, String)>>>,
+    /// Which datacenters have set locks, including the locks of the write itself. `stored_annotations` serializes this
+    /// field separately too.
+    #[serde(skip)]
+    pub guards: Guards,
 }
 
 /// One change of an existing object.
@@ -91,10 +96,6 @@ pub enum Change {
     /// change.
     Metadata(Vec<(String, String)>),
 }
-
-/// The error for a version that cannot be removed, or whose retention cannot be changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Locked;
 
 impl Annotations {
     /// The stamps of all changes that are still in effect.
@@ -121,6 +122,7 @@ impl Annotations {
         later(&mut self.legal_hold, other.legal_hold.as_ref());
         later(&mut self.acl, other.acl.as_ref());
         later(&mut self.metadata, other.metadata.as_ref());
+        self.guards.join(&other.guards);
         self.compliance_until_unix_ms = self.compliance_until_unix_ms.max(other.compliance_until_unix_ms);
     }
 
@@ -141,7 +143,8 @@ impl Annotations {
 }
 
 impl Attributes {
-    /// These attributes, updated with the changes since the write.
+    /// These attributes, updated with the changes since the write. The retention is the one that applied at its last
+    /// change; `ObjectBody::retention_at` also considers that a COMPLIANCE retention may have ended since.
     pub fn annotated(mut self, annotations: Option<&Annotations>) -> Attributes {
         let Some(annotations) = annotations else { return self };
         if let Some(tags) = &annotations.tags {
@@ -153,112 +156,13 @@ impl Attributes {
         if let Some(acl) = &annotations.acl {
             self.acl.clone_from(&acl.value);
         }
-        if let Some(legal_hold) = &annotations.legal_hold {
-            self.legal_hold = Some(legal_hold.value);
+        let locks = Locks::of(&self, Some(annotations));
+        if annotations.legal_hold.is_some() {
+            self.legal_hold = Some(locks.is_held);
         }
-        self.retention = effective_retention(self.retention, Some(annotations));
+        if let Some(changed) = &annotations.retention {
+            self.retention = locks.retention(changed.stamp.timestamp.unix_ms());
+        }
         self
-    }
-}
-
-/// The effective retention. A retention that was set after the write replaces the retention in `written`. A concurrent
-/// change cannot shorten a COMPLIANCE date.
-fn effective_retention(written: Option<Retention>, annotations: Option<&Annotations>) -> Option<Retention> {
-    let floor = annotations.map_or(0, |annotations| annotations.compliance_until_unix_ms);
-    let set = annotations.and_then(|annotations| annotations.retention.as_ref());
-    let retention = set.map_or(written, |set| set.value);
-    if floor > retention.map_or(0, |retention| retention.until_unix_ms) {
-        return Some(Retention { mode: RetentionMode::Compliance, until_unix_ms: floor });
-    }
-    retention
-}
-
-/// Whether a version with these attributes may be removed at the given time.
-///
-/// # Errors
-/// `Locked` under a legal hold or a retention that has not expired.
-pub(crate) fn check_removal(attributes: &Attributes, now_unix_ms: u64, bypass_governance: bool) -> Result<(), Locked> {
-    if attributes.legal_hold == Some(true) {
-        return Err(Locked);
-    }
-    match attributes.retention {
-        Some(Retention { until_unix_ms, .. }) if until_unix_ms <= now_unix_ms => Ok(()),
-        Some(Retention { mode: RetentionMode::Governance, .. }) if bypass_governance => Ok(()),
-        Some(_) => Err(Locked),
-        None => Ok(()),
-    }
-}
-
-/// Whether a retention may replace another at the given time. A retention may always be extended in the same mode.
-///
-/// # Errors
-/// `Locked` if the change shortens or removes an unexpired retention, or changes its mode. `bypass_governance` permits
-/// such changes of a GOVERNANCE retention.
-pub(crate) fn check_retention_change(
-    existing: Option<Retention>,
-    new: Option<Retention>,
-    now_unix_ms: u64,
-    bypass_governance: bool,
-) -> Result<(), Locked> {
-    let Some(existing) = existing.filter(|existing| existing.until_unix_ms > now_unix_ms) else { return Ok(()) };
-    let extends = new.is_some_and(|new| new.mode == existing.mode && new.until_unix_ms >= existing.until_unix_ms);
-    match existing.mode {
-        _ if extends => Ok(()),
-        RetentionMode::Governance if bypass_governance => Ok(()),
-        RetentionMode::Governance | RetentionMode::Compliance => Err(Locked),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{
-        Annotations, Attributes, Change, Locked, Retention, RetentionMode, check_removal, check_retention_change,
-    };
-    use crate::testing::stamp;
-
-    fn retention(mode: RetentionMode, until_unix_ms: u64) -> Option<Retention> {
-        Some(Retention { mode, until_unix_ms })
-    }
-
-    #[test]
-    fn retention_is_enforced_until_its_date_and_governance_can_be_bypassed() {
-        let locked = |retention, on| Attributes { retention, legal_hold: Some(on), ..Attributes::default() };
-        let governance = locked(retention(RetentionMode::Governance, 10), false);
-        let compliance = locked(retention(RetentionMode::Compliance, 10), false);
-        assert_eq!(check_removal(&governance, 9, false), Err(Locked));
-        assert_eq!(check_removal(&governance, 9, true), Ok(()));
-        assert_eq!(check_removal(&governance, 10, false), Ok(()));
-        assert_eq!(check_removal(&compliance, 9, true), Err(Locked));
-        assert_eq!(check_removal(&compliance, 10, false), Ok(()));
-        assert_eq!(check_removal(&locked(None, true), 99, true), Err(Locked));
-        assert_eq!(check_removal(&locked(None, false), 0, false), Ok(()));
-    }
-
-    #[test]
-    fn retention_can_be_extended_but_not_weakened() {
-        use RetentionMode::{Compliance, Governance};
-        let change = |existing, new, bypass| check_retention_change(existing, new, 5, bypass);
-        assert_eq!(change(None, retention(Compliance, 9), false), Ok(()));
-        assert_eq!(change(retention(Compliance, 5), None, false), Ok(()), "the retention has expired");
-        for mode in [Governance, Compliance] {
-            assert_eq!(change(retention(mode, 9), retention(mode, 10), false), Ok(()));
-            assert_eq!(change(retention(mode, 9), retention(mode, 8), false), Err(Locked));
-            assert_eq!(change(retention(mode, 9), None, false), Err(Locked));
-            assert_eq!(change(retention(mode, 9), retention(mode, 8), true).is_ok(), mode == Governance);
-        }
-        assert_eq!(change(retention(Compliance, 9), retention(Governance, 20), true), Err(Locked));
-        assert_eq!(change(retention(Governance, 9), retention(Compliance, 20), false), Err(Locked));
-    }
-
-    #[test]
-    fn concurrent_changes_do_not_shorten_compliance_retention() {
-        let (mut long, mut short) = (Annotations::default(), Annotations::default());
-        long.set(stamp(5, 1), Change::Retention(retention(RetentionMode::Compliance, 100)));
-        short.set(stamp(6, 2), Change::Retention(retention(RetentionMode::Compliance, 50)));
-        long.join(&short);
-        assert_eq!(Attributes::default().annotated(Some(&long)).retention, retention(RetentionMode::Compliance, 100));
-        short.set(stamp(7, 2), Change::Retention(retention(RetentionMode::Governance, 200)));
-        long.join(&short);
-        assert_eq!(Attributes::default().annotated(Some(&long)).retention, retention(RetentionMode::Governance, 200));
     }
 }

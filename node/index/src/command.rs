@@ -414,6 +414,9 @@ pub enum Operation {
         id: String,
         change: KmsKeyChange,
     },
+    /// From now on, the partition records a guard with each lock, and refuses every change that would alter a locked
+    /// version (locks-outlive-unseen-removals). From feature level 3 on.
+    GuardLocks,
 }
 
 impl Operation {
@@ -594,6 +597,7 @@ pub enum Outcome {
     },
     LoanDecided(LoanDecision),
     LoanEnded,
+    LocksGuarded,
 }
 
 /// The outcome of a batch of another datacenter's log.

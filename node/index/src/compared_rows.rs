@@ -120,7 +120,8 @@ impl ComparedRow {
         match self {
             Self::Version { version, .. } => {
                 let annotations = version.body().and_then(|body| body.annotations.as_deref());
-                annotations.into_iter().flat_map(|changes| changes.stamps()).chain([version.stamp]).collect()
+                let changes = annotations.into_iter().flat_map(|it| it.stamps().chain(it.guards.stamps()));
+                changes.chain([version.stamp]).collect()
             }
             Self::Bucket(stored) => {
                 let changes = stored.row.changes.values().map(|change| change.stamp);

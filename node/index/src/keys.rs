@@ -8,6 +8,8 @@
 //! z …                                               a tombstone: its object's row key, with z in place of o
 //! a                                                 marker: new tombstones are written under z
 //! v bucket(16)                                      marker: the bucket holds versions here
+//! G                                                 marker: locks are recorded with their guards
+//! G bucket(16)                                      marker: a null version of the bucket has had a guard here
 //! l origin(1) incarnation(4) sequence(8)            log entry
 //! r origin(1)                                       the last entry that was trimmed from a log
 //! c origin(1)                                       cursor
@@ -67,6 +69,7 @@ const BUCKET_PREFIX_LENGTH: usize = 1 + BUCKET_LENGTH;
 
 pub(crate) const STATE: &[u8] = b"s";
 pub(crate) const SEPARATE_TOMBSTONES: &[u8] = b"a";
+pub(crate) const GUARDS_LOCKS: &[u8] = b"G";
 pub(crate) const LOGS: &[u8] = b"l";
 pub(crate) const STABLE: &[u8] = b"t";
 pub(crate) const HORIZON: &[u8] = b"H";
@@ -194,6 +197,10 @@ pub(crate) fn parse_object_name(row: &[u8]) -> Option<(BucketId, ObjectKey)> {
 
 pub(crate) fn versions_marker(bucket: BucketId) -> Vec<u8> {
     join(b'v', &[&bucket.0])
+}
+
+pub(crate) fn guarded_nulls(bucket: BucketId) -> Vec<u8> {
+    join(b'G', &[&bucket.0])
 }
 
 pub(crate) fn log(origin: DatacenterId, incarnation: Incarnation, sequence: Sequence) -> Vec<u8> {

@@ -34,6 +34,7 @@ mod kms_rows;
 pub mod kv;
 mod list;
 mod listed;
+mod locks;
 mod logged;
 mod lost_versions;
 mod lost_writes;
@@ -86,6 +87,7 @@ pub use events::{EventBacklog, EventKind, EventMove, EventPage, EventTarget, Obj
 pub use kms_rows::{KmsKeyChange, KmsKeyRow, is_kms_key_id, kms_key_row, kms_key_rows};
 pub use list::{ListPage, ListQuery, list, list_planted};
 pub use listed::{ListedChecksum, ListedObject};
+pub use locks::{GUARD_LOCKS_LEVEL, Guards};
 pub use lost_versions::{FALL_BACK_DATACENTER, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
 pub use lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
 pub use machine::{

@@ -169,6 +169,17 @@ pub(crate) fn superseded_by(
     key: &ObjectKey,
     superseding: Stamp,
 ) -> Result<Vec<Reclaimable>, IndexError> {
+    versions_superseded_by(kv, bucket, key, VersionId::Null, superseding)
+}
+
+/// Like `superseded_by`, for the rows with the version id `id`.
+pub(crate) fn versions_superseded_by(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    key: &ObjectKey,
+    id: VersionId,
+    superseding: Stamp,
+) -> Result<Vec<Reclaimable>, IndexError> {
     let first = Stamp::new(Timestamp::ZERO, superseding.datacenter);
     let (mut found, mut seen, mut waiting) = (Vec::new(), BTreeSet::from([superseding]), vec![superseding]);
     while let Some(superseding) = waiting.pop() {
@@ -176,8 +187,8 @@ pub(crate) fn superseded_by(
         let end = keys::successor(start[..start.len() - Stamp::LENGTH].to_vec());
         let rows = collect(kv, &start, &end, SUPERSEDED_MAX - found.len(), |row, value| {
             let row: ReclaimRow = decode(row, value)?;
-            let is_null = matches!(&row, ReclaimRow::Version(version) if version.version == VersionId::Null);
-            Ok(is_null.then(|| Reclaimable { superseding, bucket, key: key.clone(), row }))
+            let has_id = matches!(&row, ReclaimRow::Version(version) if version.version == id);
+            Ok(has_id.then(|| Reclaimable { superseding, bucket, key: key.clone(), row }))
         })?;
         waiting.extend(rows.iter().filter_map(stamp_of).filter(|stamp| seen.insert(*stamp)));
         found.extend(rows);
@@ -203,13 +214,15 @@ pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>
     // increase.
     let is_second = lost.stamp.datacenter == above;
     let timestamp = if is_second { lost.stamp.timestamp.next() } else { lost.stamp.timestamp };
+    let mut cursors = lost.cursors.clone();
+    lost.cover_guards(&mut cursors);
     ObjectVersion {
         stamp: Stamp::new(timestamp, above),
         version: VersionId::Null,
         original,
         kind,
         origin: OriginCursor::ZERO,
-        cursors: lost.cursors.clone(),
+        cursors,
     }
 }
 

@@ -41,31 +41,47 @@ pub enum Merge {
 /// An import from another store can't see concurrent writes in other datacenters. So a client's write or delete always
 /// wins over an imported row, regardless of stamps (import-yields). If an imported row loses, this is never a conflict:
 /// the import's source still has that version, and two datacenters may have imported the same version.
+///
+/// A row also loses against a version with a lock that it had not seen (locks-outlive-unseen-removals). For such rows,
+/// the result of several merges depends on their order. So `apply` considers all rows of such a version at once.
 pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &ObjectVersion) -> Merge {
     let Some(existing) = existing else { return Merge::Incoming { concurrent: false } };
     let lost = |winner: &ObjectVersion, loser: &ObjectVersion| {
         let deletes = !winner.kind.is_visible() && !loser.kind.is_visible();
         !deletes
+            && winner.stamp != loser.stamp
             && !loser.is_imported()
             && were_concurrent((winner.stamp, &winner.cursors), (loser.stamp, loser.origin))
     };
-    let by_stamp = precedence(plant, existing.stamp, incoming.stamp);
-    let winner = match (existing.is_imported(), incoming.is_imported()) {
+    match rank(plant, existing, incoming) {
+        Precedence::Incoming if existing.outlives(incoming) => Merge::Existing { concurrent: true },
+        Precedence::Existing if incoming.outlives(existing) => Merge::Incoming { concurrent: true },
+        Precedence::Incoming => Merge::Incoming { concurrent: lost(incoming, existing) },
+        Precedence::Existing => Merge::Existing { concurrent: lost(existing, incoming) },
+        Precedence::Same => join_annotations(existing, incoming),
+    }
+}
+
+/// Whether `row` wins against `other` if no lock is involved.
+pub(crate) fn outranks(plant: impl Plant, row: &ObjectVersion, other: &ObjectVersion) -> bool {
+    matches!(rank(plant, other, row), Precedence::Incoming)
+}
+
+fn rank(plant: impl Plant, existing: &ObjectVersion, incoming: &ObjectVersion) -> Precedence {
+    let by_stamp = match precedence(plant, existing.stamp, incoming.stamp) {
+        // Two datacenters may derive different rows from one version, and these rows have the same stamp.
+        Precedence::Same if is_derived(incoming.stamp) => match derived_rank(incoming).cmp(&derived_rank(existing)) {
+            Ordering::Greater => Precedence::Incoming,
+            Ordering::Less => Precedence::Existing,
+            Ordering::Equal => Precedence::Same,
+        },
+        other => other,
+    };
+    match (existing.is_imported(), incoming.is_imported()) {
         _ if plant.has(Planted::ImportOverwritesWrites) => by_stamp,
         (true, false) => Precedence::Incoming,
         (false, true) => Precedence::Existing,
         (true, true) | (false, false) => by_stamp,
-    };
-    match winner {
-        Precedence::Incoming => Merge::Incoming { concurrent: lost(incoming, existing) },
-        Precedence::Existing => Merge::Existing { concurrent: lost(existing, incoming) },
-        // Two datacenters may derive different rows from one version, and these rows have the same stamp.
-        Precedence::Same if is_derived(incoming.stamp) => match derived_rank(incoming).cmp(&derived_rank(existing)) {
-            Ordering::Greater => Merge::Incoming { concurrent: false },
-            Ordering::Less => Merge::Existing { concurrent: false },
-            Ordering::Equal => join_annotations(existing, incoming),
-        },
-        Precedence::Same => join_annotations(existing, incoming),
     }
 }
 

@@ -4,16 +4,19 @@
 //! `Option`. A row whose user metadata was never changed uses `Stored::Nothing` or `Stored::Plain`. These are encoded
 //! like `None` and `Some`, so the row has the same bytes as in older releases. `Stored::WithMetadata` adds the changed
 //! user metadata, and is written only when all nodes support it (feature level 2 or higher).
+//! `Stored::WithGuards` also has the guards of the locks, and is written from feature level 3 on.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::attributes::{Annotations, Stamped};
+use crate::locks::Guards;
 
 #[derive(Serialize, Deserialize)]
-enum Stored<A, M> {
+enum Stored<A, M, G> {
     Nothing,
     Plain(A),
     WithMetadata(A, M),
+    WithGuards(A, Option<M>, G),
 }
 
 type Metadata = Stamped<Vec<(String, String)>>;
@@ -22,8 +25,11 @@ pub(crate) fn serialize<S: Serializer>(
     annotations: &Option<Box<Annotations>>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let stored: Stored<&Annotations, &Metadata> = match annotations.as_deref() {
+    let stored: Stored<&Annotations, &Metadata, &Guards> = match annotations.as_deref() {
         None => Stored::Nothing,
+        Some(annotations) if !annotations.guards.is_empty() => {
+            Stored::WithGuards(annotations, annotations.metadata.as_ref(), &annotations.guards)
+        }
         Some(annotations) => match &annotations.metadata {
             None => Stored::Plain(annotations),
             Some(metadata) => Stored::WithMetadata(annotations, metadata),
@@ -33,11 +39,14 @@ pub(crate) fn serialize<S: Serializer>(
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Annotations>>, D::Error> {
-    Ok(match Stored::<Annotations, Metadata>::deserialize(deserializer)? {
+    Ok(match Stored::<Annotations, Metadata, Guards>::deserialize(deserializer)? {
         Stored::Nothing => None,
         Stored::Plain(annotations) => Some(Box::new(annotations)),
         Stored::WithMetadata(annotations, metadata) => {
             Some(Box::new(Annotations { metadata: Some(metadata), ..annotations }))
+        }
+        Stored::WithGuards(annotations, metadata, guards) => {
+            Some(Box::new(Annotations { metadata, guards, ..annotations }))
         }
     })
 }
@@ -47,7 +56,7 @@ mod tests {
     use super::*;
     use crate::attributes::Change;
     use crate::rows::ObjectBody;
-    use crate::testing::stamp;
+    use crate::testing::{place, stamp};
 
     #[derive(Serialize, Deserialize)]
     struct Before(Option<Box<Annotations>>);
@@ -70,5 +79,14 @@ mod tests {
         let bytes = postcard::to_allocvec(&body).unwrap();
         assert_eq!(postcard::from_bytes::<ObjectBody>(&bytes).unwrap(), body);
         assert_eq!(body.attributes_now().user_metadata[0].1, "33188");
+    }
+
+    #[test]
+    fn guards_have_fixed_bytes() {
+        let mut annotations = Annotations::default();
+        annotations.guards.record(stamp(5, 1), place(7), &Change::LegalHold(true));
+        let bytes = postcard::to_allocvec(&Now(Some(Box::new(annotations.clone())))).unwrap();
+        assert_eq!(hex::encode(&bytes), "030000000000000105010007ffffffffffffffffff010500ffffffffffffffffff01000000");
+        assert_eq!(postcard::from_bytes::<Now>(&bytes).unwrap().0, Some(Box::new(annotations)));
     }
 }

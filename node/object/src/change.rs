@@ -4,12 +4,16 @@
 //! Invariants: a change is one mutation of the key's partition. The gateway checks the client's permission. The index
 //! state machine (`apply`) decides whether the object's locks allow the change.
 
-use meridian_index::{Change, Operation, Outcome, VersionId};
+use meridian_index::{Attributes, Change, Condition, Operation, Outcome, VersionId, Wanted};
+use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, Timestamp};
 
 use crate::propose::{refusal, unexpected};
 use crate::version::shown_version;
-use crate::{ObjectError, Objects, VersionName};
+use crate::{
+    CopyRequest, CopySource, Directive, ObjectError, ObjectInfo, Objects, Preconditions, PutOutcome,
+    RequestedEncryption, VersionName,
+};
 
 /// An object's user metadata can be changed only when every datacenter has at least this feature level, that is, runs a
 /// release that understands such a change.
@@ -27,7 +31,8 @@ pub struct ChangeRequest {
 }
 
 impl Objects {
-    /// Applies the change. Returns the id of the changed version if the bucket has versioning.
+    /// Applies the change. Returns the id of the changed version if the bucket has versioning. In a bucket with
+    /// object lock, a change of the user metadata writes a new version instead, and applies only to the current one.
     ///
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`, `Locked`, `Busy`, `Unavailable`.
@@ -41,6 +46,12 @@ impl Objects {
         inner.bring(&bucket, &key, version.as_ref()).await?;
         // Read the row first, so that the error distinguishes a missing key, a missing version and a delete marker.
         let found = inner.row_in(&bucket, &key, version.as_ref()).await?;
+        if let Change::Metadata(metadata) = &change
+            && bucket.settings.object_lock.is_some()
+        {
+            let copied = Box::pin(self.copy_with_metadata(&bucket.name, found.info, metadata.clone())).await?;
+            return Ok(copied.version);
+        }
         let version = version.map(|_| found.info.version);
         let partition = inner.partition(bucket.id, &key);
         let operation = Operation::Annotate { bucket: bucket.id, key: key.clone(), version, change, bypass_governance };
@@ -49,5 +60,35 @@ impl Objects {
             Outcome::NoSuchVersion => Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key }),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a change", &outcome))),
         }
+    }
+
+    /// Writes a new version that differs from the current version `info` only in its user metadata and its locks. In a
+    /// bucket with object lock, no version is changed in place, because another datacenter may have locked it.
+    async fn copy_with_metadata(
+        &self,
+        bucket: &BucketName,
+        info: ObjectInfo,
+        user_metadata: Vec<(String, String)>,
+    ) -> Result<PutOutcome, ObjectError> {
+        let encryption = RequestedEncryption::like(info.attributes.encryption.as_deref())?;
+        let (key, preconditions) = (info.key, Preconditions::default());
+        let copy = CopyRequest {
+            source: CopySource { bucket: bucket.clone(), key: key.clone(), version: None, preconditions },
+            bucket: bucket.clone(),
+            key,
+            metadata: Directive::Replace,
+            tags: Directive::Replace,
+            attributes: Attributes {
+                user_metadata,
+                retention: None,
+                legal_hold: None,
+                encryption: None,
+                ..info.attributes
+            },
+            condition: Condition::Matches(Wanted::stamped(info.stamp)),
+            changes: true,
+            digest: None,
+        };
+        Ok(self.copy_up_to(OBJECT_SIZE_MAX, copy, None, encryption).await?.0)
     }
 }

@@ -52,6 +52,26 @@ pub enum RequestedEncryption {
     Customer(CustomerKey),
 }
 
+impl RequestedEncryption {
+    /// The encryption for a rewrite or a copy that must be protected like the stored object. An object without
+    /// encryption gets the bucket's default.
+    ///
+    /// # Errors
+    /// `Refused` for SSE-C, because only the client has that key.
+    pub fn like(stored: Option<&Encryption>) -> Result<Self, ObjectError> {
+        match stored.map(|encryption| encryption.method.clone()) {
+            None => Ok(Self::BucketDefault),
+            Some(EncryptionMethod::Managed { .. }) => Ok(Self::Managed),
+            Some(EncryptionMethod::Kms { key_id, context, bucket_key, .. }) => {
+                Ok(Self::Kms { key_id: Some(key_id), context, bucket_key: Some(bucket_key) })
+            }
+            Some(EncryptionMethod::Customer) => {
+                Err(invalid_request("The object is encrypted with a customer's key, which this request does not have."))
+            }
+        }
+    }
+}
+
 /// A key that a client sent with its request (SSE-C).
 #[derive(Clone)]
 pub struct CustomerKey(Zeroizing<[u8; CUSTOMER_KEY_LENGTH]>);

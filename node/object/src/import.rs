@@ -403,7 +403,7 @@ pub(crate) fn is_withdrawn(row: &ObjectVersion) -> bool {
 
 /// Whether a client has changed the version's tags or locks. An import no longer replaces such a version.
 pub(crate) fn is_annotated(row: &ObjectVersion) -> bool {
-    row.body().is_some_and(|body| body.annotations.is_some())
+    row.body().is_some_and(|body| body.is_annotated())
 }
 
 /// The encryption context of a source's secret key. A user's secret key is sealed with the access key as its context.

@@ -30,6 +30,7 @@ mod error;
 mod event_rules;
 mod expiring;
 mod get;
+mod guard_locks;
 mod head;
 mod identity;
 mod import;

@@ -99,6 +99,8 @@ pub(crate) struct Shared {
     pub(crate) memory: TransferMemory,
     pub(crate) spool: Arc<Spool>,
     pub(crate) old_store: OnceLock<Arc<dyn OldStore>>,
+    /// Until when a change of a lock waits for the feature levels of the other datacenters (see `guard_locks`).
+    pub(crate) level_deadline: OnceLock<tokio::time::Instant>,
 }
 
 impl Objects {
@@ -130,6 +132,7 @@ impl Objects {
             known_usage: KnownUsage::default(),
             remote_waits: Arc::new(Semaphore::new(crate::ack::REMOTE_WAITS_MAX)),
             old_store: OnceLock::new(),
+            level_deadline: OnceLock::new(),
         };
         Self { inner: Inner { shared: Arc::new(shared), trace: RequestTrace::default(), is_here_only: false } }
     }

@@ -14,10 +14,11 @@ use meridian_types::{BucketName, FeatureLevel, PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use crate::ObjectError;
+use crate::guard_locks::changes_locks;
 use crate::objects::Inner;
 
 /// How long one mutation is retried, including elections.
-const PROPOSE_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const PROPOSE_WAIT: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
 /// A feature level says which formats a release understands. At this level or higher, every datacenter understands log
@@ -47,6 +48,12 @@ impl Inner {
         }
         if let Some(reason) = self.remote.write_refusal() {
             return Proposed { outcome: Err(ObjectError::unavailable(reason)), certain: true };
+        }
+        // Boxed, so that this rare step does not enlarge the future of every write.
+        if changes_locks(&operation)
+            && let Err(failure) = Box::pin(self.guard_locks(partition)).await
+        {
+            return Proposed { outcome: Err(failure), certain: true };
         }
         let mut span = self.trace.span("commit");
         span.set_number("meridian.partition", partition.0.into());

@@ -110,8 +110,10 @@ impl Inner {
             });
         };
         let (id, name, last_modified_unix_ms) = (found.version, VersionName::of(&found), found.modified_ms());
+        let retention = found.body().and_then(|body| body.retention_at(now_unix_ms));
         match read_row(key.clone(), found) {
             Some(mut row) => {
+                row.info.attributes.retention = retention;
                 row.info.shown_version = shown_version(bucket, name);
                 let (bucket, key, version, stamp) = (bucket.id, key.clone(), id, row.info.stamp);
                 row.lease = Some(ReadLease { partition, bucket, key, version, stamp, found_at, is_replaced: false });

@@ -295,7 +295,7 @@ impl Worker {
         let mut reads: BTreeMap<PartitionId, FinishedReads> = BTreeMap::new();
         loop {
             tokio::time::sleep(ROUND_INTERVAL).await;
-            let (led, stable_data) = (self.led(), self.inner.stable.lock().times().data);
+            let (led, stable_data) = (self.led(), self.inner.stable.lock().times().reclaimable());
             reads.retain(|partition, _| led.contains(partition));
             let unread = led.into_iter().filter_map(|partition| {
                 // Use the smaller of stable-data and `closed`, a timestamp that all future local writes to the

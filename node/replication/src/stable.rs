@@ -14,7 +14,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use meridian_index::queries;
+use meridian_env::entropy;
+use meridian_index::{GUARD_LOCKS_LEVEL, Operation, queries};
 use meridian_meta::Meta;
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
 use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Timestamp};
@@ -71,7 +72,24 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         inner.control.set_cluster_level(log_feature_level(&inner));
         let times = inner.stable.lock().times();
         let led = inner.meta.partitions().filter(|partition| inner.meta.serving(*partition));
-        join_all(led.map(|partition| commit(&inner, partition, times))).await;
+        let led: Vec<PartitionId> = led.collect();
+        join_all(led.iter().map(|partition| guard_locks(&inner, *partition))).await;
+        join_all(led.iter().map(|partition| commit(&inner, *partition, times))).await;
+    }
+}
+
+/// Tells a partition that all datacenters understand the guards of locks (locks-outlive-unseen-removals). The partition
+/// stores this, because a node that restarts during a cut can't learn the feature levels of the others.
+async fn guard_locks(inner: &Inner, partition: PartitionId) {
+    let is_due = !partition.is_catalog()
+        && log_feature_level(inner) >= GUARD_LOCKS_LEVEL
+        && inner.meta.local_view(partition).is_ok_and(|view| matches!(queries::guards_locks(&view), Ok(false)));
+    if !is_due {
+        return;
+    }
+    let proposal = inner.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
+    if !matches!(tokio::time::timeout(ROUND_INTERVAL, proposal).await, Ok(Ok(_))) {
+        tracing::debug!(%partition, "the partition does not guard locks yet; the next round tries again");
     }
 }
 

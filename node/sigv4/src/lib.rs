@@ -49,3 +49,5 @@ pub const PAYLOAD_HEADER: &str = "x-amz-content-sha256";
 pub const SIGNATURE_PARAMETER: &str = "X-Amz-Signature";
 /// The query parameter with a Version 2 signature.
 pub const SIGNATURE_PARAMETER_V2: &str = "Signature";
+/// The prefix of Meridian's own headers. They change what a request does, so a signature must cover them.
+pub const OWN_HEADERS: &str = "x-meridian-";

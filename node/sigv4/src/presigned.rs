@@ -130,6 +130,8 @@ mod tests {
         }
         let added = check(URL, Some(("x-amz-acl", "public-read")), SIGNED_UNIX_MS);
         assert_eq!(added, Err(VerifyError::Unsigned("x-amz-acl".to_owned())));
+        let added = check(URL, Some(("x-meridian-move", "true")), SIGNED_UNIX_MS);
+        assert_eq!(added, Err(VerifyError::Unsigned("x-meridian-move".to_owned())));
         assert_eq!(check(URL, Some((crate::PAYLOAD_HEADER, "UNSIGNED-PAYLOAD")), SIGNED_UNIX_MS), Ok(()));
         let repeated = check(&format!("{URL}&X-Amz-Signature=00"), None, SIGNED_UNIX_MS);
         assert_eq!(repeated, Err(VerifyError::Malformed));

@@ -2,7 +2,8 @@
 //! the secret of that key. `Verifier::verify` then checks the signature.
 //!
 //! Invariants: the time of the request is checked against the server's time (`now_unix_ms`) before any signature is
-//! computed; the signature covers `host` and all `x-amz-*` headers; signatures are compared in constant time.
+//! computed; the signature covers `host` and all `x-amz-*` and `x-meridian-*` headers; signatures are compared in
+//! constant time.
 
 use std::sync::Arc;
 
@@ -328,7 +329,8 @@ pub(crate) fn check_skew(date: &AmzDate, now_unix_ms: u64) -> Result<(), VerifyE
 
 /// The headers that the signature must cover, because they determine the meaning of the request or its time of signing.
 fn must_be_signed(parts: &Parts) -> impl Iterator<Item = &str> {
-    let amz = parts.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
+    let names = parts.headers.keys().map(|name| name.as_str());
+    let amz = names.filter(|name| name.starts_with("x-amz-") || name.starts_with(crate::OWN_HEADERS));
     let is_dated_by_http = parts.headers.contains_key(AUTHORIZATION) && !parts.headers.contains_key(DATE);
     std::iter::once("host").chain(is_dated_by_http.then_some("date")).chain(amz)
 }

@@ -131,7 +131,7 @@ impl ClaimV2 {
     ///
     /// # Errors
     /// `Expired` or `Skewed` if the time check fails. `Mismatch` for a wrong secret, and for any change of the
-    /// request after it was signed.
+    /// request after it was signed. `Unsigned` for any `x-meridian-*` header, because this version can't sign it.
     pub fn verify(
         &self,
         parts: &Parts,
@@ -153,6 +153,9 @@ impl ClaimV2 {
             }
             Time::Expires(expires_s) => expires_s.to_string(),
         };
+        if let Some(name) = parts.headers.keys().find(|name| name.as_str().starts_with(crate::OWN_HEADERS)) {
+            return Err(VerifyError::Unsigned(name.to_string()));
+        }
         let is_url = matches!(self.time, Time::Expires(_));
         let head = signed_head(parts, &date, is_url).ok_or(VerifyError::Mismatch)?;
         let holds = |path: &str| {

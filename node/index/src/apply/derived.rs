@@ -11,12 +11,12 @@ use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::objects::New;
-use crate::attributes::check_removal;
 use crate::chunks::ChunkRef;
 use crate::command::{Condition, Mutation, Outcome, Wanted};
 use crate::derived::{Undoable, directly_after, position_of, undoable};
 use crate::keys;
 use crate::kv::KvRead;
+use crate::locks::Bypass;
 use crate::lost_versions::replacement;
 use crate::machine::MachineError;
 use crate::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
@@ -289,8 +289,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if self.is_lent(bucket, key, version.stamp)? {
             return Ok(Some(Outcome::Lent { at: None }));
         }
-        let destroyed = version.body().filter(|_| mode != VersionMode::Versioned);
-        if destroyed.is_some_and(|it| check_removal(&it.attributes_now(), stamp.timestamp.unix_ms(), false).is_err()) {
+        if mode != VersionMode::Versioned && self.is_locked(version, stamp, Bypass::Nothing)? {
             return Ok(Some(Outcome::Locked));
         }
         // Other datacenters refuse a log entry that is not newer than its row.

@@ -11,8 +11,8 @@ use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::objects::{New, row_meets};
-use crate::attributes::{Attributes, check_removal};
 use crate::command::{Condition, Mutation, Outcome};
+use crate::locks::Bypass;
 use crate::lost_versions::replacement;
 use crate::machine::MachineError;
 use crate::queries;
@@ -60,9 +60,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         // received it. Only tombstones that have an `Original` (the version's id and time at the source) are kept that
         // long. A version that a client wrote here has no `Original`, so its tombstone gets an empty `Original`.
         let original = existing.original.clone().unwrap_or_default();
-        let attributes = existing.body().map(|body| body.attributes_now());
-        let now_unix_ms = stamp.timestamp.unix_ms();
-        if attributes.is_some_and(|it| check_removal(&it, now_unix_ms, bypass_governance).is_err()) {
+        if self.is_locked(&existing, stamp, Bypass::governance_if(bypass_governance))? {
             return Ok(Outcome::Locked);
         }
         let (existed, marker) = (existing.kind.is_visible(), existing.kind == VersionKind::DeleteMarker);
@@ -96,7 +94,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::NoSuchVersion);
         };
         let marker = existing.kind == VersionKind::DeleteMarker;
-        let is_annotated = existing.body().is_some_and(|body| body.annotations.is_some());
+        let is_annotated = existing.body().is_some_and(|body| body.is_annotated());
         if existing.stamp != removed || is_annotated {
             return Ok(Outcome::PreconditionFailed);
         }
@@ -104,8 +102,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if existing.is_imported() {
             // Ignore the legal hold, because the source has allowed the deletion. A retention under COMPLIANCE still
             // applies.
-            let attributes = existing.body().map(|body| Attributes { legal_hold: None, ..body.attributes_now() });
-            if attributes.is_some_and(|it| check_removal(&it, stamp.timestamp.unix_ms(), true).is_err()) {
+            if self.is_locked(&existing, stamp, Bypass::GovernanceAndHold)? {
                 return Ok(Outcome::Locked);
             }
             let (mode, kind, original) = (mode_of(version), VersionKind::Tombstone, Box::new(Original::withdrawn()));
@@ -149,7 +146,7 @@ fn may_replace(existing: &ObjectVersion, new: &New) -> bool {
     }
     let content = |kind: &VersionKind| kind.body().map(|body| (body.etag.clone(), body.size));
     let modified = |original: Option<&Original>| original.and_then(|original| original.modified_ms);
-    let is_annotated = existing.body().is_some_and(|body| body.annotations.is_some());
+    let is_annotated = existing.body().is_some_and(|body| body.is_annotated());
     let is_equal = content(&existing.kind) == content(&new.kind)
         && modified(existing.original.as_deref()) == modified(new.original.as_deref());
     existing.version == VersionId::Null && !is_annotated && !is_equal

@@ -156,6 +156,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 self.restore_copied_name(stamp, (bucket, key), after)?
             }
             Operation::RemoveOldName { bucket, name, chunks } => self.remove_old_name(stamp, bucket, name, chunks)?,
+            Operation::GuardLocks => {
+                self.view.put(keys::GUARDS_LOCKS.to_vec(), Vec::new());
+                Outcome::LocksGuarded
+            }
             Operation::DecideLoan { name } => self.decide_loan(stamp, name)?,
             Operation::EndLoan { bucket, key, version, lent, is_taken } => {
                 self.end_loan(stamp, (bucket, key), version, lent, is_taken)?
@@ -260,6 +264,7 @@ impl Operation {
             | Operation::TakeCopy { .. }
             | Operation::RemoveCopiedName { .. }
             | Operation::RestoreCopiedName { .. }
+            | Operation::GuardLocks
             | Operation::DecideLoan { .. }
             | Operation::EndLoan { .. }
             | Operation::Annotate { .. } => false,

@@ -11,12 +11,12 @@ use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Plan
 
 use crate::apply::Apply;
 use crate::apply::objects::{New, Source};
-use crate::attributes::check_removal;
 use crate::chunks::ChunkRef;
 use crate::command::{Condition, Mutation, Outcome};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
+use crate::locks::Bypass;
 use crate::lost_versions::FALL_BACK_DATACENTER;
 use crate::machine::MachineError;
 use crate::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten};
@@ -43,12 +43,12 @@ impl<P: Plant> Apply<'_, '_, P> {
         let existing = queries::object_row(self.view, bucket, key)?;
         let Some(existing) = existing.filter(|row| row.stamp == version) else { return Ok(Outcome::NoSuchVersion) };
         let is_movable = old_names(self.view, self.datacenter(), key, &existing)?.is_some();
+        if self.is_locked(&existing, stamp, Bypass::Nothing)? {
+            return Ok(Outcome::Locked);
+        }
         let ObjectVersion { kind: VersionKind::Object(body), origin, .. } = existing else {
             return Ok(Outcome::NoSuchVersion);
         };
-        if check_removal(&body.attributes_now(), stamp.timestamp.unix_ms(), false).is_err() {
-            return Ok(Outcome::Locked);
-        }
         if !is_movable || is_moved(self.view, bucket, key, version)? {
             return Ok(Outcome::NoSuchVersion);
         }
@@ -88,8 +88,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let replaced = before.is_visible();
         let new = New::of(mode, VersionKind::Object(body));
-        if !self.store_named(stamp, (bucket, key), new, before, from)? {
-            return Ok(Outcome::TooLarge);
+        if let Some(refusal) = self.store_named(stamp, (bucket, key), new, before, from)? {
+            return Ok(refusal);
         }
         self.view.put(decision, DecisionRow { taken: Some(stamp) }.to_record());
         Ok(Outcome::Stored { stamp, version: mode.version_id(stamp), replaced })

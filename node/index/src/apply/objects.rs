@@ -8,9 +8,10 @@ use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
 
 use crate::apply::Apply;
-use crate::attributes::{Change, Retention, RetentionMode, check_removal, check_retention_change};
+use crate::attributes::{Change, Retention, RetentionMode};
 use crate::command::{Condition, Mutation, Outcome, Wanted};
 use crate::keys;
+use crate::locks::{Bypass, guards_locks};
 use crate::machine::MachineError;
 use crate::old_names::OldName;
 use crate::queries;
@@ -117,8 +118,8 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::PreconditionFailed);
         }
         let (version, replaced) = (new.mode.version_id(stamp), before.is_visible());
-        if !self.store(stamp, bucket, key, new, before)? {
-            return Ok(Outcome::TooLarge);
+        if let Some(refusal) = self.store(stamp, bucket, key, new, before)? {
+            return Ok(refusal);
         }
         Ok(Outcome::Stored { stamp, version, replaced })
     }
@@ -149,7 +150,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                 (VersionKind::DeleteMarker, Some(mode.version_id(stamp)))
             }
         };
-        self.store(stamp, bucket, key, New::of(mode, kind), before)?;
+        if let Some(refusal) = self.store(stamp, bucket, key, New::of(mode, kind), before)? {
+            return Ok(refusal);
+        }
         Ok(Outcome::Deleted { stamp, existed, version, marker: version.is_some() })
     }
 
@@ -177,9 +180,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 if !is_named_marker && !meets(Visible::of(row).as_ref(), condition) {
                     return Ok(Outcome::PreconditionFailed);
                 }
-                let attributes = row.body().map(|body| body.attributes_now());
-                let now_unix_ms = stamp.timestamp.unix_ms();
-                if attributes.is_some_and(|it| check_removal(&it, now_unix_ms, bypass_governance).is_err()) {
+                if self.is_locked(row, stamp, Bypass::governance_if(bypass_governance))? {
                     return Ok(Outcome::Locked);
                 }
             }
@@ -236,12 +237,16 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let mut row = existing.clone();
         let VersionKind::Object(body) = &mut row.kind else { return Ok(Outcome::NoSuchVersion) };
-        if let Change::Retention(new) = &change {
-            let known = body.attributes_now().retention;
-            let now_unix_ms = stamp.timestamp.unix_ms();
-            if check_retention_change(known, *new, now_unix_ms, bypass_governance).is_err() {
-                return Ok(Outcome::Locked);
-            }
+        let (is_guarding, bypass) = (guards_locks(self.view)?, Bypass::governance_if(bypass_governance));
+        let is_allowed = match &change {
+            Change::Retention(new) => self.locks_of(body)?.allow_retention(*new, stamp.timestamp.unix_ms(), bypass),
+            // User metadata is part of the version. Clients that encrypt keep their wrapped key there.
+            Change::Metadata(_) => !is_guarding || !self.is_locked(&existing, stamp, Bypass::Nothing)?,
+            // As in S3, a lock does not protect these.
+            Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) => true,
+        };
+        if !is_allowed {
+            return Ok(Outcome::Locked);
         }
         if let Some(Retention { mode: RetentionMode::Compliance, until_unix_ms }) = body.attributes.retention {
             // Record the end of the COMPLIANCE retention that was set with the write, so that no merge can shorten the
@@ -249,7 +254,12 @@ impl<P: Plant> Apply<'_, '_, P> {
             let annotations = body.annotations.get_or_insert_default();
             annotations.compliance_until_unix_ms = annotations.compliance_until_unix_ms.max(until_unix_ms);
         }
-        body.annotations.get_or_insert_default().set(stamp, change);
+        let annotations = body.annotations.get_or_insert_default();
+        // A row that has guards shows that all datacenters understand them, even before `Operation::GuardLocks`.
+        if is_guarding || !annotations.guards.is_empty() {
+            annotations.guards.record(stamp, self.next_place(), &change);
+        }
+        annotations.set(stamp, change);
         let version = row.version;
         let encoded = Mutation::Annotated { bucket, key: key.clone(), row: Box::new(row.clone()) }.encode();
         if encoded.len() > MUTATION_SIZE_MAX {
@@ -276,8 +286,8 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(Before { null, visible })
     }
 
-    /// Writes a new version to its row and to the log. Returns false and writes nothing if the version is too large for
-    /// a row or a log entry.
+    /// Writes a new version to its row and to the log. Returns a refusal and writes nothing if the version is too large
+    /// for a row or a log entry, or if it would replace a locked version.
     pub(super) fn store(
         &mut self,
         stamp: Stamp,
@@ -285,7 +295,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         key: ObjectKey,
         new: New,
         before: Before,
-    ) -> Result<bool, MachineError> {
+    ) -> Result<Option<Outcome>, MachineError> {
         self.store_named(stamp, (bucket, key), new, before, Source::Written)
     }
 
@@ -297,10 +307,29 @@ impl<P: Plant> Apply<'_, '_, P> {
         new: New,
         before: Before,
         source: Source,
-    ) -> Result<bool, MachineError> {
-        let New { mode, kind, original } = new;
+    ) -> Result<Option<Outcome>, MachineError> {
+        let New { mode, mut kind, original } = new;
         if kind.body().is_some_and(|body| body.chunks.len() > CHUNKS_IN_ROW_MAX) {
-            return Ok(false);
+            return Ok(Some(Outcome::TooLarge));
+        }
+        let existing = match mode.version_id(stamp) {
+            VersionId::Null => before.null,
+            // A version with a new stamp has no row yet.
+            VersionId::Stamp(place) if place == stamp => None,
+            id @ VersionId::Stamp(_) => queries::version_row(self.view, bucket, &key, id)?,
+        };
+        // The proposer chooses the mode from its copy of the bucket's settings, which may not show object lock yet.
+        if let Some(existing) = &existing
+            && self.is_locked(existing, stamp, Bypass::Nothing)?
+            && guards_locks(self.view)?
+        {
+            return Ok(Some(Outcome::Locked));
+        }
+        if let VersionKind::Object(body) = &mut kind
+            && body.attributes.has_lock()
+            && guards_locks(self.view)?
+        {
+            body.guard_written_locks(stamp, self.next_place());
         }
         let mutation = match (original, kind, source) {
             (None, VersionKind::Object(body), Source::Copied(from)) => {
@@ -314,7 +343,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         };
         let encoded = mutation.encode();
         if encoded.len() > MUTATION_SIZE_MAX {
-            return Ok(false);
+            return Ok(Some(Outcome::TooLarge));
         }
         let (key, kind, original) = match mutation {
             Mutation::Object { key, kind, .. } => (key, kind, None),
@@ -333,13 +362,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         let (origin, cursors) = (self.next_place(), self.state.cursors.clone());
         let version = ObjectVersion { stamp, version: mode.version_id(stamp), original, kind, origin, cursors };
         self.append_log(stamp, encoded);
-        let existing = match version.version {
-            VersionId::Null => before.null,
-            // A version with a new stamp has no row yet.
-            VersionId::Stamp(place) if place == stamp => None,
-            VersionId::Stamp(_) => queries::version_row(self.view, bucket, &key, version.version)?,
-        };
         self.place(bucket, &key, version, existing)?;
-        Ok(true)
+        Ok(None)
     }
 }

@@ -14,6 +14,7 @@ use crate::apply::Apply;
 use crate::apply::usage::size_of;
 use crate::keys;
 use crate::kv::{KvRead, Step};
+use crate::locks::guards_locks;
 use crate::machine::{CONFLICTS_KEPT_MAX, MachineError};
 use crate::merge::{Merge, merge};
 use crate::rows::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
@@ -35,6 +36,9 @@ impl<P: Plant> Apply<'_, '_, P> {
                 keys::object_version(bucket, key, stamp)
             }
         };
+        if self.place_under_locks((bucket, key), &row, &incoming, existing.as_ref())? {
+            return Ok(());
+        }
         let (winner, loser, concurrent) = match (merge(self.plant, existing.as_ref(), &incoming), existing) {
             (Merge::Same, _) => return Ok(()),
             (Merge::Joined(joined), _) => {
@@ -42,39 +46,68 @@ impl<P: Plant> Apply<'_, '_, P> {
                 return Ok(());
             }
             (Merge::Incoming { concurrent }, existing) => {
-                let is_tombstone = |version: &ObjectVersion| u64::from(version.kind == VersionKind::Tombstone);
-                self.state.tombstones += is_tombstone(&incoming);
-                self.state.tombstones -= existing.as_ref().map_or(0, is_tombstone).min(self.state.tombstones);
-                let sizes = (size_of(existing.as_ref()), size_of(Some(&incoming)));
-                let current = self.current_sizes(bucket, key, existing.as_ref(), &incoming)?;
-                self.write_version(row.clone(), &incoming, existing.as_ref())?;
-                self.version_replaced(bucket, key, &row, sizes, current)?;
+                self.replace_version((bucket, key), &row, &incoming, existing.as_ref())?;
                 match existing {
                     Some(existing) => (incoming, existing, concurrent),
                     None => return Ok(()),
                 }
             }
-            (Merge::Existing { concurrent }, Some(existing)) => (existing, incoming, concurrent),
+            (Merge::Existing { concurrent }, Some(existing)) => {
+                let incoming = self.with_queued_annotations((bucket, key), existing.stamp, incoming)?;
+                (existing, incoming, concurrent)
+            }
             (Merge::Existing { .. }, None) => unreachable!("a missing row can't win a merge"),
         };
-        // Only null versions can conflict. A version with its own id is removed only by a client that names that id, so
-        // no write is lost.
+        // Without a lock, only null versions can conflict. A version with its own id is removed only by a client that
+        // names that id, so no write is lost.
         if concurrent && winner.version == VersionId::Null {
-            let lost = match &loser.kind {
-                VersionKind::Object(body) => LostWrite::Object { size: body.size, etag: body.etag.clone() },
-                VersionKind::DeleteMarker | VersionKind::Tombstone => LostWrite::Delete,
-            };
-            let (winner, loser) = (winner.stamp, loser.stamp);
-            let row = ConflictRow::Object { bucket, key: key.clone(), winner, loser, lost };
-            self.record_conflict(bucket, key.as_str(), &row)?;
+            self.record_loser(bucket, key, winner.stamp, &loser)?;
         }
         // The loser is queued under the greater of the two stamps. Usually that is the winner's stamp. But an imported
         // row can lose to an older write (import-yields), and every datacenter may already have all writes up to the
         // stamp of that older write. If the loser were queued under the older stamp, its bytes could then be deleted at
         // once.
         let superseding = winner.stamp.max(loser.stamp);
-        self.queue_version(superseding, &winner.kind, bucket, key, loser);
+        // A tombstone that loses to another one has no bytes, and no fall-back needs it. It is needed only if the
+        // winner later loses against a lock.
+        let are_tombstones = winner.kind == VersionKind::Tombstone && loser.kind == VersionKind::Tombstone;
+        if !are_tombstones || guards_locks(self.view)? {
+            self.queue_version(superseding, &winner.kind, bucket, key, loser);
+        }
         Ok(())
+    }
+
+    /// Replaces `existing` in its row by a row of another write, and updates the counts of tombstones and of usage.
+    pub(super) fn replace_version(
+        &mut self,
+        (bucket, key): (BucketId, &ObjectKey),
+        row: &[u8],
+        new: &ObjectVersion,
+        existing: Option<&ObjectVersion>,
+    ) -> Result<(), MachineError> {
+        let is_tombstone = |version: &ObjectVersion| u64::from(version.kind == VersionKind::Tombstone);
+        self.state.tombstones += is_tombstone(new);
+        self.state.tombstones -= existing.map_or(0, is_tombstone).min(self.state.tombstones);
+        let sizes = (size_of(existing), size_of(Some(new)));
+        let current = self.current_sizes(bucket, key, existing, new)?;
+        self.write_version(row.to_vec(), new, existing)?;
+        self.version_replaced(bucket, key, row, sizes, current)
+    }
+
+    /// Records that `loser` has lost against the concurrent write with the stamp `winner`.
+    pub(super) fn record_loser(
+        &mut self,
+        bucket: BucketId,
+        key: &ObjectKey,
+        winner: Stamp,
+        loser: &ObjectVersion,
+    ) -> Result<(), MachineError> {
+        let lost = match &loser.kind {
+            VersionKind::Object(body) => LostWrite::Object { size: body.size, etag: body.etag.clone() },
+            VersionKind::DeleteMarker | VersionKind::Tombstone => LostWrite::Delete,
+        };
+        let row = ConflictRow::Object { bucket, key: key.clone(), winner, loser: loser.stamp, lost };
+        self.record_conflict(bucket, key.as_str(), &row)
     }
 
     /// Writes a version to its row. After `Command::SeparateTombstones`, a tombstone is stored outside the key range
@@ -104,7 +137,7 @@ impl<P: Plant> Apply<'_, '_, P> {
 
     /// Records that the bucket has a version with an id of its own. `has_name` is true if the version was imported, and
     /// clients address the version by the id that it had at its source.
-    fn mark_versioned(&mut self, bucket: BucketId, has_name: bool) -> Result<(), MachineError> {
+    pub(super) fn mark_versioned(&mut self, bucket: BucketId, has_name: bool) -> Result<(), MachineError> {
         let marker = keys::versions_marker(bucket);
         let known = self.view.get(&marker)?;
         self.state.versioned_buckets += u32::from(known.is_none());
@@ -114,7 +147,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         Ok(())
     }
 
-    fn queue_version(
+    pub(super) fn queue_version(
         &mut self,
         superseding: Stamp,
         winner: &VersionKind,
@@ -122,10 +155,6 @@ impl<P: Plant> Apply<'_, '_, P> {
         key: &ObjectKey,
         mut loser: ObjectVersion,
     ) {
-        if *winner == VersionKind::Tombstone && loser.kind == VersionKind::Tombstone {
-            // A tombstone that loses to another one is not queued: it has no bytes, and no fall-back needs it.
-            return;
-        }
         // If a request was applied twice (retry-under-request-id), both versions refer to the same chunks of data.
         // These chunks must not be deleted while the winner exists. So the loser is queued without its chunks. The
         // loser must still be queued, because a fall-back finds earlier versions through the loser's row.

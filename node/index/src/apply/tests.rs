@@ -8,6 +8,7 @@ mod homes;
 mod imports;
 mod kms_keys;
 mod local;
+mod locks;
 mod moves;
 mod reclaim;
 mod remote;

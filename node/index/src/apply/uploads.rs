@@ -124,8 +124,10 @@ impl<P: Plant> Apply<'_, '_, P> {
         };
         let (etag, size, version) = (body.etag.clone(), body.size, mode.version_id(stamp));
         let response = Outcome::Completed { stamp, etag, size, version, checksums: body.checksums.clone() };
-        if !self.store(stamp, bucket, key.clone(), New::of(mode, VersionKind::Object(body)), before)? {
-            return Ok(Outcome::TooLarge);
+        if let Some(refusal) =
+            self.store(stamp, bucket, key.clone(), New::of(mode, VersionKind::Object(body)), before)?
+        {
+            return Ok(refusal);
         }
         for (number, size) in used {
             let row = keys::part(bucket, &key, upload, number);

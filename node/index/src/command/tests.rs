@@ -223,6 +223,12 @@ fn renames_have_fixed_bytes() {
     assert_eq!(hex::encode(&response[..response.len() - 4]), "0c0100051e01ac02011f00ac02011f011f0220");
 }
 
+#[test]
+fn guarding_locks_has_fixed_bytes() {
+    let operation = postcard::to_allocvec(&Operation::GuardLocks).unwrap();
+    assert_eq!((operation, postcard::to_allocvec(&Outcome::LocksGuarded).unwrap()), (vec![37], vec![33]));
+}
+
 const GOLDEN_OLD_NAMES: [&str; 4] = [
     "0109b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7016200000000000000000000000000000000000000000000010161c801010007",
     "0119b7b7b7b7b7b7b7b7b7b7b7b7b7b7b7b70162000000000000000000000000000000000000000000000103ac0201010161\

@@ -33,7 +33,7 @@ use crate::auth::credentials::CredentialsProvider;
 use crate::auth::gateway::Gateway;
 use crate::auth::guard::Guard;
 use crate::auth::policy_request::PolicyRequest;
-use crate::object::form::fields::{attributes, headers};
+use crate::object::form::fields::{attributes, check_own_headers, headers};
 use crate::object::form::response::{Stored, form_response};
 use crate::object::form::signature::signer;
 use crate::protocol::checksums::{promised, verified, with_default};
@@ -103,6 +103,7 @@ impl Forms {
             if !context.take_place(&self.keys, access_key, principal.is_admin()) {
                 return Err(key_is_busy());
             }
+            check_own_headers(&form, &parts.headers)?;
             context.set_principal(Arc::new(principal));
         }
         let (min, max) = match form.field("policy") {

@@ -43,7 +43,7 @@ impl WithoutCopy {
     pub(crate) fn of(copy: &CopyRequest, headers: &HeaderMap) -> Option<Self> {
         let source = &copy.source;
         let is_whole = source.version.is_none() && source.preconditions == Preconditions::default() && !copy.changes;
-        if source.bucket != copy.bucket || !is_whole {
+        if source.bucket != copy.bucket || !is_whole || attribute_header(headers).is_some() {
             return None;
         }
         let (bucket, condition) = (copy.bucket.clone(), copy.condition.clone());
@@ -59,10 +59,7 @@ impl WithoutCopy {
                 bypass_governance: false,
             }));
         }
-        let is_move = headers.contains_key(MOVE_HEADER)
-            && !is_same
-            && copy.metadata == Directive::Copy
-            && attribute_header(headers).is_none();
+        let is_move = headers.contains_key(MOVE_HEADER) && !is_same && copy.metadata == Directive::Copy;
         let (from, to, source) = (source.key.clone(), copy.key.clone(), Preconditions::default());
         is_move.then_some(Self::Rename(RenameRequest { bucket, from, to, condition, source }))
     }
@@ -141,6 +138,7 @@ impl Gateway {
             part_number: None,
             preconditions: Preconditions::default(),
         };
+        set_working(extensions); // in a bucket with object lock, the bytes are copied
         self.objects.change(change).await.map_err(failed(extensions))?;
         let info = self.objects.head(read).await.map_err(failed(extensions))?.info;
         let result = Document::new("CopyObjectResult", |xml| {
@@ -151,8 +149,8 @@ impl Gateway {
     }
 }
 
-/// Finds a header that sets an attribute of the object. A request with such a header must not become a rename. A policy
-/// may have allowed the request only because the header is present, but a rename would ignore the header.
+/// Finds a header that sets an attribute of the object. A request with such a header must not become a rename or a
+/// change in place. A policy may have allowed the request only because the header is present, but both would ignore it.
 fn attribute_header(headers: &HeaderMap) -> Option<&HeaderName> {
     const NAMES: [&str; 8] = [
         "acl",

@@ -139,9 +139,11 @@ fn paths_may_be_signed_without_normalization() {
 
 #[test]
 fn unsigned_extra_headers_are_rejected() {
-    let mut parts = admin_request();
-    parts.headers.insert("x-amz-acl", HeaderValue::from_static("public-read"));
-    assert_eq!(check(&parts, S3_TIME_UNIX_MS), Err(VerifyError::Unsigned("x-amz-acl".to_owned())));
+    for name in ["x-amz-acl", "x-meridian-move"] {
+        let mut parts = admin_request();
+        parts.headers.insert(name, HeaderValue::from_static("added"));
+        assert_eq!(check(&parts, S3_TIME_UNIX_MS), Err(VerifyError::Unsigned(name.to_owned())));
+    }
 }
 
 #[test]

@@ -65,6 +65,9 @@ fn the_published_examples_hold() {
         let late = check(&parts, bucket, now + SKEW_MS_MAX + 1000);
         assert_eq!(late, Err(VerifyError::Skewed { skew_ms: SKEW_MS_MAX + 1000 }));
         assert_eq!(check(&parts, Some("other"), now), Err(VerifyError::Mismatch));
+        let mut moving = parts.clone();
+        moving.headers.insert("x-meridian-move", HeaderValue::from_static("true"));
+        assert_eq!(check(&moving, bucket, now), Err(VerifyError::Unsigned("x-meridian-move".to_owned())));
     }
 }
 

@@ -17,7 +17,7 @@ use s3s::dto::{self, Timestamp, TimestampFormat};
 
 use crate::object::attributes::{AttributeHeaders, check_tags};
 use crate::protocol::document_xml::from_text;
-use crate::protocol::errors::{invalid_argument, malformed_xml};
+use crate::protocol::errors::{error, invalid_argument, malformed_xml};
 use crate::protocol::signature_fields::SCHEME_V2;
 use crate::protocol::wire_values::url_encode;
 
@@ -26,6 +26,22 @@ const SYSTEM: [&str; 6] =
     ["content-type", "cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
 const SIGNING: [&str; 5] =
     ["x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date", "x-amz-security-token"];
+
+/// Checks the `x-meridian-*` headers of a signed form. The signature covers only the policy, and through it the fields.
+/// So each of these headers must be repeated in a field.
+///
+/// # Errors
+/// `AccessDenied` for a header without a field of the same name and value.
+pub(super) fn check_own_headers(form: &Form, request: &HeaderMap) -> S3Result<()> {
+    let mut own = request.iter().filter(|(name, _)| name.as_str().starts_with(meridian_sigv4::OWN_HEADERS));
+    match own.find(|(name, value)| form.field(name.as_str()).map(str::as_bytes) != Some(value.as_bytes())) {
+        None => Ok(()),
+        Some((name, _)) => Err(error(
+            s3s::S3ErrorCode::AccessDenied,
+            format!("The header {name} is not signed: repeat it in a form field that the policy allows."),
+        )),
+    }
+}
 
 /// Converts a form to the headers of an equivalent PUT. `Host`, `User-Agent` and `Referer` are copied from the HTTP
 /// request. If several fields have the same name, the first one counts, both for authorisation and for the object's

@@ -1,0 +1,207 @@
+//! Enforces locks, both when a change is proposed here and when rows are merged (locks-outlive-unseen-removals).
+//!
+//! A removal is checked against the locks that its datacenter knows. Another datacenter may lock the version at the
+//! same time. So the merge checks again: the removal loses, and the version returns from the reclaim queue.
+//!
+//! Invariants:
+//! - The stored row is the newest row that no lock outlives. It depends only on which rows have arrived.
+//! - A row that may still win is in the reclaim queue, and can be found from the stored row through the stamps that
+//!   superseded it. Its bytes are kept until no concurrent lock can arrive (`StableTimes::reclaimable`).
+//! - Until `Operation::GuardLocks`, rows without guards are treated exactly as feature level 2 treats them.
+
+use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
+
+use crate::apply::Apply;
+use crate::keys;
+use crate::kv::KvRead;
+use crate::locks::{Bypass, Locks, guards_locks};
+use crate::lost_versions::versions_superseded_by;
+use crate::machine::MachineError;
+use crate::merge::{Merge, merge, outranks};
+use crate::queries;
+use crate::reclaim::Reclaimable;
+use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind};
+
+impl<P: Plant> Apply<'_, '_, P> {
+    /// The locks of a version.
+    pub(super) fn locks_of(&self, body: &ObjectBody) -> Result<Locks, MachineError> {
+        let mut locks = Locks::of(&body.attributes, body.annotations.as_deref());
+        // At level 2, a GOVERNANCE date hides an earlier COMPLIANCE date. All replicas must reach the same outcome, and
+        // some of them may still run that release.
+        if (1..=locks.governance_until).contains(&locks.compliance_until) && !guards_locks(self.view)? {
+            locks.compliance_until = 0;
+        }
+        Ok(locks)
+    }
+
+    /// Whether a local change with this stamp must not remove or alter `row`.
+    pub(super) fn is_locked(&self, row: &ObjectVersion, stamp: Stamp, bypass: Bypass) -> Result<bool, MachineError> {
+        let Some(body) = row.body() else { return Ok(false) };
+        // The row can show a lock before the lock's own log entry has arrived, because every change of annotations
+        // carries the whole row. A removal would lose against that lock, even if it has been lifted. So refuse it.
+        Ok(!self.locks_of(body)?.allow_removal(stamp.timestamp.unix_ms(), bypass)
+            || row.has_unseen_lock(stamp, self.next_place(), &self.state.cursors))
+    }
+
+    /// Merges `incoming` into the row `place`, if a lock is involved. Returns false if none is; nothing is merged then.
+    pub(super) fn place_under_locks(
+        &mut self,
+        (bucket, key): (BucketId, &ObjectKey),
+        place: &[u8],
+        incoming: &ObjectVersion,
+        existing: Option<&ObjectVersion>,
+    ) -> Result<bool, MachineError> {
+        let id = incoming.version;
+        if id == VersionId::Null && incoming.has_guards() {
+            self.mark_versioned(bucket, false)?;
+            self.view.put(keys::guarded_nulls(bucket), Vec::new());
+        }
+        let Some(existing) = existing else { return Ok(false) };
+        let may_have_guards = match id {
+            // Writes to other buckets must not pay for a search of the reclaim queue.
+            VersionId::Null => {
+                self.state.versioned_buckets > 0 && self.view.get(&keys::guarded_nulls(bucket))?.is_some()
+            }
+            VersionId::Stamp(_) => existing.kind == VersionKind::Tombstone || incoming.has_guards(),
+        };
+        if !may_have_guards && !existing.has_guards() {
+            return Ok(false);
+        }
+        // A full copy brings the rows that `incoming` has superseded elsewhere before it brings `incoming`.
+        let mut queued = versions_superseded_by(self.view, bucket, key, id, existing.stamp)?;
+        if incoming.stamp != existing.stamp {
+            queued.extend(versions_superseded_by(self.view, bucket, key, id, incoming.stamp)?);
+        }
+        let rivals = Rivals::of(self.plant, [existing, incoming].into_iter().chain(queued.iter().filter_map(version)));
+        if !rivals.rows.iter().any(ObjectVersion::has_guards) {
+            return Ok(false);
+        }
+        let winner = rivals.winner();
+        if is_same(self.plant, winner, existing) {
+            if winner != existing {
+                self.view.put(place.to_vec(), winner.encode());
+            }
+        } else {
+            self.replace_version((bucket, key), place, winner, Some(existing))?;
+            if !is_same(self.plant, winner, incoming) {
+                self.save_tombstone(winner.stamp, place)?;
+            }
+        }
+        self.requeue((bucket, key), &rivals, &queued, [existing.stamp, incoming.stamp])?;
+        Ok(true)
+    }
+
+    /// Adds to `loser` the annotations of its copy in the reclaim queue, which `loser` is about to replace. A lock that
+    /// arrives later may restore the version, and must restore its tags too.
+    pub(super) fn with_queued_annotations(
+        &self,
+        (bucket, key): (BucketId, &ObjectKey),
+        winner: Stamp,
+        loser: ObjectVersion,
+    ) -> Result<ObjectVersion, MachineError> {
+        if loser.body().is_none() || !guards_locks(self.view)? {
+            return Ok(loser);
+        }
+        let place = keys::reclaim_version(winner.max(loser.stamp), bucket, key, loser.stamp);
+        let Some(ReclaimRow::Version(queued)) = queries::read(self.view, &place)? else { return Ok(loser) };
+        Ok(match merge(self.plant, Some(&loser), &queued) {
+            Merge::Joined(joined) => *joined,
+            Merge::Incoming { .. } | Merge::Existing { .. } | Merge::Same => loser,
+        })
+    }
+
+    /// Makes the reclaim queue hold exactly the rivals that lost, and records the conflicts. `met` has the stamps of
+    /// the stored row and of the incoming row.
+    fn requeue(
+        &mut self,
+        (bucket, key): (BucketId, &ObjectKey),
+        rivals: &Rivals<P>,
+        queued: &[Reclaimable],
+        met: [Stamp; 2],
+    ) -> Result<(), MachineError> {
+        let winner = rivals.winner();
+        for row in &rivals.rows {
+            let superseding = winner.stamp.max(row.stamp);
+            let (is_winner, mut is_queued) = (is_same(self.plant, row, winner), false);
+            for found in queued.iter().filter(|found| version(found).is_some_and(|it| is_same(rivals.plant, it, row))) {
+                // A row must leave the queue if it has won, and must move if it was superseded by a row that has lost.
+                let successor = rivals.rows.iter().find(|other| other.stamp == found.superseding);
+                let is_orphan = found.superseding != superseding
+                    && successor.is_some_and(|successor| rivals.outlived_by(successor).is_some());
+                if is_winner || is_orphan {
+                    self.view.delete(found.name().row_key());
+                    continue;
+                }
+                is_queued = true;
+                if version(found) != Some(row) {
+                    self.view.put(found.name().row_key(), ReclaimRow::Version(row.clone()).to_record());
+                }
+            }
+            if is_winner {
+                continue;
+            }
+            if !is_queued {
+                self.queue_version(superseding, &winner.kind, bucket, key, row.clone());
+            }
+            if let Some(locked) = rivals.outlived_by(row) {
+                // An imported row that loses is no conflict, because the import's source still decides about it.
+                if !row.is_imported() {
+                    self.record_loser(bucket, key, locked.stamp, row)?;
+                }
+            } else if row.version == VersionId::Null
+                && met.contains(&row.stamp)
+                && merge(self.plant, Some(row), winner) == (Merge::Incoming { concurrent: true })
+            {
+                self.record_loser(bucket, key, winner.stamp, row)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The writes and removals that compete for one row, each with all annotations that are known for it.
+struct Rivals<P> {
+    plant: P,
+    /// Never empty.
+    rows: Vec<ObjectVersion>,
+}
+
+impl<P: Plant> Rivals<P> {
+    fn of<'r>(plant: P, found: impl Iterator<Item = &'r ObjectVersion>) -> Self {
+        let mut rows: Vec<ObjectVersion> = Vec::new();
+        for row in found {
+            match rows.iter_mut().find(|known| is_same(plant, known, row)) {
+                None => rows.push(row.clone()),
+                Some(known) => {
+                    if let Merge::Joined(joined) = merge(plant, Some(&*known), row) {
+                        *known = *joined;
+                    }
+                }
+            }
+        }
+        Self { plant, rows }
+    }
+
+    /// The version that `row` would replace although it had not seen that version's lock.
+    fn outlived_by(&self, row: &ObjectVersion) -> Option<&ObjectVersion> {
+        self.rows.iter().find(|locked| locked.outlives(row) && outranks(self.plant, row, locked))
+    }
+
+    fn winner(&self) -> &ObjectVersion {
+        let standing = self.rows.iter().filter(|row| self.outlived_by(row).is_none());
+        let winner = standing.reduce(|best, row| if outranks(self.plant, row, best) { row } else { best });
+        winner.expect("the lowest row replaces nothing, so no lock outlives it")
+    }
+}
+
+/// Whether both rows come from one write. Equal stamps do not prove this for derived rows.
+fn is_same(plant: impl Plant, one: &ObjectVersion, other: &ObjectVersion) -> bool {
+    !outranks(plant, one, other) && !outranks(plant, other, one)
+}
+
+fn version(found: &Reclaimable) -> Option<&ObjectVersion> {
+    match &found.row {
+        ReclaimRow::Version(version) => Some(version),
+        ReclaimRow::Part { .. } => None,
+    }
+}

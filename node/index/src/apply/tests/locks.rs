@@ -1,0 +1,248 @@
+//! Locks against removals and overwrites that have not seen them (locks-outlive-unseen-removals).
+
+use meridian_replicator::StableTimes;
+use meridian_types::Timestamp;
+
+use crate::testing::{BUCKET, Group, annotate, body, delete, key, put, put_in, remove};
+use crate::{
+    Change, Command, Condition, ConflictRow, LostWrite, Operation, Outcome, Retention, RetentionMode, VersionId,
+    VersionMode, queries,
+};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Three datacenters that guard their locks, and that have each stored a version of another key.
+fn datacenters() -> [Group; 3] {
+    [1, 2, 3].map(|id| {
+        let mut group = Group::new(id);
+        group.apply(&Command::SeparateTombstones);
+        group.apply(&Command::CountUsage { rows_max: 9 });
+        assert_eq!(group.propose(Operation::GuardLocks), Outcome::LocksGuarded);
+        group.propose(put_in(VersionMode::Versioned, "other", 90 + u64::from(id)));
+        group
+    })
+}
+
+fn retention(mode: RetentionMode) -> Option<Retention> {
+    Some(Retention { mode, until_unix_ms: Timestamp::ZERO.unix_ms() + HOUR_MS })
+}
+
+fn locks() -> [Change; 3] {
+    let retain = |mode| Change::Retention(retention(mode));
+    [retain(RetentionMode::Compliance), retain(RetentionMode::Governance), Change::LegalHold(true)]
+}
+
+fn stored(group: &mut Group, operation: Operation) -> VersionId {
+    match group.propose(operation) {
+        Outcome::Stored { version, .. } => version,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn bypass(version: VersionId) -> Operation {
+    let (bucket, key, condition) = (BUCKET, key("a"), Condition::None);
+    Operation::DeleteVersion { bucket, key, version, condition, bypass_governance: true }
+}
+
+fn deletes(group: &mut Group, operation: Operation) {
+    let outcome = group.propose(operation);
+    assert!(matches!(outcome, Outcome::Deleted { .. }), "{outcome:?}");
+}
+
+/// Makes the next stamps of a datacenter later than those of datacenters that have waited for less.
+fn wait(group: &mut Group, ms: u64) {
+    group.apply(&Command::Close(Timestamp::from_unix_ms(Timestamp::ZERO.unix_ms() + ms)));
+}
+
+/// The states after the logs have reached each of the datacenters, and a fourth one, in every order.
+fn after_every_order(groups: &[Group; 3]) -> Vec<Group> {
+    let mut fourth = Group::new(4);
+    fourth.apply(&Command::SeparateTombstones);
+    fourth.apply(&Command::CountUsage { rows_max: 9 });
+    fourth.propose(Operation::GuardLocks);
+    let mut results: Vec<Group> = Vec::new();
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        for receiver in groups.iter().chain([&fourth]) {
+            let mut group = receiver.clone();
+            let sources = order.map(|index| &groups[index]);
+            sources.iter().filter(|source| source.machine != receiver.machine).for_each(|source| group.pull(source));
+            results.push(group);
+        }
+    }
+    for group in &results {
+        for letter in *b"ozB" {
+            assert_eq!(group.rows_of(letter), results[0].rows_of(letter), "rows {} differ", char::from(letter));
+        }
+    }
+    results
+}
+
+/// Checks that the first write of "a" is stored, and that its bytes are not queued for reclaim.
+fn check_kept(group: &Group) {
+    assert_eq!(group.object("a").and_then(|row| Some(row.body()?.chunks.clone())), Some(body(1).chunks));
+    let queue = queries::superseded_after(&group.kv, None, Timestamp::MAX, 99).unwrap();
+    assert!(queue.iter().all(|row| row.chunks() != body(1).chunks), "the bytes wait for reclaim");
+}
+
+fn check_removed(group: &Group) {
+    assert_eq!(group.object("a"), None);
+    let queue = queries::superseded_after(&group.kv, None, Timestamp::MAX, 99).unwrap();
+    assert_eq!(queue.iter().filter(|row| row.chunks() == body(1).chunks).count(), 1);
+}
+
+fn lost(group: &Group) -> Vec<LostWrite> {
+    let conflicts = queries::conflicts(&group.kv, None, 99).unwrap().into_iter();
+    conflicts.filter_map(|row| if let ConflictRow::Object { lost, .. } = row { Some(lost) } else { None }).collect()
+}
+
+#[test]
+fn a_version_that_was_written_with_a_lock_outlives_a_removal_that_came_before_it() {
+    for (until_ms, is_kept) in [(HOUR_MS, true), (5, false)] {
+        let [mut a, mut b, c] = datacenters();
+        let (mut body, until_unix_ms) = (body(1), Timestamp::ZERO.unix_ms() + until_ms);
+        body.attributes.retention = Some(Retention { mode: RetentionMode::Compliance, until_unix_ms });
+        let (mode, condition) = (VersionMode::Versioned, Condition::None);
+        let version = stored(&mut a, Operation::Put { bucket: BUCKET, key: key("a"), mode, body, condition });
+        assert!(!a.object("a").unwrap().body().unwrap().is_annotated());
+        wait(&mut b, 10);
+        deletes(&mut b, remove("a", version));
+        for group in after_every_order(&[a, b, c]) {
+            if is_kept {
+                check_kept(&group)
+            } else {
+                check_removed(&group)
+            }
+            assert_eq!(lost(&group).len(), usize::from(is_kept));
+        }
+    }
+}
+
+#[test]
+fn every_lock_outlives_concurrent_removals_and_keeps_concurrent_tags() {
+    for mode in [VersionMode::Versioned, VersionMode::Null] {
+        for (lock, lock_at_ms) in locks().into_iter().flat_map(|lock| [(lock.clone(), 1), (lock, 99)]) {
+            let [mut a, mut b, mut c] = datacenters();
+            let version = stored(&mut a, put_in(mode, "a", 1));
+            b.pull(&a);
+            c.pull(&a);
+            wait(&mut a, lock_at_ms);
+            a.propose(annotate("a", None, lock));
+            wait(&mut b, 10);
+            deletes(&mut b, bypass(version));
+            wait(&mut c, 20);
+            c.propose(annotate("a", None, Change::Tags(vec![("k".to_owned(), "v".to_owned())])));
+            deletes(&mut c, bypass(version));
+            for mut group in after_every_order(&[a, b, c]) {
+                check_kept(&group);
+                assert_eq!(group.object("a").unwrap().body().unwrap().attributes_now().tags.len(), 1);
+                assert_eq!(lost(&group), [LostWrite::Delete, LostWrite::Delete]);
+                // The release of the removals must not touch the version.
+                let now = group.greatest();
+                group.apply(&Command::Stable(StableTimes { meta: now, data: now, settled: now }));
+                assert_eq!(group.propose(remove("a", version)), Outcome::Locked);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_removal_that_has_seen_the_lock_wins_although_a_later_one_has_not() {
+    for mode in [VersionMode::Versioned, VersionMode::Null] {
+        let [mut a, mut b, mut c] = datacenters();
+        let version = stored(&mut a, put_in(mode, "a", 1));
+        c.pull(&a);
+        a.propose(annotate("a", None, Change::Retention(retention(RetentionMode::Governance))));
+        b.pull(&a);
+        deletes(&mut b, bypass(version));
+        wait(&mut c, 10);
+        deletes(&mut c, remove("a", version));
+        for mut group in after_every_order(&[a, b, c]) {
+            check_removed(&group);
+            let now = group.greatest();
+            group.apply(&Command::Stable(StableTimes { meta: now, data: now, settled: now }));
+            assert!(group.rows_of(b'z').is_empty(), "the tombstone was not released");
+        }
+    }
+}
+
+#[test]
+fn a_removal_must_have_seen_the_locks_of_all_datacenters() {
+    let [mut a, mut b, c] = datacenters();
+    let version = stored(&mut a, put_in(VersionMode::Versioned, "a", 1));
+    b.pull(&a);
+    a.propose(annotate("a", None, Change::Retention(retention(RetentionMode::Compliance))));
+    wait(&mut b, 10);
+    b.propose(annotate("a", None, Change::Retention(retention(RetentionMode::Governance))));
+    deletes(&mut b, bypass(version));
+    for mut group in after_every_order(&[a, b, c]) {
+        check_kept(&group);
+        assert_eq!(group.propose(bypass(version)), Outcome::Locked);
+    }
+}
+
+#[test]
+fn lifting_a_lock_does_not_revive_a_removal_that_has_lost() {
+    let [mut a, mut b, mut c] = datacenters();
+    let version = stored(&mut a, put_in(VersionMode::Versioned, "a", 1));
+    b.pull(&a);
+    a.propose(annotate("a", None, Change::LegalHold(true)));
+    deletes(&mut b, remove("a", version));
+    c.pull(&a);
+    c.propose(annotate("a", None, Change::LegalHold(false)));
+    // `b` now knows of the hold and its end, but has not applied the entry that set the hold.
+    b.pull(&c);
+    assert_eq!(b.propose(remove("a", version)), Outcome::Locked, "the removal would lose");
+    for mut group in after_every_order(&[a, b, c]) {
+        check_kept(&group);
+        deletes(&mut group, remove("a", version));
+        check_removed(&group);
+    }
+}
+
+#[test]
+fn a_locked_null_version_outlives_concurrent_overwrites() {
+    let [mut a, mut b, c] = datacenters();
+    a.propose(put("a", 1));
+    b.pull(&a);
+    a.propose(annotate("a", None, Change::LegalHold(true)));
+    for number in [2, 3] {
+        b.propose(put("a", number));
+    }
+    let last = b.row("a").unwrap().stamp;
+    for group in after_every_order(&[a, b, c]) {
+        check_kept(&group);
+        let kept = queries::kept_loser(&group.kv, (BUCKET, &key("a")), last, group.greatest()).unwrap();
+        assert_eq!(kept.map(|row| row.stamp), Some(last), "the write that lost can be restored");
+    }
+}
+
+#[test]
+fn no_local_change_replaces_or_alters_a_locked_version() {
+    for lock in locks() {
+        let [mut group, ..] = datacenters();
+        group.propose(put("a", 1));
+        group.propose(annotate("a", None, lock));
+        let locked = group.row("a").unwrap();
+        let suspended = VersionMode::Suspended;
+        for change in [
+            put("a", 2),
+            put_in(suspended, "a", 2),
+            delete("a"),
+            crate::testing::delete_in(suspended, "a"),
+            remove("a", VersionId::Null),
+            annotate("a", None, Change::Metadata(Vec::new())),
+            Operation::LendChunks { bucket: BUCKET, key: key("a"), version: locked.stamp, to: key("b") },
+        ] {
+            assert_eq!(group.propose(change.clone()), Outcome::Locked, "{change:?}");
+            assert_eq!(group.row("a").as_ref(), Some(&locked));
+        }
+    }
+}
+
+#[test]
+fn a_partition_writes_no_guards_until_all_datacenters_understand_them() {
+    let mut group = Group::new(1);
+    group.propose(put("a", 1));
+    group.propose(annotate("a", None, Change::LegalHold(true)));
+    assert!(!group.row("a").unwrap().has_guards());
+}

@@ -1,0 +1,58 @@
+//! Makes a partition record who has set a lock, before it stores its first lock (locks-outlive-unseen-removals).
+//!
+//! Replication switches this on in every partition a few seconds after all datacenters have reached the feature level.
+//! A new cluster serves clients before that, and its first locks must be protected like all others.
+//!
+//! Invariant: a lock is never refused here. While a datacenter runs an older release, locks are stored as that release
+//! stores them.
+
+use std::time::Duration;
+
+use meridian_env::entropy;
+use meridian_index::{Change, GUARD_LOCKS_LEVEL, Operation, queries};
+use meridian_types::{PartitionId, Timestamp};
+use tokio::time::Instant;
+
+use crate::ObjectError;
+use crate::objects::Inner;
+use crate::propose::{PROPOSE_WAIT, meta_error};
+
+/// How long a node waits to learn the feature levels of the other datacenters. It waits only once, because a datacenter
+/// with an older release must not delay every lock.
+const LEVEL_WAIT_MAX: Duration = Duration::from_secs(10);
+const LEVEL_PAUSE: Duration = Duration::from_millis(50);
+
+/// Whether an operation sets or lifts a lock.
+pub(crate) fn changes_locks(operation: &Operation) -> bool {
+    match operation {
+        Operation::Put { body, .. } => body.attributes.has_lock(),
+        Operation::Import { body, .. } => body.as_ref().is_some_and(|body| body.attributes.has_lock()),
+        Operation::CreateUpload { attributes, .. } => attributes.has_lock(),
+        Operation::Annotate { change, .. } => matches!(change, Change::Retention(_) | Change::LegalHold(_)),
+        _ => false,
+    }
+}
+
+impl Inner {
+    /// Proposes `Operation::GuardLocks` if the partition has not applied it and all datacenters understand it.
+    ///
+    /// # Errors
+    /// `Unavailable` or `Busy` if the partition can't be read or written.
+    pub(crate) async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
+        let is_guarded = queries::guards_locks(&self.read(partition).await?);
+        if is_guarded.map_err(crate::read_row::index_error)? {
+            return Ok(());
+        }
+        while self.buckets.feature_level() < GUARD_LOCKS_LEVEL {
+            if Instant::now() >= *self.level_deadline.get_or_init(|| Instant::now() + LEVEL_WAIT_MAX) {
+                return Ok(());
+            }
+            tokio::time::sleep(LEVEL_PAUSE).await;
+        }
+        let proposal = self.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
+        match tokio::time::timeout(PROPOSE_WAIT, proposal).await {
+            Ok(outcome) => outcome.map(drop).map_err(meta_error),
+            Err(_) => Err(ObjectError::unavailable(format!("partition {partition} does not respond to writes"))),
+        }
+    }
+}
