@@ -45,6 +45,8 @@ mod operator;
 mod peer_ports;
 mod post_forms;
 mod promise;
+mod protection_rows;
+mod protections;
 mod rebuilt_datacenter;
 mod reclaim;
 mod relay;

@@ -29,11 +29,12 @@ mod write;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::routing::get;
+use axum::routing::{MethodRouter, delete, get, post};
 use meridian_object::Objects;
 use meridian_sigv4::Verifier;
 
 use crate::admin::{AdminKeys, SIGV4_SERVICE};
+use crate::operations::BlobOperation;
 pub(crate) use address::percent_decoded;
 pub use authority::BlobAuth;
 pub(crate) use authority::{Authority, NotAllowed};
@@ -66,18 +67,27 @@ impl BlobState {
 }
 
 pub(crate) fn routes(state: BlobState) -> Router {
-    let blob = || get(read::read).post(write::write).put(write::write).delete(write::delete);
-    Router::new()
-        .route("/dir/assign", get(assign::assign).post(assign::assign))
-        .route("/dir/lookup", get(assign::lookup).post(assign::lookup))
-        .route("/dir/status", get(status::directory))
-        .route("/vol/status", get(status::volumes))
-        .route("/vol/grow", get(assign::grow).post(assign::grow))
-        .route("/vol/vacuum", get(status::vacuum).post(status::vacuum))
-        .route("/col/delete", get(status::delete_collection).post(status::delete_collection))
-        .route("/cluster/status", get(status::cluster))
-        .route("/{fid}", blob())
-        .route("/{volume}/{fid}", blob())
-        .route("/{volume}/{fid}/{name}", blob())
-        .with_state(state)
+    BlobOperation::ALL.iter().copied().fold(Router::new(), with_route).with_state(state)
+}
+
+fn with_route(router: Router<BlobState>, operation: BlobOperation) -> Router<BlobState> {
+    let of_blob = |router: Router<BlobState>, handler: MethodRouter<BlobState>| {
+        let router = router.route("/{fid}", handler.clone()).route("/{volume}/{fid}", handler.clone());
+        router.route("/{volume}/{fid}/{name}", handler)
+    };
+    match operation {
+        BlobOperation::Assign => router.route("/dir/assign", get(assign::assign).post(assign::assign)),
+        BlobOperation::Lookup => router.route("/dir/lookup", get(assign::lookup).post(assign::lookup)),
+        BlobOperation::Grow => router.route("/vol/grow", get(assign::grow).post(assign::grow)),
+        BlobOperation::Vacuum => router.route("/vol/vacuum", get(status::vacuum).post(status::vacuum)),
+        BlobOperation::DeleteCollection => {
+            router.route("/col/delete", get(status::delete_collection).post(status::delete_collection))
+        }
+        BlobOperation::DirectoryStatus => router.route("/dir/status", get(status::directory)),
+        BlobOperation::VolumeStatus => router.route("/vol/status", get(status::volumes)),
+        BlobOperation::ClusterStatus => router.route("/cluster/status", get(status::cluster)),
+        BlobOperation::Read => of_blob(router, get(read::read)),
+        BlobOperation::Write => of_blob(router, post(write::write).put(write::write)),
+        BlobOperation::Delete => of_blob(router, delete(write::delete)),
+    }
 }

@@ -41,7 +41,12 @@ use axum::routing::get;
 use meridian_object::ObjectError;
 
 use crate::blob::{Authority, BlobState, NotAllowed, argument, refuse};
+use crate::operations::FileOperation;
 use path::FilePath;
+
+/// The parameters that name the source of a move and of a copy.
+const MOVE_FROM: &str = "mv.from";
+const COPY_FROM: &str = "cp.from";
 
 pub(crate) fn routes(state: BlobState) -> Router {
     Router::new()
@@ -88,25 +93,49 @@ async fn execute(
     authority: Authority,
 ) -> Result<Response, ObjectError> {
     let uri = &parts.uri;
-    let is_tagging = argument(uri, "tagging").is_some();
-    match (&parts.method, path) {
-        (&Method::GET | &Method::HEAD, FilePath::Root) => listing::buckets(&state.objects, uri).await,
-        (&Method::GET | &Method::HEAD, FilePath::Directory(directory)) => {
+    match (operation_of(parts, &path), path) {
+        (Some(FileOperation::ListBuckets), _) => listing::buckets(&state.objects, uri).await,
+        (Some(FileOperation::List), FilePath::Directory(directory)) => {
             listing::list(&state.objects, &directory, uri).await
         }
-        (&Method::GET, FilePath::File(file)) if is_tagging => tagging::get(&state.objects, &file, uri).await,
-        (&Method::GET | &Method::HEAD, FilePath::File(file)) => read::read(&state.objects, file, parts).await,
-        (&Method::PUT | &Method::POST, FilePath::File(file)) if is_tagging => {
-            tagging::put(&state.objects, &file, parts, body, authority).await
+        (Some(FileOperation::Read), FilePath::File(file)) => read::read(&state.objects, file, parts).await,
+        (Some(FileOperation::Write), path) => write::write(&state.objects, path, parts, body, authority).await,
+        (Some(operation @ (FileOperation::Copy | FileOperation::Move)), path) => {
+            let is_move = operation == FileOperation::Move;
+            let name = if is_move { MOVE_FROM } else { COPY_FROM };
+            let from = FilePath::of_text(&argument(uri, name).unwrap_or_default());
+            let from = from.map_err(|reason| responses::invalid(name, reason))?;
+            moving::transfer(&state.objects, from, path, is_move, uri).await
         }
-        (&Method::PUT | &Method::POST, path @ (FilePath::File(_) | FilePath::Directory(_))) => {
-            write::write(&state.objects, path, parts, body, authority).await
-        }
-        (&Method::DELETE, FilePath::File(file)) if is_tagging => tagging::clear(&state.objects, &file).await,
-        (&Method::DELETE, FilePath::File(file)) => moving::delete_file(&state.objects, file, uri).await,
-        (&Method::DELETE, FilePath::Directory(directory)) => {
+        (Some(FileOperation::Delete), FilePath::File(file)) => moving::delete_file(&state.objects, file, uri).await,
+        (Some(FileOperation::Delete), FilePath::Directory(directory)) => {
             moving::delete_directory(&state.objects, &directory, uri).await
         }
+        (Some(FileOperation::GetTags), FilePath::File(file)) => tagging::get(&state.objects, &file, uri).await,
+        (Some(FileOperation::PutTags), FilePath::File(file)) => {
+            tagging::put(&state.objects, &file, parts, body, authority).await
+        }
+        (Some(FileOperation::DeleteTags), FilePath::File(file)) => tagging::clear(&state.objects, &file).await,
         _ => Ok(refuse(uri, StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")),
     }
+}
+
+/// The operation of a request; `None` if the path does not allow the method.
+fn operation_of(parts: &Parts, path: &FilePath) -> Option<FileOperation> {
+    let has = |name| argument(&parts.uri, name).is_some();
+    let is_tagging = has("tagging") && matches!(path, FilePath::File(_));
+    Some(match (&parts.method, path) {
+        (&Method::GET | &Method::HEAD, FilePath::Root) => FileOperation::ListBuckets,
+        (_, FilePath::Root) => return None,
+        (&Method::GET | &Method::HEAD, FilePath::Directory(_)) => FileOperation::List,
+        (&Method::GET, _) if is_tagging => FileOperation::GetTags,
+        (&Method::GET | &Method::HEAD, _) => FileOperation::Read,
+        (&Method::PUT | &Method::POST, _) if is_tagging => FileOperation::PutTags,
+        (&Method::PUT | &Method::POST, _) if has(MOVE_FROM) => FileOperation::Move,
+        (&Method::PUT | &Method::POST, _) if has(COPY_FROM) => FileOperation::Copy,
+        (&Method::PUT | &Method::POST, _) => FileOperation::Write,
+        (&Method::DELETE, _) if is_tagging => FileOperation::DeleteTags,
+        (&Method::DELETE, _) => FileOperation::Delete,
+        _ => return None,
+    })
 }

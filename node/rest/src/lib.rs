@@ -49,6 +49,7 @@ mod imports;
 mod kms;
 mod metrics;
 mod openapi;
+mod operations;
 mod secrets;
 mod server;
 mod unread;
@@ -63,6 +64,7 @@ pub use buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequ
 pub use console::{S3Body, S3Handler};
 pub use kms::{KmsKeyAction, KmsKeyRequest};
 pub use metrics::{NodeMetrics, RequestKind};
+pub use operations::{BlobOperation, FileOperation};
 pub use secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
     StepReport, VersionListing,

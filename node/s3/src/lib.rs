@@ -28,6 +28,7 @@ pub use auth::catalog_users::CatalogUsers;
 pub use auth::credentials::{CredentialsError, CredentialsProvider};
 pub use auth::gateway::DurableEverywhere;
 pub use object::lifecycle_rules::lifecycle_rules;
+pub use protocol::operation::Operation as S3Operation;
 pub use protocol::principal::{Principal, SessionLimits};
 pub use server::config::{GatewayLimits, S3Config};
 pub use server::forward::{Forward, ForwardBody, ForwardedRequests};

@@ -1,4 +1,4 @@
-//! Writes a file. A write can replace the file, append to the file, or copy or move another file to this file's path.
+//! Writes a file. A write can replace the file or append to it.
 //!
 //! Invariants: a write creates one version of one object atomically, as in S3; an append reads the file and writes it
 //! again, and fails if the file changes between these two steps.
@@ -18,7 +18,6 @@ use meridian_types::limits::PART_SIZE_MAX;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::moving;
 use super::path::{Directory, FileName, FilePath};
 use super::responses::{invalid, refused};
 use crate::blob::{Authority, Upload, UploadRefused, argument, json_response, ttl};
@@ -33,12 +32,6 @@ pub(super) async fn write(
     body: Body,
     authority: Authority,
 ) -> Result<Response, ObjectError> {
-    for (name, is_move) in [("mv.from", true), ("cp.from", false)] {
-        if let Some(from) = argument(&parts.uri, name) {
-            let from = FilePath::of_text(&from).map_err(|reason| invalid(name, reason))?;
-            return moving::transfer(objects, from, path, is_move, &parts.uri).await;
-        }
-    }
     let url_name = match &path {
         FilePath::File(file) => Some(file.name().to_owned()),
         _ => None,

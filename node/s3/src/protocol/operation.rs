@@ -22,7 +22,7 @@ macro_rules! operations {
     ($($name:ident)*) => {
         /// The operation of a request, by S3's name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Operation {
+        pub enum Operation {
             $($name,)*
             /// An action of IAM or STS.
             Iam(&'static str),
@@ -243,7 +243,7 @@ impl Operation {
     /// # Errors
     /// `MethodNotAllowed` with the allowed methods; `InvalidRequest` for a GET of an object with a sub-resource in
     /// `NOT_OF_OBJECTS`; `PreconditionFailed` for a POST to a bucket if the request is not a form.
-    pub fn of(method: &Method, resource: Resource, query: &str) -> S3Result<Self> {
+    pub(crate) fn of(method: &Method, resource: Resource, query: &str) -> S3Result<Self> {
         let (own, sub): (Methods, &[(&str, Methods)]) = match resource {
             Resource::Service => (SERVICE, &[]),
             Resource::Bucket => (BUCKET, OF_BUCKETS),
