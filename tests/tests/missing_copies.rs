@@ -90,6 +90,12 @@ async fn a_dead_mirror_node_shows_as_risk_stalls_no_new_write_and_verify_names_t
         status["verdict"] == "warn" && status["summary"].as_str().is_some_and(|text| text.contains("only in dc-a"))
     };
     wait_until("the missing mirrors in the status", DEADLINE, is_shown).await.with_context(|| format!("{status:#}"))?;
+    let is_listed = async || {
+        let here = json(&cluster, survivor, &["repair", "status"]).await.unwrap_or_default();
+        let there = json(&cluster, "dc-a-1", &["repair", "status"]).await.unwrap_or_default();
+        here["mirrors_missing"].as_u64() > Some(0) && there["volumes_short_of_mirrors"].as_u64() > Some(0)
+    };
+    wait_until("the missing mirrors in `repair status`", DEADLINE, is_listed).await?;
     let drill = cluster.cli(&["drill", "--lose", "dc-a", "--dry-run"])?;
     let forecast = String::from_utf8_lossy(&[drill.stdout, drill.stderr].concat()).into_owned();
     ensure!(forecast.contains("writes of any age would be lost"), "{forecast}");

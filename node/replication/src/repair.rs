@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_control::{NodeRecord, NodeState, VolumeRecord};
+use meridian_control::{NodeRecord, NodeState, VolumeRecord, VolumeState};
 use meridian_types::NodeId;
 use meridian_volume::VOLUME_HEADER_SIZE;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,13 @@ pub struct RepairListing {
     pub mirrors_whole: u64,
     /// The number of mirrors of sealed volumes that are incomplete and are being fetched again.
     pub mirrors_fetched: u64,
+    /// The number of mirrors in this datacenter whose node is missing from gossip.
+    #[serde(default)]
+    pub mirrors_missing: u64,
+    /// The number of sealed volumes of this datacenter with a mirror that no reachable datacenter has reported as
+    /// complete (`count-what-exists`).
+    #[serde(default)]
+    pub volumes_short_of_mirrors: u64,
     /// Deleted data that still occupies the disks of this datacenter, mirrors included.
     #[serde(default)]
     pub deleted_bytes: u64,
@@ -87,8 +94,15 @@ impl Replication {
         let leaving = control.map().into_iter().flat_map(|map| map.nodes);
         let leaving = leaving.filter(|node| node.state == NodeState::Leaving);
         let leaving = leaving.map(|node| self.content(node.id, node.addresses.info.name.to_string())).collect();
+        let elsewhere = self.inner.reachable_mirrors();
+        let lacks_mirror = |record: &&VolumeRecord| {
+            let length = record.sealed_length.filter(|_| record.state == VolumeState::Sealed);
+            length.is_some_and(|length| elsewhere.complete_copies(record.id, length) < record.mirrors.len())
+        };
         RepairListing {
             leaving,
+            mirrors_missing: control.mirrors().values().filter(|node| !control.is_live(**node)).count() as u64,
+            volumes_short_of_mirrors: control.volumes().iter().filter(lacks_mirror).count() as u64,
             datacenter: self.inner.config.datacenter_name.to_string(),
             paused: view.paused,
             short_volumes: short.len() as u64,

@@ -189,14 +189,15 @@ function datacenterTable(datacenters, unreachable) {
 function repairs(repair, volumes) {
   const copies = repair.copies ?? [];
   const left = repair.seconds_left ? `, about ${span(repair.seconds_left * 1000)} left` : "";
+  const incomplete = (volumes?.incomplete_count ?? 0) + (repair.mirrors_missing ?? 0);
   const summary = repair.short_volumes
     ? badge(
         "warn",
         `${counted(repair.short_volumes, "volume")} have too few copies: ` +
           `${size(repair.missing_bytes)} are copied at ${size(repair.bytes_per_second)}/s${left}`,
       )
-    : volumes?.incomplete_count
-      ? badge("warn", `A copy is missing or can't be reached for ${counted(volumes.incomplete_count, "volume")}`)
+    : incomplete
+      ? badge("warn", `A copy is missing or can't be reached for ${counted(incomplete, "volume")}`)
       : badge("ok", "Every volume has all of its copies");
   const rows = copies.map((/** @type {any} */ copy) => [
     `volume ${copy.volume}`,

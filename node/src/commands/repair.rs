@@ -16,7 +16,7 @@ use crate::server::{self, RestartReport, RestartRequest};
 /// A small amount of deleted data on disk is normal. The summary does not show amounts below this size.
 const DELETED_BYTES_SHOWN_MIN: u64 = 1 << 20;
 
-/// Shows or controls repair in the datacenter. `repair status` exits with 1 while copies are missing.
+/// Shows or controls repair in the datacenter. `repair status` exits with 1 while copies in it are missing.
 pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Result<ExitCode> {
     let set = async |paused| -> Result<RepairListing> {
         let client = AdminClient::connect_to_first(connection)?;
@@ -39,7 +39,7 @@ pub async fn repair(connection: &ConnectionArgs, command: &RepairCommand) -> Res
         }
         verify::say_damage(&listing.verification)?;
     }
-    let is_short = is_status && listing.short_volumes > 0;
+    let is_short = is_status && (listing.short_volumes > 0 || listing.mirrors_missing > 0);
     if !connection.json && !listing.copies.is_empty() {
         let mut rows = table(&["VOLUME", "TO", "REPLACES", "COPIED", "OF"]);
         for copy in listing.copies {
@@ -99,12 +99,20 @@ fn time(unix_ms: u64) -> String {
 
 fn summary(listing: &RepairListing) -> String {
     let RepairListing { datacenter, short_volumes, missing_bytes, mirrors_fetched, .. } = listing;
+    let RepairListing { mirrors_missing, volumes_short_of_mirrors, .. } = listing;
     let mut text = match short_volumes {
+        0 if *mirrors_missing > 0 || *volumes_short_of_mirrors > 0 => format!("{datacenter}: no replica is missing"),
         0 => format!("{datacenter}: every volume has all of its copies"),
         count => format!("{datacenter}: {count} volumes are short of copies, {}", short_bytes(*missing_bytes)),
     };
     if let Some(seconds) = listing.seconds_left.filter(|_| *short_volumes > 0) {
         text += &format!("; about {} left", short_duration(seconds * 1000));
+    }
+    if *mirrors_missing > 0 {
+        text += &format!("; {mirrors_missing} mirrors of other datacenters are on nodes that are down");
+    }
+    if *volumes_short_of_mirrors > 0 {
+        text += &format!("; {volumes_short_of_mirrors} volumes have a mirror that is incomplete or can't be reached");
     }
     if *mirrors_fetched > 0 {
         text += &format!("; {mirrors_fetched} mirrors of other datacenters are being fetched again");
