@@ -124,7 +124,7 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
 async fn an_expiry_during_a_cut_leaves_the_newer_write_of_another_datacenter() -> Result<()> {
     let options =
         ClusterOptions { datacenters: 2, lifecycle_day_seconds: Some(2), ..ClusterOptions::new(Shape::Nodes) };
-    let linked = LinkedCluster::start(options).await?;
+    let mut linked = LinkedCluster::start(options).await?;
     let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
     let tag = "<Tag><Key>due</Key><Value>yes</Value></Tag>";
     let rule = rules(&format!("<Rule><Filter>{tag}</Filter>{ON}<Expiration><Days>1</Days></Expiration></Rule>"));
@@ -143,6 +143,11 @@ async fn an_expiry_during_a_cut_leaves_the_newer_write_of_another_datacenter() -
     wait_until("the first expiry", SOON, async || a.get("first", "k").await.is_ok_and(|it| it.is_none())).await?;
     linked.cluster.wait_replicated("dc-b", &[])?;
     sever(linked.all_links());
+    // After a restart, dc-a can't ask for the release of dc-b. It must remember that dc-b understands its deletes.
+    linked.cluster.kill("dc-a")?;
+    linked.cluster.spawn("dc-a")?;
+    linked.cluster.wait_ready().await?;
+    let a = linked.cluster.s3("dc-a");
     for bucket in buckets {
         b.put(bucket, "k", "new").await?;
         put(&a, &format!("/{bucket}?lifecycle"), &rule).await?;

@@ -189,7 +189,14 @@ fn log_feature_level(inner: &Inner) -> FeatureLevel {
         // starts.
         if inner.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
     });
-    FeatureLevel::in_force(others.chain([Some(inner.control.feature_level())]))
+    let reported = FeatureLevel::in_force(others.chain([Some(inner.control.feature_level())]));
+    // A node that restarts during a cut gets no reports. But a partition guards locks only after all datacenters have
+    // reported that level, and a level never falls.
+    let was_reached = || {
+        let mut views = inner.meta.partitions().filter_map(|partition| inner.meta.local_view(partition).ok());
+        views.any(|view| matches!(queries::guards_locks(&view), Ok(true)))
+    };
+    if reported < GUARD_LOCKS_LEVEL && was_reached() { GUARD_LOCKS_LEVEL } else { reported }
 }
 
 impl Replication {
