@@ -58,9 +58,9 @@ pub(crate) fn position_of(row: &ObjectVersion) -> Stamp {
 
 /// Whether a log entry with the stamp `entry` can contain this derived row.
 pub(crate) fn is_valid(row: &ObjectVersion, entry: Stamp) -> bool {
-    let is_marker = row.kind == VersionKind::DeleteMarker && row.stamp == entry;
+    let is_marker = row.kind == VersionKind::DeleteMarker && row.stamp == entry && row.original.is_none();
     let position = position_of(row);
-    is_derived(position) && position < entry && row.original.is_none() && (row.version == VersionId::Null || is_marker)
+    is_derived(position) && position < entry && (row.version == VersionId::Null || is_marker)
 }
 
 /// The removal of an old name that can still be undone.

@@ -88,7 +88,7 @@ fn rank(plant: impl Plant, existing: &ObjectVersion, incoming: &ObjectVersion) -
 /// Orders derived rows with the same stamp (see the module `derived`). An object wins against a delete.
 fn derived_rank(row: &ObjectVersion) -> impl Ord {
     let object = row.body().map(|body| (body.chunks.first().map(|it| (it.fid.volume, it.fid.key)), body.etag.clone()));
-    (object, row.kind == VersionKind::DeleteMarker)
+    (object, row.kind == VersionKind::DeleteMarker, row.modified_ms())
 }
 
 fn join_annotations(existing: &ObjectVersion, incoming: &ObjectVersion) -> Merge {

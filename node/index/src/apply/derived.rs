@@ -21,7 +21,9 @@ use crate::lost_versions::replacement;
 use crate::machine::MachineError;
 use crate::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
 use crate::queries;
-use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
+use crate::rows::{
+    IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, ReclaimRow, Row, VersionId, VersionKind, VersionMode,
+};
 
 impl<P: Plant> Apply<'_, '_, P> {
     /// Deletes the current object, which must have the stamp `read`.
@@ -251,13 +253,17 @@ impl<P: Plant> Apply<'_, '_, P> {
         // The row's stamp names no datacenter, so its cursors must show that it has seen this datacenter's own writes.
         let mut cursors = self.state.cursors.clone();
         cursors.advance(self.datacenter(), self.next_place());
+        // The position after an imported version shows no time. An import that writes deletes back to its source
+        // compares the time of the marker with that of the source's object.
+        let original = (mode == VersionMode::Suspended && after.timestamp == IMPORTED_PLACES_END)
+            .then(|| Box::new(Original { modified_ms: Some(stamp.timestamp.unix_ms()), version_id: None }));
         let (stamp, version, kind) = match mode {
             VersionMode::Null => (after, VersionId::Null, VersionKind::Tombstone),
             VersionMode::Suspended => (after, VersionId::Null, VersionKind::DeleteMarker),
             VersionMode::Versioned | VersionMode::At(_) => (stamp, VersionId::Stamp(after), VersionKind::DeleteMarker),
         };
         let origin = if version == VersionId::Null { OriginCursor::ZERO } else { self.next_place() };
-        ObjectVersion { stamp, version, original: None, kind, origin, cursors }
+        ObjectVersion { stamp, version, original, kind, origin, cursors }
     }
 
     /// Returns the current object and the mode of a change that follows it, or the outcome that refuses the change.

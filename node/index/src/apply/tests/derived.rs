@@ -6,7 +6,7 @@ use meridian_types::{PartitionId, Stamp, Timestamp};
 use crate::testing::{BUCKET, Group, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
     ChunkRef, Command, Condition, EventKind, LoanName, OldName, Operation, Original, Outcome, Proposal,
-    REQUESTS_REMEMBERED_MAX, VersionId, VersionMode, directly_after, lost_versions, queries,
+    REQUESTS_REMEMBERED_MAX, VersionId, VersionKind, VersionMode, directly_after, lost_versions, queries,
 };
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
@@ -126,7 +126,7 @@ fn the_bytes_of_an_expired_version_stay_until_every_datacenter_has_the_expiry() 
 
 #[test]
 fn the_expiry_of_an_imported_version_loses_against_an_older_write() {
-    for mode in [VersionMode::Null, VersionMode::Versioned] {
+    for mode in MODES {
         let (mut a, mut b) = (group(1, 0), group(2, 0));
         b.propose(put_in(mode, "k", 2));
         wait(&mut a);
@@ -136,6 +136,8 @@ fn the_expiry_of_an_imported_version_loses_against_an_older_write() {
         a.propose(Operation::Import { bucket: BUCKET, key: key("k"), mode: null, body, original, condition });
         expire(&mut a, mode);
         assert_eq!(shown(&a, "k"), None);
+        let marker = a.row("k").filter(|row| row.kind == VersionKind::DeleteMarker);
+        assert!(marker.is_none_or(|marker| marker.modified_ms() == a.greatest().unix_ms() && !marker.is_imported()));
         heal(&mut a, &mut b);
         assert_eq!((shown(&a, "k"), shown(&b, "k")), (Some(2), Some(2)));
     }
