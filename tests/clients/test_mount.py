@@ -7,6 +7,8 @@ tests/tests/mount.rs.
 With FULL=1, the tests also compare the speed of a mount with rclone, and measure how long it takes to list many files.
 """
 
+import errno
+import json
 import os
 import select
 import signal
@@ -14,6 +16,7 @@ import sqlite3
 import statistics
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -203,6 +206,118 @@ def test_a_rename_copies_no_bytes_in_the_datacenter_that_wrote_the_file(disk, el
     (there / "new").rename(there / "copied")
     assert (os.listdir(there), (there / "copied").stat().st_mode & 0o777) == (["copied"], 0o600)
     assert (there / "copied").read_bytes() == data
+
+
+def append(path, data):
+    with open(path, "ab") as file:
+        file.write(data)
+
+
+def test_an_open_file_keeps_its_version(disk, s3, bucket):
+    size = 32 * MIB
+    s3.put_object(Bucket=bucket, Key="file", Body=b"A" * size)
+    with open(disk / "file", "rb", buffering=0) as old:
+        seen = old.read(MIB)
+        s3.put_object(Bucket=bucket, Key="file", Body=b"B" * size)
+        # The second reader fills the kernel's cache with the new version.
+        assert (disk / "file").read_bytes().count(b"B") == size
+        try:
+            while piece := old.read(MIB):
+                seen += piece
+            assert len(seen) == size
+        except OSError as error:
+            assert error.errno in (errno.ESTALE, errno.EIO)
+        assert seen.count(b"B") == 0
+
+
+def test_writes_of_two_mounts_are_merged_or_refused(cluster, bucket, disk, s3, tmp_path):
+    def lines(place):
+        written = [f"{place.name}-{number}\n".encode() for number in range(10)]
+        for line in written:
+            append(place / "log", line)
+        return written
+
+    with Mount(cluster, bucket, tmp_path / "second", "--datacenter", "dc-a") as second:
+        append(disk / "log", b"start\n")
+        with ThreadPoolExecutor(2) as pool:
+            expected = sum(pool.map(lines, [disk, second]), [b"start\n"])
+        with open(disk / "log", "ab", buffering=0) as service:
+            append(second / "log", b"job\n")
+            service.write(b"service\n")
+        stored = s3.get_object(Bucket=bucket, Key="log")["Body"].read()
+        assert sorted(stored.splitlines(keepends=True)) == sorted([*expected, b"job\n", b"service\n"])
+
+        with pytest.raises(OSError) as refused, open(disk / "log", "r+b", buffering=0) as editor:
+            append(second / "log", b"last\n")
+            editor.write(b"START")
+        assert refused.value.errno == errno.ESTALE
+        assert (disk / "log").read_bytes() == stored + b"last\n"
+
+
+@pytest.mark.parametrize("size", [9, 9 * MIB])
+def test_a_rewrite_keeps_the_attributes_of_the_object(disk, s3, bucket, size):
+    def attributes(key):
+        head = s3.head_object(Bucket=bucket, Key=key)
+        grants = s3.get_object_acl(Bucket=bucket, Key=key)["Grants"]
+        tags = s3.get_object_tagging(Bucket=bucket, Key=key)["TagSet"]
+        return {name: head.get(name) for name in headers}, head["Metadata"]["team"], grants, tags
+
+    headers = {"ContentType": "text/x-page", "CacheControl": "max-age=9", "ServerSideEncryption": "aws:kms"}
+    more = {"Tagging": "a=b", "ACL": "public-read", "Metadata": {"team": "web"}}
+    s3.put_object(Bucket=bucket, Key="a.html", Body=bytes(size), **headers, **more)
+    before, path = attributes("a.html"), disk / "a.html"
+    for change in (
+        lambda: append(path, b"more"),
+        lambda: os.truncate(path, size),
+        lambda: path.chmod(0o600),
+        lambda: path.write_bytes(bytes(size + 1)),
+    ):
+        change()
+        assert attributes("a.html") == before
+    path.rename(disk / "b.html")
+    assert attributes("b.html") == before
+    (disk / "new.HTML").write_bytes(bytes(size))
+    assert s3.head_object(Bucket=bucket, Key="new.HTML")["ContentType"] == "text/html"
+
+
+def deny(s3, bucket, action, keys, **more):
+    statement = {"Effect": "Deny", "Principal": "*", "Action": action, "Resource": f"arn:aws:s3:::{bucket}{keys}"}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement | more]}))
+
+
+def test_policies_see_the_attributes_that_a_rewrite_keeps(cluster, disk, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="secret", Body=b"a", ServerSideEncryption="AES256")
+    s3.put_object(Bucket=bucket, Key="public", Body=b"a", ACL="public-read")
+    deny(s3, bucket, "s3:PutObject", "/*", Condition={"Null": {"s3:x-amz-server-side-encryption": "true"}})
+    cluster.settle()
+    append(disk / "secret", b"b")
+    deny(s3, bucket, "s3:PutObject", "/*", Condition={"StringEquals": {"s3:x-amz-acl": "public-read"}})
+    cluster.settle()
+    with pytest.raises(PermissionError):
+        append(disk / "public", b"b")
+    assert [s3.get_object(Bucket=bucket, Key=key)["Body"].read() for key in ("secret", "public")] == [b"ab", b"a"]
+
+
+def test_a_refused_rename_leaves_the_directory_whole(cluster, disk, s3, bucket):
+    keys = [f"old/{name}" for name in "abcdef"]
+    for key in keys:
+        s3.put_object(Bucket=bucket, Key=key, Body=b"x")
+    deny(s3, bucket, "s3:DeleteObject", "/old/d")
+    cluster.settle()
+    with pytest.raises(PermissionError):
+        (disk / "old").rename(disk / "new")
+    s3.delete_bucket_policy(Bucket=bucket)
+    assert [found["Key"] for found in s3.list_objects_v2(Bucket=bucket)["Contents"]] == keys
+
+
+def test_a_prefix_is_mounted_without_the_right_to_list_the_bucket(cluster, s3, bucket, tmp_path):
+    s3.put_object(Bucket=bucket, Key="home/old", Body=b"x")
+    deny(s3, bucket, "s3:ListBucket", "", Condition={"StringNotLike": {"s3:prefix": "home/*"}})
+    cluster.settle()
+    with Mount(cluster, f"{bucket}/home", tmp_path / "home", "--datacenter", "dc-a") as home:
+        (home / "old").rename(home / "new")
+        assert os.listdir(home) == ["new"] and os.statvfs(home).f_bfree > 0
+    s3.delete_bucket_policy(Bucket=bucket)
 
 
 def test_attributes_follow_posix(disk):

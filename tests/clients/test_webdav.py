@@ -185,6 +185,14 @@ def test_a_folder_replaces_a_folder_and_keeps_its_encryption(cluster, s3, folder
     assert s3.head_object(Bucket=folder, Key="b/one")["ServerSideEncryption"] == "AES256"
 
 
+def test_a_saved_file_keeps_its_attributes(cluster, s3, folder):
+    kept = {"ContentType": "text/x-note", "ServerSideEncryption": "AES256"}
+    s3.put_object(Bucket=folder, Key="a.txt", Body=b"old", Tagging="a=b", **kept)
+    assert dav(cluster, "PUT", f"/dav/{folder}/a.txt", b"new")[0] == 204
+    saved = s3.get_object(Bucket=folder, Key="a.txt")
+    assert ({name: saved[name] for name in kept}, saved["TagCount"], saved["Body"].read()) == (kept, 1, b"new")
+
+
 def test_a_listing_is_complete_or_an_error(cluster, s3, folder):
     names = [f"{number:04}" for number in range(1010)]
     with ThreadPoolExecutor(16) as pool:

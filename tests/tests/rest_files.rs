@@ -164,6 +164,55 @@ async fn directories_are_listed_paged_moved_copied_and_deleted() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn files_keep_their_version_and_their_attributes() -> Result<()> {
+    let (cluster, rest) = start().await?;
+    let s3 = cluster.s3("dc-a");
+    s3.create_bucket("other").await?;
+    let sent = [("x-amz-server-side-encryption", "AES256"), ("x-amz-tagging", "a=b"), ("x-amz-acl", "public-read")];
+    let old = s3.call(Method::PUT, "/docs/log", &sent, Bytes::from("one")).await?.ok()?;
+    let old = old.header("etag").context("an ETag")?;
+    let append = "/buckets/docs/log?op=append";
+    assert_eq!(call(&rest, Method::PUT, append, &[("if-none-match", "*")], "x").await?.status.as_u16(), 412);
+    let new = format!("\"{}\"", put(&rest, append, " two").await?["eTag"].as_str().context("an ETag")?);
+    for (etag, range, expected) in [
+        (new.as_str(), "bytes=4-", (206, "two")),
+        (old, "bytes=4-", (200, "one two")),
+        (old, "bytes=9-", (200, "one two")),
+    ] {
+        let read = call(&rest, Method::GET, "/buckets/docs/log", &[("range", range), ("if-range", etag)], "").await?;
+        assert_eq!((read.status.as_u16(), read.text().as_str()), expected);
+    }
+    put(&rest, "/buckets/docs/copy?cp.from=/buckets/docs/log", "").await?;
+    put(&rest, "/buckets/docs/second?cp.from=/buckets/docs/log", "").await?;
+    put(&rest, "/buckets/other/log?mv.from=/buckets/docs/second", "").await?;
+    put(&rest, "/buckets/docs/moved?mv.from=/buckets/docs/log", "").await?;
+    for (path, is_public) in [("/docs/copy", false), ("/docs/moved", true), ("/other/log", false)] {
+        let read = s3.call(Method::GET, path, &[], Bytes::new()).await?.ok()?;
+        let found = (read.header("x-amz-server-side-encryption"), read.header("x-amz-tagging-count"));
+        assert_eq!(found, (Some("AES256"), Some("1")), "{path}");
+        let acl = s3.call(Method::GET, &format!("{path}?acl"), &[], Bytes::new()).await?.ok()?;
+        assert_eq!(acl.text().contains("AllUsers"), is_public, "{path}");
+    }
+    put(&rest, "/buckets/docs/page.html", "<p>").await?;
+    let page = s3.call(Method::GET, "/docs/page.html", &[], Bytes::new()).await?.ok()?;
+    assert_eq!(page.header("content-type"), Some("text/html"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_move_leaves_the_directory_whole() -> Result<()> {
+    let (cluster, rest) = start().await?;
+    let s3 = cluster.s3("dc-a");
+    for name in (0..20).map(|number| number.to_string()).chain(["z".repeat(1020)]) {
+        s3.put("docs", &format!("d/{name}"), "x").await?;
+    }
+    let before = s3.list("docs", "").await?;
+    let moved = call(&rest, Method::PUT, "/buckets/docs/longer/?mv.from=/buckets/docs/d/", &[], "").await?;
+    assert_eq!((moved.status.as_u16(), s3.list("docs", "").await?), (400, before));
+    Ok(())
+}
+
 /// When the time to live of a file has expired, no API returns the file any more, and the lifecycle worker deletes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_a_ttl_expires() -> Result<()> {

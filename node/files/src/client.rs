@@ -4,12 +4,13 @@
 //! several endpoints, the repeated request may go to another endpoint. All requests are repeated in this way, including
 //! writes.
 //!
-//! Four headers enable features of Meridian that S3 does not have. Other stores ignore them (ADR 0208):
+//! Five headers enable features of Meridian that S3 does not have. Other stores ignore them (ADR 0208):
 //!
 //! ```text
 //! x-meridian-move: true       CopyObject also removes the source, without moving bytes if it can. The result then
 //!                             has the element `Moved`
 //! x-meridian-in-place: true   CopyObject of an object onto itself only replaces its user metadata
+//! x-meridian-keep: true       A write keeps the encryption, tags, ACL and headers of the object that it replaces
 //! x-meridian-metadata: true   ListObjectsV2 also returns the POSIX attributes of each object
 //! x-meridian-usage: true      HeadBucket also returns the used bytes and the quota of the bucket
 //! ```
@@ -27,9 +28,18 @@ use meridian_sigv4::{Credentials, PayloadHash, Scope};
 use tokio::time::Instant;
 
 use crate::error::FileError;
+use crate::media::media_type;
 use crate::text::{element, elements, escaped, form_decoded, percent_decoded, percent_encoded};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
+const KEEP_HEADER: &str = "x-meridian-keep";
+const VERSION_HEADER: &str = "x-amz-version-id";
+/// The headers in which the store reports the encryption of an object, and in which a write requests it.
+const ENCRYPTION_HEADERS: [&str; 3] = [
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-bucket-key-enabled",
+];
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of keys in one page of a listing.
@@ -158,23 +168,68 @@ impl Client {
         body: Bytes,
         condition: Option<(&'static str, String)>,
     ) -> Result<String, FileError> {
+        self.put_with((bucket, key), metadata, body, condition.into_iter().collect()).await.0
+    }
+
+    /// Stores the version of a file that follows the version with the ETag `base`, and returns its ETag. With `None`,
+    /// the file must not exist.
+    ///
+    /// # Errors
+    /// `Changed` if the object is not in that state. With a `base`, it is then certain that nothing was stored.
+    pub(crate) async fn put_version(
+        &self,
+        (bucket, key): (&str, &str),
+        metadata: &[(String, String)],
+        body: Bytes,
+        base: Option<&str>,
+    ) -> Result<String, FileError> {
+        let headers = attribute_header(key, base.is_some()).into_iter().chain([condition_header(base)]).collect();
+        match self.put_with((bucket, key), metadata, body, headers).await {
+            // An earlier attempt may have been stored, and then been extended by another client.
+            (Err(FileError::Changed), true) if base.is_some() => Err(FileError::Failed(format!(
+                "{key} was changed meanwhile; it is not known whether this write is in it"
+            ))),
+            (Err(FileError::NotFound), _) if base.is_some() => Err(FileError::Changed),
+            (stored, _) => stored,
+        }
+    }
+
+    /// Stores the marker object of a directory. An existing marker keeps its other attributes.
+    pub(crate) async fn replace_marker(
+        &self,
+        (bucket, key): (&str, &str),
+        metadata: &[(String, String)],
+    ) -> Result<String, FileError> {
+        self.put_with((bucket, key), metadata, Bytes::new(), vec![(KEEP_HEADER, "true".to_owned())]).await.0
+    }
+
+    /// Also returns whether the request was sent more than once.
+    async fn put_with(
+        &self,
+        (bucket, key): (&str, &str),
+        metadata: &[(String, String)],
+        body: Bytes,
+        more: Vec<(&'static str, String)>,
+    ) -> (Result<String, FileError>, bool) {
         let names = metadata_headers(metadata);
         let mut headers = borrowed(&names);
-        headers.extend(condition);
+        headers.extend(more);
         let size = body.len() as u64;
         let (stored, is_repeated) = self.repeat(Method::PUT, &path_of(bucket, key), &headers, body).await;
-        match stored {
+        let etag = match stored.and_then(|response| outcome_of(&Method::PUT, response)) {
             Ok(response) => Ok(head_of(response.headers()).etag),
             // The condition may have failed because an earlier attempt stored the object and its response was lost. To
             // detect this, compare the stored size and metadata. The metadata of a file contains its modification time,
             // so another client's object can't be mistaken for this one.
             Err(FileError::Changed) if is_repeated && !metadata.is_empty() => {
-                let head = self.head(bucket, key).await?;
-                let is_same = head.size == size && metadata.iter().all(|pair| head.metadata.contains(pair));
-                if is_same { Ok(head.etag) } else { Err(FileError::Changed) }
+                self.head(bucket, key).await.and_then(|head| {
+                    let is_same = head.size == size && metadata.iter().all(|pair| head.metadata.contains(pair));
+                    if is_same { Ok(head.etag) } else { Err(FileError::Changed) }
+                })
             }
             Err(error) => Err(error),
-        }
+        };
+        (etag, is_repeated)
     }
 
     pub async fn delete(&self, bucket: &str, key: &str) -> Result<(), FileError> {
@@ -195,25 +250,81 @@ impl Client {
             headers.push(("if-none-match", "*".to_owned()));
         }
         let response = self.call(Method::PUT, &path_of(bucket, to), &headers, Bytes::new()).await;
+        let response = response.and_then(|response| checked(&response).map(|()| response));
         let response = response.map_err(|error| if error == FileError::Changed { FileError::Exists } else { error })?;
-        checked(&response)?;
         if element(&text_of(&response), "Moved").is_some() {
             return Ok(());
         }
         self.delete(bucket, from).await
     }
 
-    /// Copies an object within a bucket.
+    /// Checks that `rename` would not be refused, and changes nothing. The request is a rename whose condition is never
+    /// true. The store checks the permissions, the name and the encryption key before it checks the condition.
+    ///
+    /// # Errors
+    /// The error that `rename` would return. A missing source is no error.
+    pub(crate) async fn check_rename(&self, bucket: &str, from: &str, to: &str) -> Result<(), FileError> {
+        let headers = [
+            ("x-amz-copy-source", path_of(bucket, from)),
+            ("x-amz-copy-source-if-match", "\"never\"".to_owned()),
+            ("x-meridian-move", "true".to_owned()),
+        ];
+        match of_version(self.call(Method::PUT, &path_of(bucket, to), &headers, Bytes::new()).await) {
+            Ok(_) | Err(FileError::Changed) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether the bucket of this object keeps versions.
+    pub(crate) async fn has_versions(&self, bucket: &str, key: &str) -> Result<bool, FileError> {
+        let response = self.call(Method::HEAD, &path_of(bucket, key), &[], Bytes::new()).await?;
+        Ok(response.headers().contains_key(VERSION_HEADER))
+    }
+
+    /// Undoes a rename in a bucket with versioning, and needs no space for that: removes the delete marker of `old`,
+    /// and deletes `new` if it still has this `etag`. Returns `false` if `old` has no delete marker.
+    pub(crate) async fn restore_name(
+        &self,
+        bucket: &str,
+        old: &str,
+        (new, etag): (&str, &str),
+    ) -> Result<bool, FileError> {
+        let response = self.repeat(Method::HEAD, &path_of(bucket, old), &[], Bytes::new()).await.0?;
+        let marker = response.headers().get(VERSION_HEADER).and_then(|value| value.to_str().ok());
+        // With suspended versioning, the marker `null` has replaced the object. `new` is then the only copy.
+        let is_marker = response.headers().contains_key("x-amz-delete-marker");
+        let Some(marker) = marker.filter(|marker| is_marker && *marker != "null") else {
+            return Ok(false);
+        };
+        let path = format!("{}?versionId={}", path_of(bucket, old), percent_encoded(marker, ""));
+        self.call(Method::DELETE, &path, &[], Bytes::new()).await?;
+        self.call(Method::DELETE, &path_of(bucket, new), &[condition_header(Some(etag))], Bytes::new()).await?;
+        Ok(true)
+    }
+
+    /// Copies an object within a bucket. The copy is encrypted in the same way as the object.
+    ///
+    /// # Errors
+    /// `NotFound`; `Changed` if the object is replaced at the same time.
     pub async fn copy(&self, bucket: &str, from: &str, to: &str) -> Result<(), FileError> {
-        let headers = [("x-amz-copy-source", path_of(bucket, from))];
+        let source = self.call(Method::HEAD, &path_of(bucket, from), &[], Bytes::new()).await?;
+        let etag = head_of(source.headers()).etag;
+        let mut headers =
+            vec![("x-amz-copy-source", path_of(bucket, from)), ("x-amz-copy-source-if-match", format!("\"{etag}\""))];
+        for name in ENCRYPTION_HEADERS {
+            headers.extend(source.headers().get(name).and_then(|value| Some((name, value.to_str().ok()?.to_owned()))));
+        }
         checked(&self.call(Method::PUT, &path_of(bucket, to), &headers, Bytes::new()).await?)
     }
 
-    /// Replaces the user metadata of an object. Returns its ETag.
-    pub async fn set_metadata(
+    /// Replaces the user metadata of the version that has this `etag`. Returns the ETag that the object has afterwards.
+    ///
+    /// # Errors
+    /// `Changed` if the object was replaced, `NotFound` if it was deleted.
+    pub(crate) async fn set_metadata(
         &self,
-        bucket: &str,
-        key: &str,
+        (bucket, key): (&str, &str),
+        etag: &str,
         metadata: &[(String, String)],
     ) -> Result<String, FileError> {
         let path = path_of(bucket, key);
@@ -221,8 +332,10 @@ impl Client {
         let mut headers = borrowed(&names);
         headers.extend([
             ("x-amz-copy-source", path.clone()),
+            ("x-amz-copy-source-if-match", format!("\"{etag}\"")),
             ("x-amz-metadata-directive", "REPLACE".to_owned()),
             ("x-meridian-in-place", "true".to_owned()),
+            (KEEP_HEADER, "true".to_owned()), // applies if the store has to make a new version
         ]);
         let response = self.call(Method::PUT, &path, &headers, Bytes::new()).await?;
         checked(&response)?;
@@ -230,8 +343,27 @@ impl Client {
     }
 
     /// One page of the keys that begin with `prefix`. With `delimiter`, keys in subdirectories are grouped into common
-    /// prefixes.
+    /// prefixes. The page is empty only if no key follows.
     pub(crate) async fn list(
+        &self,
+        bucket: &str,
+        prefix: &str,
+        delimiter: bool,
+        next: Option<&str>,
+        limit: usize,
+    ) -> Result<Page, FileError> {
+        let mut page = self.list_once(bucket, prefix, delimiter, next, limit).await?;
+        // A store may end a page early, for example after it has skipped many delete markers.
+        while page.objects.is_empty()
+            && page.prefixes.is_empty()
+            && let Some(next) = page.next.take()
+        {
+            page = self.list_once(bucket, prefix, delimiter, Some(&next), limit).await?;
+        }
+        Ok(page)
+    }
+
+    async fn list_once(
         &self,
         bucket: &str,
         prefix: &str,
@@ -259,6 +391,9 @@ impl Client {
     pub async fn buckets(&self) -> Result<Vec<String>, FileError> {
         let response = self.call(Method::GET, "/", &[], Bytes::new()).await?;
         let text = text_of(&response);
+        if !text.contains("</ListAllMyBucketsResult>") {
+            return Err(FileError::Failed("the store's list of buckets can't be read".to_owned()));
+        }
         Ok(elements(&text, "Bucket").into_iter().filter_map(|bucket| element(bucket, "Name")).collect())
     }
 
@@ -281,23 +416,18 @@ impl Client {
         Ok((number("x-meridian-used-bytes"), number("x-meridian-quota-bytes")))
     }
 
-    /// Checks that the user may write an object, without changing anything.
-    ///
-    /// # Errors
-    /// `Denied`.
-    pub async fn check_write(&self, bucket: &str, key: &str) -> Result<(), FileError> {
-        let upload = self.begin_upload((bucket, key), &[]).await?;
-        self.abort_upload((bucket, key), &upload).await
-    }
-
+    /// Begins the upload of a new file, or with `is_rewrite` of the next version of a file.
     pub(crate) async fn begin_upload(
         &self,
         (bucket, key): (&str, &str),
         metadata: &[(String, String)],
+        is_rewrite: bool,
     ) -> Result<String, FileError> {
         let names = metadata_headers(metadata);
         let path = format!("{}?uploads", path_of(bucket, key));
-        let response = self.call(Method::POST, &path, &borrowed(&names), Bytes::new()).await?;
+        let mut headers = borrowed(&names);
+        headers.extend(attribute_header(key, is_rewrite));
+        let response = self.call(Method::POST, &path, &headers, Bytes::new()).await?;
         element(&text_of(&response), "UploadId")
             .ok_or_else(|| FileError::Failed("the store returned no upload id".to_owned()))
     }
@@ -329,18 +459,19 @@ impl Client {
             ("x-amz-copy-source-if-match", format!("\"{etag}\"")),
             ("x-amz-copy-source-range", format!("bytes={}-{}", range.start, range.end - 1)),
         ];
-        let response = self.call(Method::PUT, &part_path(bucket, key, upload, number), &headers, Bytes::new()).await?;
-        checked(&response)?;
+        let response = self.call(Method::PUT, &part_path(bucket, key, upload, number), &headers, Bytes::new()).await;
+        let response = of_version(response)?;
         let etag = element(&text_of(&response), "ETag").unwrap_or_default();
         Ok(UploadedPart { etag: etag.trim_matches('"').to_owned(), size: range.end - range.start })
     }
 
-    /// Assembles the object from its parts and returns its ETag.
+    /// Assembles the object from its parts and returns its ETag. `base` and the errors are as for `put_version`.
     pub(crate) async fn complete_upload(
         &self,
         (bucket, key): (&str, &str),
         upload: &str,
         parts: impl Iterator<Item = (u32, String)>,
+        base: Option<&str>,
     ) -> Result<String, FileError> {
         let mut document = "<CompleteMultipartUpload>".to_owned();
         for (number, etag) in parts {
@@ -349,8 +480,7 @@ impl Client {
         }
         document.push_str("</CompleteMultipartUpload>");
         let path = format!("{}?uploadId={}", path_of(bucket, key), percent_encoded(upload, ""));
-        let response = self.call(Method::POST, &path, &[], document.into()).await?;
-        checked(&response)?;
+        let response = of_version(self.call(Method::POST, &path, &[condition_header(base)], document.into()).await)?;
         Ok(element(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
     }
 
@@ -369,7 +499,7 @@ impl Client {
         headers: &[(&str, String)],
         body: Bytes,
     ) -> Result<Response<Bytes>, FileError> {
-        self.repeat(method, path, headers, body).await.0
+        outcome_of(&method, self.repeat(method.clone(), path, headers, body).await.0?)
     }
 
     /// Sends a request until the response is not a temporary failure. Also returns whether the request was sent more
@@ -387,7 +517,7 @@ impl Client {
         loop {
             let reason = match self.attempt(&method, path, headers, &hash, body.clone()).await {
                 Ok(response) => match self.noted(&response) {
-                    None => return (outcome_of(response), is_repeated),
+                    None => return (Ok(response), is_repeated),
                     Some(reason) => reason,
                 },
                 Err(reason) => reason,
@@ -456,30 +586,55 @@ fn refusal_of(response: &Response<Bytes>) -> String {
     }
 }
 
-fn outcome_of(response: Response<Bytes>) -> Result<Response<Bytes>, FileError> {
-    let status = response.status();
-    if status.is_success() {
-        return Ok(response);
+fn outcome_of(method: &Method, response: Response<Bytes>) -> Result<Response<Bytes>, FileError> {
+    match response.status() {
+        status if status.is_success() => Ok(response),
+        StatusCode::NOT_FOUND if *method == Method::HEAD => Err(FileError::NotFound), // it has no body with a code
+        _ => Err(error_of(&response)),
     }
-    let code = element(&text_of(&response), "Code").unwrap_or_default();
-    Err(match status {
-        StatusCode::NOT_FOUND => FileError::NotFound,
-        StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT => FileError::Changed,
-        StatusCode::FORBIDDEN if code.contains("Quota") => FileError::NoSpace(refusal_of(&response)),
-        StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED => FileError::Denied(refusal_of(&response)),
-        StatusCode::INSUFFICIENT_STORAGE => FileError::NoSpace(refusal_of(&response)),
-        _ if code == "EntityTooLarge" => FileError::TooLarge,
-        _ if code == "KeyTooLongError" => FileError::LongName,
-        _ => FileError::Failed(refusal_of(&response)),
-    })
+}
+
+/// A missing file is recognized by the code and not by the status, which a proxy or a lost upload causes too.
+fn error_of(response: &Response<Bytes>) -> FileError {
+    let code = element(&text_of(response), "Code").unwrap_or_default();
+    match (response.status(), code.as_str()) {
+        (_, "NoSuchKey" | "NoSuchBucket") => FileError::NotFound,
+        (StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT, _)
+        | (_, "PreconditionFailed" | "ConditionalRequestConflict") => FileError::Changed,
+        (_, code) if code.contains("Quota") => FileError::NoSpace(refusal_of(response)),
+        (StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED, _) | (_, "AccessDenied") => {
+            FileError::Denied(refusal_of(response))
+        }
+        (StatusCode::INSUFFICIENT_STORAGE, _) => FileError::NoSpace(refusal_of(response)),
+        (_, "EntityTooLarge") => FileError::TooLarge,
+        (_, "KeyTooLongError") => FileError::LongName,
+        _ => FileError::Failed(refusal_of(response)),
+    }
 }
 
 /// Checks the body for an error: a slow CopyObject or CompleteMultipartUpload may fail after sending status 200.
 fn checked(response: &Response<Bytes>) -> Result<(), FileError> {
-    let text = text_of(response);
-    match elements(&text, "Error").first() {
-        None => Ok(()),
-        Some(error) => Err(FileError::Failed(element(error, "Message").unwrap_or_default())),
+    if elements(&text_of(response), "Error").is_empty() { Ok(()) } else { Err(error_of(response)) }
+}
+
+/// Checks the response to a request that names a version of an object. A deleted object counts as changed.
+fn of_version(response: Result<Response<Bytes>, FileError>) -> Result<Response<Bytes>, FileError> {
+    match response.and_then(|response| checked(&response).map(|()| response)) {
+        Err(FileError::NotFound) => Err(FileError::Changed),
+        response => response,
+    }
+}
+
+/// The condition that the object has the ETag `base`, or with `None` that it does not exist.
+fn condition_header(base: Option<&str>) -> (&'static str, String) {
+    base.map_or_else(|| ("if-none-match", "*".to_owned()), |etag| ("if-match", format!("\"{etag}\"")))
+}
+
+/// A rewritten file keeps the attributes of its object. A new file gets the media type of its name.
+fn attribute_header(key: &str, is_rewrite: bool) -> Option<(&'static str, String)> {
+    match is_rewrite {
+        true => Some((KEEP_HEADER, "true".to_owned())),
+        false => media_type(key).map(|media_type| ("content-type", media_type.to_owned())),
     }
 }
 
@@ -524,6 +679,8 @@ fn unix_ms_of(headers: &HeaderMap, name: &str) -> Option<u64> {
 }
 
 fn page_of(xml: &str) -> Option<Page> {
+    // Every listing has this element. Without it, any document would count as an empty directory.
+    let is_truncated: bool = element(xml, "IsTruncated")?.parse().ok()?;
     let mut page = Page::default();
     for object in elements(xml, "Contents") {
         let metadata = elements(object, "Metadata")
@@ -540,7 +697,7 @@ fn page_of(xml: &str) -> Option<Page> {
     for prefixes in elements(xml, "CommonPrefixes") {
         page.prefixes.push(form_decoded(&element(prefixes, "Prefix")?)?);
     }
-    if element(xml, "IsTruncated").as_deref() == Some("true") {
+    if is_truncated {
         page.next = Some(element(xml, "NextContinuationToken")?);
     }
     Some(page)
@@ -587,5 +744,19 @@ mod tests {
         let head = ObjectHead { etag: "e".to_owned(), size: 5, stored_ns: 2_000_000_000, metadata };
         assert_eq!(page.objects, [("a b".to_owned(), head)]);
         assert_eq!((page.prefixes, page.next.as_deref()), (vec!["dé/".to_owned()], Some("t")));
+    }
+
+    #[test]
+    fn no_error_looks_like_an_empty_directory_or_a_missing_file() {
+        assert_eq!((page_of(""), page_of("<html>Down for maintenance</html>")), (None, None));
+        let error = |status, body: &'static str| {
+            let response = Response::builder().status(status).body(Bytes::from(body)).unwrap();
+            outcome_of(&Method::GET, response).and_then(|response| checked(&response)).unwrap_err()
+        };
+        assert_eq!(error(StatusCode::NOT_FOUND, "<Error><Code>NoSuchKey</Code></Error>"), FileError::NotFound);
+        for body in ["<Error><Code>NoSuchUpload</Code></Error>", "<html>No such site</html>"] {
+            assert!(matches!(error(StatusCode::NOT_FOUND, body), FileError::Failed(_)), "{body}");
+        }
+        assert_eq!(error(StatusCode::OK, "<Error><Code>PreconditionFailed</Code></Error>"), FileError::Changed);
     }
 }

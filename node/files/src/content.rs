@@ -17,6 +17,8 @@
 //! small pages instead of whole parts (`scattered`).
 //!
 //! Invariants:
+//! - Reads return the bytes of one stored version and the writes of this file, or fail. Only `refresh` switches to
+//!   another version. A commit names the version that it extends (`files-keep-their-version`).
 //! - `commit` returns `Ok` only when the store has acknowledged all earlier writes.
 //! - The full size of a part stays reserved in the budget until the part has been uploaded.
 //! - After a failed upload or a cancelled commit, the uncommitted bytes are discarded, and every later read, write or
@@ -28,7 +30,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, TryStreamExt, stream};
 use meridian_types::limits::PART_NUMBER_MAX;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
@@ -42,12 +43,11 @@ use crate::read_cache::{ReadAhead, ReadCache, StoredVersion};
 use crate::tree::Found;
 use crate::write_buffer::{Reservation, WriteBuffer};
 
+mod commit;
 mod scattered;
 
 use scattered::ScatteredWrites;
 
-/// The maximum number of parts that are copied inside the store concurrently.
-const COPIES_IN_FLIGHT_MAX: usize = 8;
 /// When other files wait for memory, a file may be committed once this much time has passed since its last write.
 /// Without this delay, files that are written at the same time would be committed after each part, and each commit
 /// would copy all earlier parts again.
@@ -66,8 +66,6 @@ pub struct ContentConfig {
     pub cache: ReadCache,
     /// Called when a writer has to wait for memory. The callback commits idle files that have buffered parts.
     pub on_pressure: Arc<dyn Fn() + Send + Sync>,
-    /// Whether a reader continues with the new version when another client replaces the file. If false, the read fails.
-    pub follows_writers: bool,
 }
 
 pub struct FileContent {
@@ -96,6 +94,13 @@ struct State {
     attributes: FileAttributes,
     stored_attributes: FileAttributes,
     is_written: bool,
+    /// Whether `append` made all changes of the content since the last commit.
+    only_appends: bool,
+    /// Set during a commit that merges appends: the bytes that follow `stored_end`.
+    tail: Bytes,
+    /// Set once appends were merged into another client's version: the size of the file before that. The offsets that
+    /// programs know refer to the earlier version, so the file accepts only appends until `refresh`.
+    merged_size: Option<u64>,
     has_new_attributes: bool,
     written_at: Instant,
     ahead: ReadAhead,
@@ -143,6 +148,8 @@ impl Drop for Upload {
 pub struct HeldFile<'a> {
     config: &'a ContentConfig,
     state: MutexGuard<'a, State>,
+    /// Whether the object was still this file's version. If not, the file must not take the object's ETag.
+    is_current: bool,
 }
 
 impl HeldFile<'_> {
@@ -155,8 +162,9 @@ impl HeldFile<'_> {
         self.state.key = key;
         // If the store renamed the object by copying it, the ETag may have changed.
         let state = &mut *self.state;
-        if let (Some(stored), Ok(head)) =
-            (&mut state.stored, self.config.client.head(&self.config.bucket, &state.key).await)
+        if self.is_current
+            && let Some(stored) = &mut state.stored
+            && let Ok(head) = self.config.client.head(&self.config.bucket, &state.key).await
             && head.size == stored.size
         {
             stored.etag = head.etag;
@@ -169,7 +177,7 @@ impl FileContent {
     pub fn new(config: ContentConfig, key: String, attributes: FileAttributes) -> Self {
         let mut content = Self::of(config, key, StoredVersion { etag: String::new(), size: 0 }, attributes);
         let state = content.state.get_mut();
-        (state.stored, state.is_written) = (None, true);
+        (state.stored, state.is_written, state.only_appends) = (None, true, false);
         content
     }
 
@@ -191,6 +199,9 @@ impl FileContent {
             attributes: attributes.clone(),
             stored_attributes: attributes.clone(),
             is_written: false,
+            only_appends: true,
+            tail: Bytes::new(),
+            merged_size: None,
             has_new_attributes: false,
             written_at: Instant::now(),
             ahead: ReadAhead::default(),
@@ -209,7 +220,7 @@ impl FileContent {
     }
 
     fn show(&self, state: &State) {
-        *self.shown.lock() = Shown { size: state.size, attributes: state.attributes.clone() };
+        *self.shown.lock() = Shown { size: state.shown_size(), attributes: state.attributes.clone() };
     }
 
     /// Whether there is anything to commit.
@@ -229,10 +240,11 @@ impl FileContent {
     /// Up to `length` bytes from `offset` on; fewer at the end of the file.
     ///
     /// # Errors
-    /// The errors of reads from the store, or the error of an earlier failed write.
+    /// `Changed` if another client has replaced the file, and the bytes are not cached. The errors of reads from the
+    /// store, or the error of an earlier failed write.
     pub async fn read(&self, offset: u64, length: u64) -> Result<Bytes, FileError> {
         let mut state = self.state.lock().await;
-        state.check()?;
+        state.check_offsets()?;
         let range = offset..offset.saturating_add(length).min(state.size);
         if range.is_empty() {
             return Ok(Bytes::new());
@@ -248,10 +260,7 @@ impl FileContent {
             let (key, stored) = (state.key.clone(), state.stored.clone());
             let Some(stored) = stored else { return Ok(Bytes::new()) };
             drop(state); // unlock, so that other readers need not wait for the store
-            return match self.read_stored(&key, &stored, range.clone()).await {
-                Err(FileError::Changed) if self.config.follows_writers => self.read_changed(range).await,
-                read => read,
-            };
+            return self.read_stored(&key, &stored, range).await;
         }
         let mut bytes = BytesMut::zeroed(usize::try_from(range.end - range.start).map_err(|_| FileError::TooLarge)?);
         self.fill(&state, range.clone(), &mut bytes).await?;
@@ -278,20 +287,23 @@ impl FileContent {
     /// `TooLarge` beyond 10,000 parts; the errors of `commit`.
     pub async fn write(&self, offset: u64, data: &[u8]) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
-        self.write_locked(&mut state, offset, data).await
+        state.check_offsets()?;
+        self.write_locked(&mut state, Some(offset), data).await
     }
 
-    /// Writes `data` after the last byte of the file.
+    /// Writes `data` after the last byte of the file. If another client writes the file before the commit, the commit
+    /// appends the bytes to that client's version.
     ///
     /// # Errors
     /// The errors of `write`.
     pub async fn append(&self, data: &[u8]) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
-        let end = state.size;
-        self.write_locked(&mut state, end, data).await
+        self.write_locked(&mut state, None, data).await
     }
 
-    async fn write_locked(&self, state: &mut State, offset: u64, data: &[u8]) -> Result<(), FileError> {
+    /// Appends if `offset` is `None`.
+    async fn write_locked(&self, state: &mut State, offset: Option<u64>, data: &[u8]) -> Result<(), FileError> {
+        let (is_append, offset) = (offset.is_none(), offset.unwrap_or(state.size));
         let part_size = self.config.part_size;
         let end = offset.checked_add(data.len() as u64).ok_or(FileError::TooLarge)?;
         if end.div_ceil(part_size) > u64::from(PART_NUMBER_MAX) {
@@ -301,6 +313,7 @@ impl FileContent {
         if let Some(error) = state.upload.as_ref().and_then(|upload| upload.failed.get().cloned()) {
             return Err(self.give_up(state, error).await); // fail early, before more parts are written
         }
+        state.only_appends &= is_append;
         if self.touches_sealed(state, &(offset..end)) {
             self.commit_locked(state).await?;
         }
@@ -311,6 +324,12 @@ impl FileContent {
             let (piece, behind) = rest.split_at(rest.len().min(part_size as usize - start));
             if state.scattered.is_none() && !state.buffered.contains_key(&index) {
                 self.reserve_part(state, index).await?;
+                if is_append && state.size != at {
+                    // The file was committed to free memory, and that commit has merged it into a longer version.
+                    state.buffered.remove(&index);
+                    at = state.size;
+                    continue;
+                }
             }
             if state.scattered.is_some() && !self.write_scattered(state, at, piece).await? {
                 // Memory ran out and the file was committed. Write this piece again, into a whole part.
@@ -325,6 +344,7 @@ impl FileContent {
             });
             (at, rest) = (at + piece.len() as u64, behind);
             state.size = state.size.max(at);
+            state.only_appends &= is_append; // a commit within this write resets the flag
             self.modified(state);
             if is_complete {
                 self.seal(state, index).await?;
@@ -339,7 +359,7 @@ impl FileContent {
         let now_ns = self.config.client.now_ns();
         state.attributes.note_write(now_ns);
         let mut shown = self.shown.lock();
-        shown.size = state.size;
+        shown.size = state.shown_size();
         shown.attributes.note_write(now_ns);
     }
 
@@ -349,7 +369,7 @@ impl FileContent {
     /// The errors of `commit`.
     pub async fn truncate(&self, size: u64) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
-        state.check()?;
+        state.check_offsets()?;
         if size.div_ceil(self.config.part_size) > u64::from(PART_NUMBER_MAX) {
             return Err(FileError::TooLarge);
         }
@@ -374,7 +394,7 @@ impl FileContent {
         if let Some(scattered) = &mut state.scattered {
             scattered.truncate(size);
         }
-        state.size = size;
+        (state.size, state.only_appends) = (size, false);
         self.modified(&mut state);
         self.abort(&state.key, replaced).await;
         Ok(())
@@ -383,7 +403,8 @@ impl FileContent {
     /// Makes all earlier writes durable.
     ///
     /// # Errors
-    /// The errors of the store. Everything written since the last commit is then lost.
+    /// `Changed` if another client has replaced or deleted the file, and the writes can't be merged. The errors of the
+    /// store. Everything written since the last commit is then lost.
     pub async fn commit(&self) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
         state.check()?;
@@ -407,20 +428,38 @@ impl FileContent {
         }
     }
 
-    /// Switches to the version that other clients have stored in the meantime, unless there are uncommitted changes.
-    /// Called when the file is opened again, so that a reader sees everything written before it opened the file.
+    /// Switches to the version that other clients have stored in the meantime. Called when the file is opened again or
+    /// locked, so that a reader sees everything written before. `stored` looks the file up. Uncommitted appends are
+    /// committed first. With other uncommitted changes, the file stays as it is.
     ///
     /// # Errors
-    /// `NotFound`.
-    pub async fn refresh(&self, stored: impl Future<Output = Result<Found, FileError>>) -> Result<(), FileError> {
+    /// `Changed` if there is another version and `may_switch` is false; `NotFound`; the errors of `commit`.
+    pub async fn refresh<F: Future<Output = Result<Found, FileError>>>(
+        &self,
+        stored: impl Fn() -> F,
+        may_switch: bool,
+    ) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
         state.check()?;
-        if state.is_written || state.has_new_attributes {
+        if state.has_new_attributes || (state.is_written && !state.only_appends) {
             return Ok(());
         }
-        let Found { attributes, size, etag } = stored.await?;
+        let mut found = stored().await?;
+        let is_same = state.merged_size.is_none() && state.etag() == Some(found.etag.as_str());
+        if !is_same && !may_switch {
+            return Err(FileError::Changed);
+        }
+        if state.is_written {
+            if is_same {
+                return Ok(());
+            }
+            self.commit_locked(&mut state).await?;
+            found = stored().await?;
+        }
+        let Found { attributes, size, etag } = found;
         (state.size, state.stored_end, state.attributes) = (size, size, attributes.clone());
         (state.stored, state.stored_attributes) = (Some(StoredVersion { etag, size }), attributes);
+        state.merged_size = None;
         self.show(&state);
         Ok(())
     }
@@ -434,7 +473,12 @@ impl FileContent {
         if state.failed.is_none() {
             self.commit_locked(&mut state).await?;
         }
-        Ok(HeldFile { config: &self.config, state })
+        let is_current = match self.config.client.head(&self.config.bucket, &state.key).await {
+            Ok(head) => state.etag() == Some(head.etag.as_str()),
+            Err(FileError::NotFound) => false,
+            Err(error) => return Err(error),
+        };
+        Ok(HeldFile { config: &self.config, state, is_current })
     }
 
     /// Discards uncommitted writes and releases their memory.
@@ -511,7 +555,8 @@ impl FileContent {
     async fn begin_upload(&self, state: &mut State) -> Result<(), FileError> {
         if state.upload.is_none() {
             let metadata = state.attributes.metadata()?;
-            let begun = self.config.client.begin_upload((&self.config.bucket, &state.key), &metadata).await;
+            let target = (&*self.config.bucket, state.key.as_str());
+            let begun = self.config.client.begin_upload(target, &metadata, state.stored.is_some()).await;
             let id = begun.map_err(|error| state.fail(error))?;
             state.upload = Some(Upload { id, metadata, sealed: BTreeMap::new(), failed: Arc::default() });
         }
@@ -532,191 +577,24 @@ impl FileContent {
         upload.sealed.insert(index, task);
     }
 
-    async fn commit_locked(&self, state: &mut State) -> Result<(), FileError> {
-        if !state.is_written && !state.has_new_attributes {
-            return Ok(());
-        }
-        // Mark the file as failed until the commit ends. The commit removes parts from `state`. If this future is
-        // dropped before the commit ends, those parts are lost, so the file must remain failed.
-        state.failed = Some(FileError::Failed("storing the file was interrupted".to_owned()));
-        // Read `is_written` before the commit, because a failure resets the flag.
-        let is_written = state.is_written;
-        let outcome = match is_written {
-            false => self.commit_attributes(state).await,
-            true if state.upload.is_none() && state.scattered.is_none() && state.size <= self.config.part_size => {
-                self.commit_whole(state).await
-            }
-            true => self.commit_parts(state).await,
-        };
-        match outcome {
-            Ok(etag) => {
-                state.failed = None;
-                state.stored = Some(StoredVersion { etag, size: state.size });
-                (state.stored_end, state.stored_attributes) = (state.size, state.attributes.clone());
-                (state.is_written, state.has_new_attributes) = (false, false);
-                Ok(())
-            }
-            Err(error) if !is_written => {
-                // Only an attribute change failed. The content is intact, so undo the change and keep the file usable.
-                state.failed = None;
-                (state.attributes, state.has_new_attributes) = (state.stored_attributes.clone(), false);
-                self.show(state);
-                Err(error)
-            }
-            Err(error) => Err(self.give_up(state, error).await),
-        }
-    }
-
-    async fn commit_attributes(&self, state: &State) -> Result<String, FileError> {
-        let metadata = state.attributes.metadata()?;
-        self.config.client.set_metadata(&self.config.bucket, &state.key, &metadata).await
-    }
-
-    /// Stores a small file with one request.
-    async fn commit_whole(&self, state: &mut State) -> Result<String, FileError> {
-        let metadata = state.attributes.metadata()?;
-        let part = match state.buffered.remove(&0) {
-            Some(part) => Some(part),
-            None if state.size == 0 => None,
-            None => Some(self.empty_part().await),
-        };
-        let target = (&*self.config.bucket, state.key.as_str());
-        let Some(part) = part else { return self.config.client.put(target, &metadata, Bytes::new(), None).await };
-        let Part { data, reservation, .. } = self.completed(state, 0, part).await?;
-        let stored = self.config.client.put(target, &metadata, Bytes::from(data), None).await;
-        drop(reservation);
-        stored
-    }
-
-    async fn commit_parts(&self, state: &mut State) -> Result<String, FileError> {
-        self.begin_upload(state).await?;
-        let count = state.size.div_ceil(self.config.part_size).max(1) as u32;
-        // Buffered parts first: this releases memory, which the other parts may need.
-        while let Some((index, part)) = state.buffered.pop_first() {
-            let part = self.completed(state, index, part).await?;
-            self.send(state, index, part);
-        }
-        let mut parts = self.send_scattered(state).await?;
-        let Some(upload) = &mut state.upload else { return Err(FileError::Changed) };
-        while let Some(mut sealed) = upload.sealed.first_entry() {
-            let sent = sealed.get_mut().await;
-            let sent = sent.unwrap_or_else(|error| Err(FileError::Failed(format!("an upload task failed: {error}"))));
-            parts.insert(sealed.remove_entry().0, sent?);
-        }
-        let (id, metadata) = (upload.id.clone(), upload.metadata.clone());
-        let missing: Vec<u32> = (0..count).filter(|index| !parts.contains_key(index)).collect();
-        let (of, whole) = (&*state, id.as_str());
-        let copies = missing
-            .into_iter()
-            .map(|index| async move { Ok::<_, FileError>((index, self.unwritten_part(of, whole, index).await?)) });
-        let copied: Vec<_> = stream::iter(copies).buffer_unordered(COPIES_IN_FLIGHT_MAX).try_collect().await?;
-        parts.extend(copied);
-        let size: u64 = parts.values().map(|part| part.size).sum();
-        if size != state.size {
-            return Err(FileError::Failed(format!("{size} of {} bytes were sent", state.size)));
-        }
-        let target = (&*self.config.bucket, state.key.as_str());
-        let named = parts.into_iter().map(|(index, part)| (index + 1, part.etag));
-        let mut etag = self.config.client.complete_upload(target, &id, named).await?;
-        state.upload = None;
-        let current = state.attributes.metadata()?;
-        if current != metadata {
-            etag = self.config.client.set_metadata(target.0, &state.key, &current).await?;
-        }
-        Ok(etag)
-    }
-
-    /// Uploads the parts that were changed by writes into pages (`scattered`), and releases the memory of the pages.
-    async fn send_scattered(&self, state: &mut State) -> Result<BTreeMap<u32, UploadedPart>, FileError> {
-        let Some(scattered) = state.scattered.take() else { return Ok(BTreeMap::new()) };
-        let Some(upload) = &state.upload else { return Err(FileError::Changed) };
-        let (target, id) = ((&*self.config.bucket, state.key.as_str()), upload.id.as_str());
-        let (of, scattered, part_size) = (&*state, &scattered, self.config.part_size);
-        let sent = scattered.parts().into_iter().map(|index| async move {
-            let start = u64::from(index) * part_size;
-            let range = start..(start + part_size).min(of.size);
-            let mut data = vec![0; (range.end - range.start) as usize];
-            for gap in scattered.gaps(range.clone()) {
-                let place = (gap.start - start) as usize..(gap.end - start) as usize;
-                self.fill(of, gap, &mut data[place]).await?;
-            }
-            scattered.copy_to(&range, &mut data);
-            let part = self.config.client.upload_part(target, id, index + 1, Bytes::from(data)).await?;
-            Ok::<_, FileError>((index, part))
-        });
-        stream::iter(sent).buffer_unordered(scattered.sending_max()).try_collect().await
-    }
-
-    /// Adds an unmodified part to the upload. No write has touched this part since the last commit.
-    async fn unwritten_part(&self, state: &State, upload: &str, index: u32) -> Result<UploadedPart, FileError> {
-        let start = u64::from(index) * self.config.part_size;
-        let end = (start + self.config.part_size).min(state.size);
-        let target = (&*self.config.bucket, state.key.as_str());
-        match &state.stored {
-            Some(stored) if end <= state.stored_end => {
-                self.config.client.copy_part(target, upload, index + 1, &stored.etag, start..end).await
-            }
-            // The part extends past the old end of the file: zeros, or the last stored bytes followed by zeros.
-            _ => {
-                let empty = self.empty_part().await;
-                let Part { data, reservation, .. } = self.completed(state, index, empty).await?;
-                let sent = self.config.client.upload_part(target, upload, index + 1, Bytes::from(data)).await;
-                drop(reservation);
-                sent
-            }
-        }
-    }
-
-    /// Reserves an empty part. This may wait for memory, so call it only when the file has no buffered parts.
-    async fn empty_part(&self) -> Part {
-        let reservation = self.reserve_with_nothing_held().await;
-        Part { data: Vec::new(), written: Extents::default(), reservation }
-    }
-
-    /// Gives a part its final length, and fills its gaps from the stored version.
-    async fn completed(&self, state: &State, index: u32, mut part: Part) -> Result<Part, FileError> {
-        let part_size = self.config.part_size;
-        let start = u64::from(index) * part_size;
-        let length = part_size.min(state.size.saturating_sub(start));
-        part.extend(length as usize, part_size as usize);
-        part.data.truncate(length as usize);
-        for gap in part.written.gaps(0..length) {
-            let place = &mut part.data[gap.start as usize..gap.end as usize];
-            self.fill(state, start + gap.start..start + gap.end, place).await?;
-        }
-        Ok(part)
-    }
-
-    /// Copies the stored bytes of `range` into `bytes`. If the stored bytes end before `range` does, the rest of
-    /// `bytes` is left unchanged.
+    /// Copies the stored bytes of `range`, and the `tail` that follows them, into `bytes`. If they end before `range`
+    /// does, the rest of `bytes` is left unchanged.
     async fn fill(&self, state: &State, range: Range<u64>, bytes: &mut [u8]) -> Result<(), FileError> {
         let end = range.end.min(state.stored_end);
         if let Some(stored) = state.stored.as_ref().filter(|_| range.start < end) {
             let read = self.read_stored(&state.key, stored, range.start..end).await?;
             bytes[..read.len()].copy_from_slice(&read);
         }
+        let (from, to) = (range.start.max(state.stored_end), range.end.min(state.stored_end + state.tail.len() as u64));
+        if from < to {
+            let piece = &state.tail[(from - state.stored_end) as usize..(to - state.stored_end) as usize];
+            bytes[(from - range.start) as usize..][..piece.len()].copy_from_slice(piece);
+        }
         Ok(())
     }
 
     async fn read_stored(&self, key: &str, stored: &StoredVersion, range: Range<u64>) -> Result<Bytes, FileError> {
         self.config.cache.reader(&self.config.client, (&self.config.bucket, key), stored).read(range).await
-    }
-
-    /// Continues with the new version that another client has stored since the file was opened.
-    async fn read_changed(&self, range: Range<u64>) -> Result<Bytes, FileError> {
-        let (key, stored) = {
-            let mut state = self.state.lock().await;
-            let head = self.config.client.head(&self.config.bucket, &state.key).await?;
-            let stored = StoredVersion { etag: head.etag, size: head.size };
-            if !state.is_written {
-                (state.size, state.stored_end) = (stored.size, stored.size);
-                state.stored = Some(stored.clone());
-                self.show(&state);
-            }
-            (state.key.clone(), stored)
-        };
-        let range = range.start..range.end.min(stored.size);
-        if range.is_empty() { Ok(Bytes::new()) } else { self.read_stored(&key, &stored, range).await }
     }
 
     /// Marks the file as failed, discards its uncommitted writes and aborts its upload.
@@ -752,6 +630,21 @@ impl State {
         }
     }
 
+    /// Like `check`, for an operation that names offsets.
+    fn check_offsets(&mut self) -> Result<(), FileError> {
+        self.check()?;
+        if self.merged_size.is_some() { Err(FileError::Changed) } else { Ok(()) }
+    }
+
+    /// A merge never makes the file appear shorter. A reader would take that for the end of its version.
+    fn shown_size(&self) -> u64 {
+        self.size.max(self.merged_size.unwrap_or_default())
+    }
+
+    fn etag(&self) -> Option<&str> {
+        self.stored.as_ref().map(|stored| stored.etag.as_str())
+    }
+
     fn is_idle_with_parts(&self) -> bool {
         self.failed.is_none() && self.has_parts() && self.written_at.elapsed() >= IDLE_AFTER
     }
@@ -764,6 +657,7 @@ impl State {
     fn drop_parts(&mut self) {
         self.buffered.clear();
         self.scattered = None;
+        self.tail = Bytes::new();
     }
 
     /// Records the error and discards uncommitted writes.

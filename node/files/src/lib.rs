@@ -30,6 +30,7 @@ mod error;
 mod extents;
 mod lock_file;
 mod lock_table;
+mod media;
 mod read_cache;
 #[cfg(test)]
 mod testing;
@@ -45,6 +46,7 @@ pub use error::FileError;
 pub use extents::Extents;
 pub use lock_file::Locks;
 pub use lock_table::{HeldLock, LockKind, LockOwner, LockRange, LockTable};
+pub use media::media_type;
 pub use read_cache::ReadCache;
 pub use text::percent_encoded;
 pub use tree::{Entry, FileTree, Found};

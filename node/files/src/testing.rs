@@ -48,6 +48,12 @@ pub(crate) struct Store {
     pub is_full: AtomicBool,
     /// If set, every PUT and POST fails with `QuotaExceeded`, which is a permanent error.
     pub has_quota: AtomicBool,
+    /// Requests that contain one of these texts in `METHOD KEY` are denied.
+    pub denied: Mutex<Vec<&'static str>>,
+    /// A write of this key exceeds the quota. Its permissions and conditions are checked first.
+    pub too_large: Mutex<Option<&'static str>>,
+    /// If set, the next PUT takes effect, but its response is lost. This text is then appended to the object.
+    pub lost_response: Mutex<Option<&'static str>>,
 }
 
 pub(crate) struct StoreTransport(pub Arc<Store>);
@@ -62,6 +68,11 @@ impl Transport for StoreTransport {
         assert!(parts.headers.contains_key("authorization"), "the request is not signed");
         let (path, query) = (parts.uri.path().to_owned(), parts.uri.query().unwrap_or_default().to_owned());
         let response = self.0.respond(&parts.method, &path, &query, &parts.headers, body);
+        if let Some(text) = self.0.lost_response.lock().take_if(|_| parts.method == Method::PUT) {
+            let key = &path[BUCKET.len() + 2..];
+            self.0.store(key, Vec::new(), [&self.0.content(key).unwrap()[..], text.as_bytes()].concat().into());
+            return ready(Err("the connection broke".to_owned())).boxed();
+        }
         ready(Ok(response)).boxed()
     }
 }
@@ -92,7 +103,6 @@ impl Store {
             buffer: buffer.clone(),
             cache: ReadCache::new(1 << 20),
             on_pressure: Arc::new(|| {}),
-            follows_writers: true,
         }
     }
 
@@ -126,7 +136,10 @@ impl Store {
             pairs.find(|(name, _)| *name == wanted).and_then(|(_, value)| percent_decoded(value))
         };
         let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap().to_owned());
-        let missing = || response(StatusCode::NOT_FOUND, &[], "");
+        let missing = || response(StatusCode::NOT_FOUND, &[], "<Error><Code>NoSuchKey</Code></Error>");
+        if self.denied.lock().iter().any(|text| format!("{method} {key}").contains(text)) {
+            return response(StatusCode::FORBIDDEN, &[], "<Error><Code>AccessDenied</Code></Error>");
+        }
         if self.is_full.load(Ordering::Relaxed) && matches!(*method, Method::PUT | Method::POST) {
             return response(StatusCode::SERVICE_UNAVAILABLE, &[], "<Error><Code>SlowDown</Code></Error>");
         }
@@ -137,6 +150,19 @@ impl Store {
             let path = percent_decoded(&path).unwrap();
             path.strip_prefix("/b/").unwrap().to_owned()
         });
+        for (name, object) in [("if-match", Some(&key)), ("x-amz-copy-source-if-match", source.as_ref())] {
+            let Some((wanted, object)) = header(name).zip(object) else { continue };
+            let Some(etag) = self.objects.lock().get(object).map(|found| found.etag.clone()) else { return missing() };
+            if wanted != format!("\"{etag}\"") {
+                return response(StatusCode::PRECONDITION_FAILED, &[], "");
+            }
+        }
+        if header("if-none-match").is_some() && self.objects.lock().contains_key(&key) {
+            return response(StatusCode::PRECONDITION_FAILED, &[], "");
+        }
+        if *method == Method::PUT && *self.too_large.lock() == Some(key.as_str()) {
+            return response(StatusCode::FORBIDDEN, &[], "<Error><Code>QuotaExceeded</Code></Error>");
+        }
         let upload = argument("uploadId");
         match (method, upload) {
             (&Method::GET, None) if key.is_empty() => {
@@ -144,9 +170,6 @@ impl Store {
             }
             (&Method::GET | &Method::HEAD, None) => {
                 let Some(object) = self.objects.lock().get(&key).cloned() else { return missing() };
-                if header("if-match").is_some_and(|etag| etag != format!("\"{}\"", object.etag)) {
-                    return response(StatusCode::PRECONDITION_FAILED, &[], "");
-                }
                 let content = match header("range") {
                     None => object.content.clone(),
                     Some(range) => {
@@ -165,9 +188,6 @@ impl Store {
                 response(StatusCode::OK, &head, if *method == Method::HEAD { Bytes::new() } else { content })
             }
             (&Method::PUT, None) => {
-                if header("if-none-match").is_some() && self.objects.lock().contains_key(&key) {
-                    return response(StatusCode::PRECONDITION_FAILED, &[], "");
-                }
                 let Some(from) = source else {
                     let etag = self.store(&key, metadata_of(headers), body);
                     return response(StatusCode::OK, &[("etag", format!("\"{etag}\""))], "");

@@ -4,10 +4,7 @@
 //! an empty object whose key ends with a slash, and which holds the directory's attributes. If both `a` and `a/b` are
 //! keys, `a` is shown only as a directory.
 //!
-//! Renaming a file changes its key. If the rename runs in the datacenter that wrote the file, no bytes are copied. A
-//! directory is renamed key by key, so during the rename readers see some files in the old directory and some in the
-//! new one. A record of the rename is stored until all keys have moved. If a rename is interrupted and then repeated,
-//! this record allows it to continue.
+//! Renaming a file changes its key. A directory is renamed key by key (`renaming`).
 //!
 //! Invariants: paths map to keys without escaping; keys below `.meridian/` are internal to this crate and are not
 //! shown.
@@ -18,11 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_types::limits::OBJECT_KEY_LENGTH_MAX;
-use sha2::{Digest, Sha256};
 
 use crate::attributes::{FileAttributes, FileKind, Owner};
-use crate::client::{Client, ObjectHead, Page};
+use crate::client::{Client, ObjectHead};
 use crate::error::FileError;
+
+mod pages;
+mod renaming;
 
 /// The prefix of internal keys. Among other things, these keys store locks and the files that were deleted while still
 /// open.
@@ -103,20 +102,28 @@ impl FileTree {
     /// `NotFound`.
     pub async fn find(&self, path: &str) -> Result<Found, FileError> {
         if path.is_empty() {
-            return Ok(self.directory(self.marker("").await?));
+            return Ok(self.directory(self.marker(&self.root).await?));
         }
         let key = self.key(path)?;
         let below = format!("{key}/");
-        let (file, marker, below) = futures::join!(
-            self.client.head(&self.bucket, &key),
-            self.marker(path),
-            self.client.list(&self.bucket, &below, false, None, 1)
-        );
-        let marker = marker?;
-        if marker.is_some() || !below?.objects.is_empty() {
-            return Ok(self.directory(marker));
+        let (file, first) = futures::join!(self.client.head(&self.bucket, &key), self.first_below(&below));
+        match (first, file) {
+            // A marker sorts before all other keys of its directory.
+            (Ok(Some(first)), _) if first == below => Ok(self.directory(self.marker(&below).await?)),
+            (Ok(Some(_)), _) => Ok(self.directory(None)),
+            (Ok(None), file) => file.map(|head| self.file(head)),
+            // Using a file needs no permission to list.
+            (Err(FileError::Denied(_)), Ok(head)) => Ok(self.file(head)),
+            (Err(error), _) => Err(error),
         }
-        file.map(|head| self.file(head))
+    }
+
+    /// Checks that the user may list the root of this tree.
+    ///
+    /// # Errors
+    /// `NotFound` if the bucket does not exist; `Denied`.
+    pub async fn check_root(&self) -> Result<(), FileError> {
+        self.client.list(&self.bucket, &self.root, true, None, 1).await.map(drop)
     }
 
     /// The entries of a directory, in the byte order of their names.
@@ -148,13 +155,7 @@ impl FileTree {
         prefixes.retain(|found| found != RESERVED);
         let name_of = |key: &str| key[prefix.len()..].trim_end_matches('/').to_owned();
         let directories: BTreeSet<String> = prefixes.iter().map(|found| name_of(found)).collect();
-        let heads = prefixes.iter().map(|found| async move {
-            match self.client.head(&self.bucket, found).await {
-                Ok(head) => Ok((found, Some(head))),
-                Err(FileError::NotFound) => Ok((found, None)),
-                Err(error) => Err(error),
-            }
-        });
+        let heads = prefixes.iter().map(|found| async move { self.marker(found).await.map(|head| (found, head)) });
         let heads = heads.collect::<Vec<_>>();
         let heads: Vec<_> = stream::iter(heads).buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect().await?;
         let mut entries: Vec<Entry> = heads
@@ -194,8 +195,7 @@ impl FileTree {
         content: Bytes,
     ) -> Result<String, FileError> {
         let (key, metadata) = (self.key(path)?, attributes.metadata()?);
-        let condition = Some(("if-none-match", "*".to_owned()));
-        let stored = self.client.put((&self.bucket, &key), &metadata, content, condition).await;
+        let stored = self.client.put_version((&self.bucket, &key), &metadata, content, None).await;
         stored.map_err(|error| if error == FileError::Changed { FileError::Exists } else { error })
     }
 
@@ -205,8 +205,9 @@ impl FileTree {
         if self.find(path).await?.attributes.kind == FileKind::Directory {
             return Err(FileError::IsDirectory);
         }
-        self.keep_parent(path).await?;
-        self.client.delete(&self.bucket, &self.key(path)?).await
+        self.client.delete(&self.bucket, &self.key(path)?).await?;
+        self.keep_parent(path).await;
+        Ok(())
     }
 
     /// # Errors
@@ -215,16 +216,17 @@ impl FileTree {
         if !self.list(path).await?.is_empty() {
             return Err(FileError::NotEmpty);
         }
-        self.keep_parent(path).await?;
-        self.client.delete(&self.bucket, &format!("{}/", self.key(path)?)).await
+        self.client.delete(&self.bucket, &format!("{}/", self.key(path)?)).await?;
+        self.keep_parent(path).await;
+        Ok(())
     }
 
     /// Renames a file or directory. A file may replace a file, and a directory may replace an empty directory. With
     /// `is_new`, nothing is replaced.
     ///
     /// # Errors
-    /// `NotFound`, `Exists`, `IsDirectory`, `NotDirectory`, `NotEmpty`. After an error, a directory may be partly
-    /// renamed.
+    /// `NotFound`, `Exists`, `IsDirectory`, `NotDirectory`, `NotEmpty`, `Denied`, `NoSpace`, `LongName`: nothing
+    /// was renamed. After `Failed`, a directory may be partly renamed, and repeating the rename completes it.
     pub async fn rename(&self, from: &str, to: &str, is_new: bool) -> Result<(), FileError> {
         if from == to {
             return Ok(());
@@ -243,117 +245,57 @@ impl FileTree {
             Ok(true) if !self.list(to).await?.is_empty() => return Err(FileError::NotEmpty),
             Ok(_) => {}
         }
-        self.keep_parent(from).await?;
         if is_directory {
-            return self.rename_directory(from, (&old, &new)).await;
-        }
-        match self.client.rename(&self.bucket, &old, &new, is_new).await {
-            // An earlier attempt may have succeeded although its response was lost. The target then has the source's
-            // ETag.
-            Err(FileError::NotFound) if self.find(to).await.is_ok_and(|found| found.etag == source.etag) => Ok(()),
-            renamed => renamed,
-        }
-    }
-
-    async fn rename_directory(&self, from: &str, (old, new): (&str, &str)) -> Result<(), FileError> {
-        if new.starts_with(&format!("{old}/")) {
-            return Err(FileError::BadName); // a directory can't go into itself
-        }
-        let record = rename_record(old, new);
-        self.client.put((&self.bucket, &record), &[], Bytes::from(format!("{old}\n{new}")), None).await?;
-        let moved = self
-            .for_all_below(from, |key| async move {
-                let to = format!("{new}{}", &key[old.len()..]);
-                match self.client.rename(&self.bucket, &key, &to, false).await {
-                    // Another client has deleted the key since the listing.
-                    Err(FileError::NotFound) => Ok(()),
-                    renamed => renamed,
-                }
-            })
-            .await?;
-        tracing::info!(from = old, to = new, files = moved, "a directory was renamed");
-        self.client.delete(&self.bucket, &record).await
-    }
-
-    /// Whether a rename of the directory `from` to `to` has begun and not completed.
-    pub async fn has_begun(&self, from: &str, to: &str) -> Result<bool, FileError> {
-        match self.client.head(&self.bucket, &rename_record(&self.key(from)?, &self.key(to)?)).await {
-            Ok(_) => Ok(true),
-            Err(FileError::NotFound) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Copies a file, or a directory with everything below it.
-    pub async fn copy(&self, from: &str, to: &str) -> Result<(), FileError> {
-        let (old, new) = (self.key(from)?, self.key(to)?);
-        if self.find(from).await?.attributes.kind != FileKind::Directory {
-            return self.client.copy(&self.bucket, &old, &new).await;
-        }
-        let (mut next, prefix) = (None, format!("{old}/"));
-        loop {
-            let page = self.client.list(&self.bucket, &prefix, false, next.as_deref(), PAGE_KEYS).await?;
-            let copies = page.objects.iter().map(|(key, _)| {
-                let to = format!("{new}/{}", &key[prefix.len()..]);
-                async move { self.client.copy(&self.bucket, key, &to).await }
-            });
-            let copies = copies.collect::<Vec<_>>();
-            stream::iter(copies).buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect::<Vec<()>>().await?;
-            next = page.next;
-            if next.is_none() {
-                return Ok(());
+            self.rename_directory(&old, &new).await?;
+        } else {
+            match self.client.rename(&self.bucket, &old, &new, is_new).await {
+                // An earlier attempt may have succeeded although its response was lost. The target then has the
+                // source's ETag.
+                Err(FileError::NotFound) if self.find(to).await?.etag == source.etag => {}
+                renamed => renamed?,
             }
         }
-    }
-
-    /// Replaces the attributes of a file or directory that is not open.
-    pub async fn set_attributes(&self, path: &str, attributes: &FileAttributes) -> Result<(), FileError> {
-        if attributes.kind == FileKind::Directory {
-            return self.put_marker(path, attributes, false).await;
+        if from.rsplit_once('/').is_some_and(|(parent, _)| !to.starts_with(&format!("{parent}/"))) {
+            self.keep_parent(from).await;
         }
-        let metadata = attributes.metadata()?;
-        self.client.set_metadata(&self.bucket, &self.key(path)?, &metadata).await.map(drop)
+        Ok(())
     }
 
-    /// Calls `change` for each key below a directory, and returns the number of keys. `change` must remove the key.
-    async fn for_all_below<F: Future<Output = Result<(), FileError>>>(
-        &self,
-        path: &str,
-        change: impl Fn(String) -> F,
-    ) -> Result<usize, FileError> {
-        let prefix = if path.is_empty() { self.root.to_string() } else { format!("{}/", self.key(path)?) };
-        let mut count = 0;
-        loop {
-            // Always list the first page, because `change` has removed the keys of the previous page.
-            let Page { objects, .. } = self.client.list(&self.bucket, &prefix, false, None, PAGE_KEYS).await?;
-            if objects.is_empty() {
-                return Ok(count);
-            }
-            if count > 0 {
-                tracing::info!(directory = prefix, files = count, "still renaming a large directory");
-            }
-            count += objects.len();
-            let changes = objects.into_iter().map(|(key, _)| change(key));
-            stream::iter(changes).buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect::<Vec<()>>().await?;
-        }
-    }
-
-    /// Creates the marker object of the parent directory if it is missing. Call this before a file leaves a directory:
-    /// without the marker, the directory would disappear with its last file.
+    /// Stores `changed.attributes` for a file or directory that is not open. `changed.etag` names the version of a file
+    /// that the attributes were derived from.
     ///
     /// # Errors
-    /// The errors of S3 requests.
-    pub async fn keep_parent(&self, path: &str) -> Result<(), FileError> {
-        let Some((parent, _)) = path.rsplit_once('/').filter(|_| !self.is_reserved) else { return Ok(()) };
-        if self.marker(parent).await?.is_some() {
-            return Ok(());
+    /// `Changed` if the file was replaced meanwhile; `NotFound`.
+    pub async fn set_attributes(&self, path: &str, changed: &Found) -> Result<(), FileError> {
+        if changed.attributes.kind == FileKind::Directory {
+            return self.put_marker(path, &changed.attributes, false).await;
         }
-        let attributes = FileAttributes::of(&[], true, self.owner, self.client.now_ns());
-        match self.put_marker(parent, &attributes, true).await {
-            // Another client has just created the marker.
-            Err(FileError::Exists) => Ok(()),
-            stored => stored,
+        let metadata = changed.attributes.metadata()?;
+        self.client.set_metadata((&self.bucket, &self.key(path)?), &changed.etag, &metadata).await.map(drop)
+    }
+
+    /// Call this after `path` has left its directory. If that was the last key of the directory, creates a marker
+    /// object, so that the directory remains. A failure is only logged, because the removal itself has succeeded: it
+    /// must work with a full quota, and for a user who may delete but not write.
+    pub async fn keep_parent(&self, path: &str) {
+        let Some((parent, _)) = path.rsplit_once('/').filter(|_| !self.is_reserved) else { return };
+        let keeping = async {
+            let prefix = format!("{}/", self.key(parent)?);
+            if self.marker(&prefix).await?.is_some() || self.first_below(&prefix).await?.is_some() {
+                return Ok(());
+            }
+            self.put_marker(parent, &FileAttributes::of(&[], true, self.owner, self.client.now_ns()), true).await
+        };
+        match keeping.await {
+            Ok(()) | Err(FileError::Exists) => {}
+            Err(error) => tracing::info!(%error, directory = parent, "an empty directory may not have been kept"),
         }
+    }
+
+    /// The first key that begins with `prefix`.
+    async fn first_below(&self, prefix: &str) -> Result<Option<String>, FileError> {
+        let page = self.client.list(&self.bucket, prefix, false, None, 1).await?;
+        Ok(page.objects.into_iter().next().map(|(key, _)| key))
     }
 
     async fn put_marker(&self, path: &str, attributes: &FileAttributes, is_new: bool) -> Result<(), FileError> {
@@ -362,22 +304,26 @@ impl FileTree {
             // The root of a bucket has no marker object. Its attributes are the defaults of the mount.
             return Ok(());
         }
-        let condition = is_new.then(|| ("if-none-match", "*".to_owned()));
-        match self.client.put((&self.bucket, &key), &attributes.metadata()?, Bytes::new(), condition).await {
+        let (target, metadata) = ((&*self.bucket, key.as_str()), attributes.metadata()?);
+        let stored = match is_new {
+            true => self.client.put_version(target, &metadata, Bytes::new(), None).await,
+            false => self.client.replace_marker(target, &metadata).await,
+        };
+        match stored {
             Err(FileError::Changed) => Err(FileError::Exists),
             stored => stored.map(drop),
         }
     }
 
-    /// The marker object of a directory, if it has one.
-    async fn marker(&self, path: &str) -> Result<Option<ObjectHead>, FileError> {
-        let key = if path.is_empty() { self.root.to_string() } else { format!("{}/", self.key(path)?) };
+    /// The marker object with this key, if there is one that the user may read. A marker only supplies attributes, so a
+    /// user who may list a directory can use it without the marker.
+    async fn marker(&self, key: &str) -> Result<Option<ObjectHead>, FileError> {
         if key.is_empty() {
             return Ok(None);
         }
-        match self.client.head(&self.bucket, &key).await {
+        match self.client.head(&self.bucket, key).await {
             Ok(head) => Ok(Some(head)),
-            Err(FileError::NotFound) => Ok(None),
+            Err(FileError::NotFound | FileError::Denied(_)) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -394,11 +340,5 @@ impl FileTree {
     }
 }
 
-/// The key of the record that exists while a directory is being renamed.
-fn rename_record(old: &str, new: &str) -> String {
-    format!("{RESERVED}renames/{}", hex::encode(Sha256::digest(format!("{old}\0{new}"))))
-}
-
-mod pages;
 #[cfg(test)]
 mod tests;

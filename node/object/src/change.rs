@@ -30,6 +30,16 @@ pub struct ChangeRequest {
     pub bypass_governance: bool,
 }
 
+/// The version that a change has changed or written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeOutcome {
+    /// `None` in a bucket that never had versioning.
+    pub version: Option<VersionId>,
+    /// Without quotes.
+    pub etag: String,
+    pub last_modified_unix_ms: u64,
+}
+
 impl Objects {
     /// Applies the change. Returns the id of the changed version if the bucket has versioning. In a bucket with
     /// object lock, a change of the user metadata writes a new version instead, and applies only to the current one.
@@ -37,6 +47,19 @@ impl Objects {
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`, `Locked`, `Busy`, `Unavailable`.
     pub async fn change(&self, request: ChangeRequest) -> Result<Option<VersionId>, ObjectError> {
+        Ok(self.change_if(request, &Preconditions::default()).await?.version)
+    }
+
+    /// Like `change`, with conditions that are checked directly before the change is proposed. The outcome has the ETag
+    /// of the checked version or of its copy, never that of a concurrent write.
+    ///
+    /// # Errors
+    /// Those of `change`; `PreconditionFailed`.
+    pub async fn change_if(
+        &self,
+        request: ChangeRequest,
+        preconditions: &Preconditions,
+    ) -> Result<ChangeOutcome, ObjectError> {
         let inner = &self.inner;
         let ChangeRequest { bucket, key, version, change, bypass_governance } = request;
         if matches!(change, Change::Metadata(_)) && inner.buckets.feature_level() < METADATA_LEVEL {
@@ -46,17 +69,22 @@ impl Objects {
         inner.bring(&bucket, &key, version.as_ref()).await?;
         // Read the row first, so that the error distinguishes a missing key, a missing version and a delete marker.
         let found = inner.row_in(&bucket, &key, version.as_ref()).await?;
+        let (etag, last_modified_unix_ms) = (found.info.etag.clone(), found.info.last_modified_unix_ms);
+        preconditions.check_source(&etag, last_modified_unix_ms)?;
         if let Change::Metadata(metadata) = &change
             && bucket.settings.object_lock.is_some()
         {
             let copied = Box::pin(self.copy_with_metadata(&bucket.name, found.info, metadata.clone())).await?;
-            return Ok(copied.version);
+            let last_modified_unix_ms = copied.stamp.timestamp.unix_ms();
+            return Ok(ChangeOutcome { version: copied.version, etag: copied.etag, last_modified_unix_ms });
         }
         let version = version.map(|_| found.info.version);
         let partition = inner.partition(bucket.id, &key);
         let operation = Operation::Annotate { bucket: bucket.id, key: key.clone(), version, change, bypass_governance };
         match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::Annotated { version } => Ok(shown_version(&bucket, version)),
+            Outcome::Annotated { version } => {
+                Ok(ChangeOutcome { version: shown_version(&bucket, version), etag, last_modified_unix_ms })
+            }
             Outcome::NoSuchVersion => Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key }),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a change", &outcome))),
         }

@@ -76,7 +76,7 @@ pub use blob::{
 };
 pub use body::{BodyFinish, ByteStream, StreamError};
 pub use bucket::CreateBucketOutcome;
-pub use change::ChangeRequest;
+pub use change::{ChangeOutcome, ChangeRequest};
 pub use checksum::{Hasher, computed_checksum};
 pub use copy::{CopyDigest, CopyRequest, CopySource, Directive};
 pub use default_encryption::{DefaultEncryption, DefaultMethod};

@@ -165,7 +165,10 @@ impl Limit {
     fn exceeded(&self, used: Stored, added: Stored) -> ObjectError {
         let too_many = self.quota.objects.filter(|_| !Quota { bytes: None, ..self.quota }.allows(used, added));
         let (stored, more) = match too_many {
-            Some(limit) => (format!("{} of at most {limit} objects", used.count), "one more".to_owned()),
+            Some(limit) => {
+                let more = if added.count == 1 { "one more".to_owned() } else { format!("{} more", added.count) };
+                (format!("{} of at most {limit} objects", used.count), more)
+            }
             None => {
                 let limit = short_bytes(self.quota.bytes.unwrap_or_default());
                 (format!("{} of at most {limit}", short_bytes(used.bytes)), short_bytes(added.bytes))
@@ -271,6 +274,21 @@ impl Objects {
         self.inner.require_level(QUOTA_LEVEL, "support quotas of buckets").await?;
         self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
         self.inner.bucket_row_linearizable(name).await
+    }
+
+    /// Checks that the quotas of a bucket and of its owner have room for `added`. A request that makes many writes
+    /// calls this before the first one. Nothing is reserved.
+    ///
+    /// # Errors
+    /// `QuotaExceeded`, `Storage`, `Unavailable`.
+    pub async fn check_room(&self, bucket: &BucketRow, added: Stored) -> Result<(), ObjectError> {
+        let arrived = Instant::now();
+        for limit in self.inner.limits(bucket)? {
+            if let Some(used) = self.inner.exceeds(&limit, added, Some(arrived)).await {
+                return Err(limit.exceeded(used, added));
+            }
+        }
+        Ok(())
     }
 
     /// Limits the total usage of all buckets of a user.

@@ -34,6 +34,14 @@ pub(crate) fn range(headers: &HeaderMap) -> Option<RangeSpec> {
     }
 }
 
+/// Whether a range may be sent: the request has no `If-Range`, or it names this version by a strong ETag or by its
+/// exact date. Otherwise the client has the beginning of another version, and must get the whole body.
+pub(crate) fn allows_range(headers: &HeaderMap, etag: &str, last_modified_unix_ms: u64) -> bool {
+    let Some(value) = headers.get(header::IF_RANGE) else { return true };
+    let text = value.to_str().unwrap_or_default().trim();
+    text == format!("\"{etag}\"") || unix_ms(text).is_some_and(|date| date / 1000 == last_modified_unix_ms / 1000)
+}
+
 pub(crate) fn http_date(unix_ms: u64) -> String {
     // Clamp the time, because an HTTP date can't represent years after 9999.
     let seconds = (unix_ms / 1000).min(253_402_300_799);
@@ -75,6 +83,15 @@ mod tests {
         assert_eq!(range("Bytes = -5"), Some(RangeSpec::Suffix(5)));
         for text in ["bytes=9-5", "bytes=1-2,4-5", "rows=1-2", "bytes=+1-2", "bytes", "bytes=a-b"] {
             assert_eq!(range(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn if_range_must_name_the_current_version() {
+        let allows = |text: &str| allows_range(&headers(header::IF_RANGE, text), "a", 5_999);
+        assert!(allows("\"a\"") && allows(&http_date(5_000)) && allows_range(&HeaderMap::new(), "a", 0));
+        for text in ["\"b\"", "W/\"a\"", http_date(6_000).as_str(), ""] {
+            assert!(!allows(text), "{text}");
         }
     }
 

@@ -13,6 +13,7 @@ pub(crate) mod credentials;
 pub(crate) mod extra_rules;
 pub(crate) mod gateway;
 pub(crate) mod guard;
+pub(crate) mod kept;
 pub(crate) mod key_holder;
 pub(crate) mod kms_rights;
 pub(crate) mod policy_actions;

@@ -19,7 +19,7 @@ use meridian_files::{FileAttributes, FileError, FileKind, LockKind, LockRange, O
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-use crate::mount::mounted::{Mounted, NAME_LENGTH_MAX, NewAttributes, Node};
+use crate::mount::mounted::{Access, Mounted, NAME_LENGTH_MAX, NewAttributes, Node};
 
 /// How long the kernel may use attributes and names without a new request. Changes made through another mount become
 /// visible after this time, or immediately when the file is opened.
@@ -38,6 +38,8 @@ const LOCK_DELAY_MIN: Duration = Duration::from_millis(20);
 const LOCK_DELAY_MAX: Duration = Duration::from_millis(500);
 
 // Linux constants.
+const O_ACCMODE: i32 = 0o3;
+const O_WRONLY: i32 = 0o1;
 const O_EXCL: i32 = 0o200;
 const O_TRUNC: i32 = 0o1000;
 const O_APPEND: i32 = 0o2000;
@@ -80,6 +82,10 @@ fn errno(error: &FileError) -> Errno {
             Errno::EIO
         }
     }
+}
+
+fn access_of(flags: i32) -> Access {
+    if flags & (O_ACCMODE | O_APPEND) == O_WRONLY | O_APPEND { Access::AppendOnly } else { Access::Offsets }
 }
 
 fn time_of(ns: i128) -> SystemTime {
@@ -323,10 +329,10 @@ impl Filesystem for FileSystem {
         reply.error(Errno::EOPNOTSUPP);
     }
 
-    fn open(&self, _: &Request, number: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, number: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         // Other clients may have written the file. So `FOPEN_KEEP_CACHE` is not set, and the kernel drops its cached
         // pages of the file.
-        respond!(self, reply, |mounted| mounted.open(number.0), |handle| {
+        respond!(self, reply, |mounted| mounted.open(number.0, access_of(flags.0)), |handle| {
             reply.opened(FileHandle(handle), FopenFlags::empty());
         });
     }
@@ -343,12 +349,15 @@ impl Filesystem for FileSystem {
     ) {
         let (name, owner) = (text!(name, reply), self.owner(request));
         let (permissions, wanted) = (mode & !TYPE_MASK, (flags & O_EXCL != 0, flags & O_TRUNC != 0));
-        respond!(self, reply, |mounted| mounted.create((parent.0, &name), permissions, owner, wanted), |(
-            node,
-            handle,
-        )| {
-            reply.created(&CACHED, &attr_of(&node), FIRST, FileHandle(handle), FopenFlags::empty())
-        });
+        let access = access_of(flags);
+        respond!(
+            self,
+            reply,
+            |mounted| mounted.create((parent.0, &name), permissions, owner, wanted, access),
+            |(node, handle)| {
+                reply.created(&CACHED, &attr_of(&node), FIRST, FileHandle(handle), FopenFlags::empty())
+            }
+        );
     }
 
     fn read(
@@ -449,8 +458,15 @@ impl Filesystem for FileSystem {
                     return reply.ok();
                 }
             }
+            let mut has_entries = false;
             for (place, entry) in listing.entries.iter().enumerate().skip((offset as usize).saturating_sub(2)) {
-                let Some(node) = of.entry(&listing, entry).await else { continue };
+                let node = match of.entry(&listing, entry).await {
+                    Ok(Some(node)) => node,
+                    Ok(None) => continue,
+                    Err(error) if !has_entries => return reply.error(errno(&error)),
+                    // Send the entries so far. The kernel then requests this entry again, and gets the error.
+                    Err(_) => break,
+                };
                 let attr = attr_of(&node);
                 if reply.add(attr.ino, place as u64 + 3, &entry.name, &CACHED, &attr, FIRST) {
                     // The entry did not fit into the reply, so undo the increment of the lookup count that
@@ -458,6 +474,7 @@ impl Filesystem for FileSystem {
                     of.forget(node.number, 1);
                     break;
                 }
+                has_entries = true;
             }
             reply.ok();
         });

@@ -1,9 +1,9 @@
 //! The inode numbers that the kernel knows, and the paths that they stand for. This module does no I/O.
 //!
-//! Invariants: a path keeps its inode number as long as the kernel refers to that number; a number is never reused for
-//! another file.
+//! Invariants: a path keeps its inode number as long as the kernel refers to that number, unless the inode is
+//! superseded; a number is never reused for another file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of the root.
 pub const ROOT: u64 = 1;
@@ -47,6 +47,10 @@ impl Node {
 pub struct Inodes {
     nodes: BTreeMap<u64, Node>,
     by_path: BTreeMap<String, u64>,
+    /// The inodes that have a path, but are not in `by_path`. See `Inodes::supersede`.
+    superseded: BTreeSet<u64>,
+    /// The path whose inode was superseded last, until it is looked up again.
+    refused_path: Option<String>,
     next: u64,
     changes: u64,
 }
@@ -54,7 +58,14 @@ pub struct Inodes {
 impl Inodes {
     pub fn new() -> Self {
         let root = Node::new(String::new());
-        Self { nodes: [(ROOT, root)].into(), by_path: [(String::new(), ROOT)].into(), next: ROOT + 1, changes: 0 }
+        Self {
+            nodes: [(ROOT, root)].into(),
+            by_path: [(String::new(), ROOT)].into(),
+            superseded: BTreeSet::new(),
+            refused_path: None,
+            next: ROOT + 1,
+            changes: 0,
+        }
     }
 
     /// The path of a number; `None` for deleted files and unknown numbers.
@@ -70,7 +81,9 @@ impl Inodes {
     pub fn look_up(&mut self, path: &str) -> u64 {
         let number = self.by_path.get(path).copied().unwrap_or_else(|| {
             self.by_path.insert(path.to_owned(), self.next);
-            self.nodes.insert(self.next, Node::new(path.to_owned()));
+            // The kernel repeats a refused open only once, so `accepts_size` must not refuse it again.
+            let is_refused = self.refused_path.take_if(|refused| refused == path).is_some();
+            self.nodes.insert(self.next, Node { is_refused, ..Node::new(path.to_owned()) });
             self.next += 1;
             self.next - 1
         });
@@ -78,6 +91,22 @@ impl Inodes {
             node.lookups += 1;
         }
         number
+    }
+
+    /// Records that an open file is no longer the version that its path names. The next lookup gives the path a new
+    /// inode, so that the kernel caches the pages of the two versions separately. The old inode keeps its path, which
+    /// its locks need.
+    pub fn supersede(&mut self, number: u64) {
+        if let Some(path) = self.path(number)
+            && self.superseded.insert(number)
+        {
+            self.by_path.remove(&path);
+            self.refused_path = Some(path);
+        }
+    }
+
+    pub fn is_superseded(&self, number: u64) -> bool {
+        self.superseded.contains(&number)
     }
 
     /// Records the size that is reported to the kernel.
@@ -159,9 +188,11 @@ impl Inodes {
     pub fn forget(&mut self, number: u64, count: u64) {
         let Some(node) = self.nodes.get_mut(&number).filter(|_| number != ROOT) else { return };
         node.lookups = node.lookups.saturating_sub(count);
-        if node.lookups == 0
-            && let Some(Node { path: Some(path), .. }) = self.nodes.remove(&number)
-        {
+        if node.lookups > 0 {
+            return;
+        }
+        let is_superseded = self.superseded.remove(&number);
+        if let Some(Node { path: Some(path), .. }) = self.nodes.remove(&number).filter(|_| !is_superseded) {
             self.by_path.remove(&path);
         }
     }
@@ -171,6 +202,11 @@ impl Inodes {
         if let Some(node) = self.by_path.remove(path).and_then(|number| self.nodes.get_mut(&number)) {
             node.path = None;
         }
+        for number in &self.superseded {
+            if let Some(node) = self.nodes.get_mut(number) {
+                node.path.take_if(|known| known == path);
+            }
+        }
     }
 
     /// Records that a file or directory was renamed, and updates all paths below it. An existing entry with the new
@@ -179,6 +215,12 @@ impl Inodes {
         self.remove(to);
         let below = format!("{from}/");
         let is_moved = |path: &str| path == from || path.starts_with(&below);
+        for number in &self.superseded {
+            let path = self.nodes.get_mut(number).and_then(|node| node.path.as_mut());
+            if let Some(path) = path.filter(|path| is_moved(path)) {
+                path.replace_range(..from.len(), to);
+            }
+        }
         let moved: Vec<(String, u64)> = self
             .by_path
             .range(from.to_owned()..)
@@ -224,6 +266,19 @@ mod tests {
         assert_eq!((inodes.number("c/b"), inodes.path(new)), (None, None));
         inodes.forget(ROOT, 9);
         assert_eq!(inodes.path(ROOT).as_deref(), Some(""));
+    }
+
+    #[test]
+    fn a_superseded_inode_keeps_its_path_and_the_path_gets_a_new_inode() {
+        let mut inodes = Inodes::new();
+        let old = inodes.look_up("a/f");
+        inodes.supersede(old);
+        let new = inodes.look_up("a/f");
+        assert!(new != old && inodes.accepts_size(new, 7), "the repeated open was refused");
+        inodes.rename("a", "b");
+        assert_eq!((inodes.path(old).as_deref(), inodes.number("b/f")), (Some("b/f"), Some(new)));
+        inodes.forget(old, 1);
+        assert_eq!((inodes.number("b/f"), inodes.is_superseded(old)), (Some(new), false));
     }
 
     #[test]

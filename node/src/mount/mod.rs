@@ -184,20 +184,20 @@ async fn prepare(connection: &ConnectionArgs, args: &MountArgs, pressure: &Arc<N
     let (transport, credentials) = store(connection, args)?;
     let client = Client::new(Arc::new(transport), credentials, Arc::new(SystemClock::new()), args.retry_for);
     let (bucket, prefix) = args.source.split_once('/').unwrap_or((&args.source, ""));
-    match client.check_bucket(bucket).await {
-        Ok(_) => {}
-        Err(FileError::NotFound) => bail!(UsageError(format!("there is no bucket {bucket}"))),
-        Err(FileError::Denied(_)) => {
-            bail!(UsageError(format!("these keys may not use bucket {bucket}: s3:ListBucket is needed")))
-        }
-        Err(error) => return Err(anyhow::Error::from(error).context(format!("reach bucket {bucket}"))),
-    }
     let owner = Owner {
         uid: args.uid.unwrap_or_else(|| getuid().as_raw()),
         gid: args.gid.unwrap_or_else(|| getgid().as_raw()),
         umask: args.umask,
     };
     let tree = FileTree::new(client.clone(), bucket, prefix, owner);
+    match tree.check_root().await {
+        Ok(()) => {}
+        Err(FileError::NotFound) => bail!(UsageError(format!("there is no bucket {bucket}"))),
+        Err(FileError::Denied(_)) => {
+            bail!(UsageError(format!("these keys may not use {}: s3:ListBucket is needed", args.source)))
+        }
+        Err(error) => return Err(anyhow::Error::from(error).context(format!("reach bucket {bucket}"))),
+    }
     let waiting = Arc::clone(pressure);
     let content = ContentConfig {
         client,
@@ -206,7 +206,6 @@ async fn prepare(connection: &ConnectionArgs, args: &MountArgs, pressure: &Arc<N
         buffer: WriteBuffer::new(args.write_buffer_mib << 20),
         cache: ReadCache::new(args.cache_mib << 20),
         on_pressure: Arc::new(move || waiting.notify_one()),
-        follows_writers: true,
     };
     Ok(Mounted::new(tree, content))
 }

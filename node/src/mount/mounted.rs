@@ -4,7 +4,7 @@
 //! All handles of a file share one `FileContent`, so that they see each other's writes. A file is committed (its
 //! changes are uploaded to the store) when a handle is closed, and is read again from the store when it is opened. This
 //! gives close-to-open consistency between the mounts of a datacenter: once one mount has closed a file, a process that
-//! opens the file in another mount sees the writes.
+//! opens the file in another mount sees the writes. Handles that were open before keep their version (`opening`).
 //!
 //! Invariants: if an open file is deleted, it is moved to a reserved key (a key that begins with `DELETED_PREFIX`). It
 //! stays there until its last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
@@ -28,6 +28,10 @@ use tokio::sync::Notify;
 use crate::mount::inodes::{Inodes, path_below};
 use crate::mount::renames::{Renames, is_within};
 
+mod opening;
+
+pub use opening::Access;
+
 /// The key prefix for files that were deleted while they were open.
 const DELETED_PREFIX: &str = ".meridian/deleted/";
 /// Capacity that is shown for a bucket without a quota.
@@ -46,6 +50,10 @@ const COPIED_SIZE_MAX: u64 = 1 << 30;
 struct OpenFile {
     content: Arc<FileContent>,
     handles: u32,
+    /// Set once a handle may read or write at offsets. Such a handle depends on the version.
+    has_offsets: bool,
+    /// Set once a program has locked the file. Such programs expect to see the writes of other holders.
+    is_locked: bool,
     /// The reserved key, once the file is deleted.
     deleted: Option<String>,
 }
@@ -222,6 +230,10 @@ impl Mounted {
     /// Changes size and attributes. If the file has uncommitted writes, the new attributes are stored later, when those
     /// writes are committed.
     pub async fn change(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
+        self.change_version(number, size, new).await.inspect_err(|error| self.note_failure(number, error))
+    }
+
+    async fn change_version(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
         let (opened, now_ns) = (self.opened(number), self.tree.client().now_ns());
         if opened.is_none() && size.is_none() {
             let path = self.path(number)?;
@@ -229,7 +241,7 @@ impl Mounted {
             if !new.is_empty() {
                 found.attributes = self.node(number, found.attributes, found.size).attributes;
                 new.apply(&mut found.attributes, now_ns);
-                self.tree.set_attributes(&path, &found.attributes).await?;
+                self.tree.set_attributes(&path, &found).await?;
                 let mut inodes = self.inodes.lock();
                 inodes.note_change(number);
                 // Drop the modification time that `note_entries` keeps in memory, so that the stored time applies.
@@ -261,18 +273,20 @@ impl Mounted {
         number: u64,
         change: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> Result<(), FileError>,
     ) -> Result<(), FileError> {
-        let mut attributes = self.attributes(number).await?.attributes;
+        let Some(content) = self.opened(number) else {
+            let path = self.path(number)?;
+            let mut found = self.tree.find(&path).await?;
+            found.attributes = self.node(number, found.attributes, found.size).attributes;
+            change(&mut found.attributes.extended)?;
+            return self.tree.set_attributes(&path, &found).await;
+        };
+        let mut attributes = content.attributes();
         change(&mut attributes.extended)?;
         // Fail now if the attributes do not fit into the object's metadata.
         attributes.metadata()?;
-        match self.opened(number) {
-            None => self.tree.set_attributes(&self.path(number)?, &attributes).await,
-            Some(content) => {
-                let is_written = content.is_dirty().await;
-                content.change_attributes(|known| known.extended = attributes.extended).await;
-                if is_written { Ok(()) } else { content.commit().await }
-            }
-        }
+        let is_written = content.is_dirty().await;
+        content.change_attributes(|known| known.extended = attributes.extended).await;
+        if is_written { Ok(()) } else { content.commit().await.inspect_err(|error| self.note_failure(number, error)) }
     }
 
     async fn stored_content(&self, path: &str) -> Result<FileContent, FileError> {
@@ -283,66 +297,6 @@ impl Mounted {
         Ok(FileContent::open(self.content.clone(), self.tree.key(path)?, etag, size, attributes))
     }
 
-    /// Opens a file and returns a handle.
-    ///
-    /// # Errors
-    /// `Changed` if another mount has written the file, so that the size in the kernel's cache is outdated. With that
-    /// size, the kernel would truncate reads and append at the wrong offset. The error makes the kernel look the file
-    /// up and open it again.
-    pub async fn open(&self, number: u64) -> Result<u64, FileError> {
-        let mut shared = self.add_handle(number, None);
-        if shared.is_none() {
-            // A file without a path was replaced or deleted meanwhile. `Changed` makes the kernel look its name up
-            // again.
-            let (path, _opening) = self.renames.opening(|| self.path(number).or(Err(FileError::Changed))).await?;
-            let content = Arc::new(self.stored_content(&path).await?);
-            shared = self.add_handle(number, Some(content));
-        }
-        let refreshed = match shared {
-            Some(content) => self.refresh(number, &content).await,
-            None => Ok(()),
-        };
-        let size = self.opened(number).map_or(0, |content| content.size());
-        let is_known = refreshed.and_then(|()| match self.inodes.lock().accepts_size(number, size) {
-            true => Ok(()),
-            false => Err(FileError::Changed),
-        });
-        if let Err(error) = is_known {
-            self.remove_handle(number);
-            return Err(error);
-        }
-        Ok(self.next_handle.fetch_add(1, Ordering::Relaxed))
-    }
-
-    /// Adds a handle to a file. If the file was already open, returns its shared content, which may be older than the
-    /// stored object. If the file was not open, returns `None`. In that case the handle is added only if `new` is
-    /// given, and `new` becomes the file's content.
-    fn add_handle(&self, number: u64, new: Option<Arc<FileContent>>) -> Option<Arc<FileContent>> {
-        let mut open = self.open.lock();
-        if let Some(file) = open.get_mut(&number) {
-            file.handles += 1;
-            return Some(Arc::clone(&file.content));
-        }
-        if let Some(content) = new {
-            open.insert(number, OpenFile { content, handles: 1, deleted: None });
-        }
-        None
-    }
-
-    /// Removes one handle from a file. Returns the file if that was its last handle.
-    fn remove_handle(&self, number: u64) -> Option<OpenFile> {
-        let mut open = self.open.lock();
-        let file = open.get_mut(&number)?;
-        file.handles -= 1;
-        if file.handles == 0 { open.remove(&number) } else { None }
-    }
-
-    async fn refresh(&self, number: u64, content: &FileContent) -> Result<(), FileError> {
-        // A deleted file needs no refresh, because no other mount can write it.
-        let Ok(path) = self.path(number) else { return Ok(()) };
-        content.refresh(self.tree.find(&path)).await
-    }
-
     /// Creates a file and opens it. With `is_new` (`O_EXCL`) the file must not exist. With `is_cut` (`O_TRUNC`) an
     /// existing file is truncated.
     pub async fn create(
@@ -351,6 +305,7 @@ impl Mounted {
         permissions: u32,
         owner: Owner,
         (is_new, is_cut): (bool, bool),
+        access: Access,
     ) -> Result<(Node, u64), FileError> {
         Self::check_new(name)?;
         let (path, opening) = self.renames.opening(|| self.path_in(parent, name)).await?;
@@ -362,27 +317,30 @@ impl Mounted {
             Ok(etag) => {
                 let (config, key) = (self.content.clone(), self.tree.key(&path)?);
                 let content = FileContent::open(config, key, etag.clone(), 0, attributes.clone());
+                // An older file with this name may still be open here, although another mount has deleted it.
+                let older = self.inodes.lock().number(&path);
+                if let Some(older) = older.filter(|older| self.opened(*older).is_some()) {
+                    self.inodes.lock().supersede(older);
+                }
                 let node = self.known(&path, Found { attributes, size: 0, etag });
                 self.inodes.lock().note_change(node.number);
                 self.note_entries(parent);
-                let older = self.add_handle(node.number, Some(Arc::new(content)));
+                self.add_handle(node.number, Some(Arc::new(content)));
                 drop(opening);
-                // An older file with this name may still be open here, although another mount has deleted it. The new
-                // handle then shares the `FileContent` of the older file, so that content must be refreshed.
-                if let Some(older) = older
-                    && let Err(error) = self.refresh(node.number, &older).await
-                {
-                    self.remove_handle(node.number);
-                    return Err(error);
-                }
-                Ok((node, self.next_handle.fetch_add(1, Ordering::Relaxed)))
+                let handle = self.new_handle(node.number, access);
+                Ok((node, handle))
             }
             Err(FileError::Exists) if !is_new => {
                 drop(opening);
-                let number = self.look_up(parent, name).await?.number;
-                let handle = match self.open(number).await {
-                    // The cached size is outdated. Retry at once, because the response gives the kernel the new size.
-                    Err(FileError::Changed) => self.open(number).await?,
+                let mut number = self.look_up(parent, name).await?.number;
+                let handle = match self.open(number, access).await {
+                    // The inode or its cached size is outdated. Retry as the kernel would.
+                    Err(FileError::Changed) => {
+                        let outdated = number;
+                        number = self.look_up(parent, name).await?.number;
+                        self.forget(outdated, 1);
+                        self.open(number, access).await?
+                    }
                     opened => opened?,
                 };
                 if is_cut {
@@ -475,7 +433,10 @@ impl Mounted {
         committed?;
         self.locks.lock(&key, owner, range, kind).await?;
         let Some(content) = self.opened(number) else { return Ok(()) };
-        match self.refresh(number, &content).await {
+        if let Some(file) = self.open.lock().get_mut(&number) {
+            file.is_locked = true;
+        }
+        match self.refresh(number, &content, true).await {
             // Another mount has deleted the file. The lock is still granted.
             Err(FileError::NotFound) => Ok(()),
             refreshed => refreshed,
@@ -534,13 +495,20 @@ impl Mounted {
             Err(_) => content.hold().await?,
         };
         let (from, to) = (file.key().to_owned(), deleted_key());
-        self.tree.keep_parent(&path).await?;
-        let renamed = self.tree.client().rename(self.tree.bucket(), &from, &to, false).await;
-        if renamed.is_ok() {
-            self.moved(&mut file, to.clone()).await;
-            self.set_deleted(number, to).await;
-        }
+        let renamed = match self.tree.client().rename(self.tree.bucket(), &from, &to, false).await {
+            Ok(()) => {
+                self.moved(&mut file, to.clone()).await;
+                self.set_deleted(number, to).await;
+                Ok(())
+            }
+            // A delete needs neither space nor a permission for the reserved keys. The handles become stale.
+            Err(FileError::Denied(_) | FileError::NoSpace(_)) => {
+                self.tree.client().delete(self.tree.bucket(), &from).await
+            }
+            Err(error) => Err(error),
+        };
         if matches!(renamed, Ok(()) | Err(FileError::NotFound)) {
+            self.tree.keep_parent(&path).await;
             self.inodes.lock().remove(&path);
             self.note_entries(parent);
         }
@@ -590,7 +558,8 @@ impl Mounted {
         let concerned: Vec<(u64, String, Arc<FileContent>)> = {
             let (inodes, open) = (self.inodes.lock(), self.open.lock());
             let files = open.iter().filter_map(|(number, file)| Some((*number, inodes.path(*number)?, file)));
-            let files = files.filter(|(_, path, _)| is_within(path, &old) || *path == new);
+            let files = files
+                .filter(|(number, path, _)| is_within(path, &old) || (*path == new && !inodes.is_superseded(*number)));
             files.map(|(number, path, file)| (number, path, Arc::clone(&file.content))).collect()
         };
         // Lock the files in the order of their inode numbers, so that two renames can't deadlock.
@@ -612,7 +581,8 @@ impl Mounted {
             };
             match saved {
                 Ok(()) => kept = Some(key),
-                Err(FileError::NotFound) => {}
+                // The rename does not depend on the copy. Without it, the handles of the replaced file become stale.
+                Err(FileError::NotFound | FileError::Changed | FileError::Denied(_) | FileError::NoSpace(_)) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -674,18 +644,24 @@ impl Mounted {
     }
 
     /// Gives the kernel a reference to the inode of a listed entry. If this mount has changed the entry since the
-    /// directory was listed, the entry's attributes are read again from the store. Returns `None` if that read fails,
-    /// for example because the entry was deleted.
-    pub async fn entry(&self, listing: &Listing, entry: &Entry) -> Option<Node> {
+    /// directory was listed, the entry's attributes are read again from the store. Returns `None` if the entry was
+    /// deleted.
+    ///
+    /// # Errors
+    /// The errors of that read. The entry must not be left out then, because it would look like a deleted file.
+    pub async fn entry(&self, listing: &Listing, entry: &Entry) -> Result<Option<Node>, FileError> {
         let path = path_below(&listing.path, &entry.name);
         let number = self.inodes.lock().number(&path);
         if let Some((number, content)) = number.and_then(|number| Some((number, self.opened(number)?))) {
             self.inodes.lock().look_up(&path);
-            return Some(self.node_of(number, &content));
+            return Ok(Some(self.node_of(number, &content)));
         }
         let is_changed = number.is_some_and(|number| self.inodes.lock().has_changed(number, listing.changes));
-        let found = if is_changed { self.tree.find(&path).await.ok()? } else { entry.found.clone() };
-        Some(self.known(&path, found))
+        match if is_changed { self.tree.find(&path).await } else { Ok(entry.found.clone()) } {
+            Ok(found) => Ok(Some(self.known(&path, found))),
+            Err(FileError::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// The inode number of an entry, if the kernel knows it.
@@ -699,7 +675,10 @@ impl Mounted {
 
     /// Total and free bytes, as far as the store reports them.
     pub async fn space(&self) -> Result<(u64, u64), FileError> {
-        let (used, quota) = self.tree.client().usage(self.tree.bucket()).await?;
+        let (used, quota) = match self.tree.client().usage(self.tree.bucket()).await {
+            Err(FileError::Denied(_)) => (None, None), // the user may list only a part of the bucket
+            usage => usage?,
+        };
         let used = used.unwrap_or_default();
         let total = quota.unwrap_or(UNLIMITED_BYTES).max(used);
         Ok((total, total - used))

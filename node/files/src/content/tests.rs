@@ -237,3 +237,79 @@ async fn a_file_stays_failed_when_its_upload_could_not_begin() {
     store.has_quota.store(false, Ordering::Relaxed);
     assert_eq!((file.commit().await, store.content("k"), buffer.used_bytes()), (Err(error), None, 0));
 }
+
+/// Stores `text` as the file `k`, and opens that file twice, as two mounts would.
+async fn opened_twice(store: &Arc<Store>, parts: u64, text: &'static str) -> [FileContent; 2] {
+    let etag = store.client().put(("b", "k"), &[], text.into(), None).await.unwrap();
+    [(); 2].map(|()| {
+        let config = store.config(PART, &WriteBuffer::new(parts * PART));
+        FileContent::open(config, "k".to_owned(), etag.clone(), text.len() as u64, attributes())
+    })
+}
+
+async fn append_and_commit(file: &FileContent, text: &str) -> Result<(), FileError> {
+    file.append(text.as_bytes()).await?;
+    file.commit().await
+}
+
+#[tokio::test]
+async fn an_open_file_reads_no_other_version() {
+    let store = Arc::new(Store::default());
+    let [reader, writer] = opened_twice(&store, 4, "old").await;
+    writer.write(0, b"new").await.unwrap();
+    writer.commit().await.unwrap();
+    assert_eq!(reader.read(0, 3).await, Err(FileError::Changed));
+    reader.change_attributes(|attributes| attributes.permissions = 0o600).await;
+    assert_eq!(reader.commit().await, Err(FileError::Changed));
+    // A rename must not make the reader take the new version for its own.
+    reader.hold().await.unwrap().set_key("k".to_owned()).await;
+    assert_eq!(reader.read(0, 3).await, Err(FileError::Changed));
+
+    let tree = crate::FileTree::new(store.client(), "b", "", OWNER);
+    assert_eq!(reader.refresh(|| tree.find("k"), false).await, Err(FileError::Changed));
+    reader.refresh(|| tree.find("k"), true).await.unwrap();
+    assert_eq!(reader.read(0, 3).await.unwrap(), "new");
+}
+
+#[tokio::test]
+async fn a_commit_replaces_no_version_that_it_has_not_seen() {
+    // One PUT, and a multipart upload.
+    for size in [3, 2 * PART as usize] {
+        let store = Arc::new(Store::default());
+        let [first, second] = opened_twice(&store, 4, "old").await;
+        second.write(0, &vec![2; size]).await.unwrap();
+        append_and_commit(&first, "er").await.unwrap();
+        assert_eq!(second.commit().await, Err(FileError::Changed));
+        assert_eq!((store.content("k").unwrap(), store.uploads()), ("older".into(), 0));
+
+        store.client().delete("b", "k").await.unwrap();
+        assert_eq!((append_and_commit(&first, "x").await, store.content("k")), (Err(FileError::Changed), None));
+    }
+}
+
+/// With a budget of one part, an append that crosses the end of a part is committed in two steps.
+#[tokio::test(start_paused = true)]
+async fn appends_of_two_mounts_are_merged() {
+    for parts in [1, 4] {
+        let store = Arc::new(Store::default());
+        let files = opened_twice(&store, parts, "start ").await;
+        let mut expected = "start ".to_owned();
+        for number in 0..20 {
+            let line = format!("line{number} ");
+            append_and_commit(&files[number % 2], &line).await.unwrap();
+            expected.push_str(&line);
+            assert_eq!(store.content("k").unwrap(), expected);
+        }
+        assert_eq!((files[0].read(0, 1).await, store.uploads()), (Err(FileError::Changed), 0));
+        assert_eq!(files[0].write(0, b"x").await, Err(FileError::Changed));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_append_with_an_unknown_outcome_is_not_merged_again() {
+    let store = Arc::new(Store::default());
+    let [file, _] = opened_twice(&store, 4, "a").await;
+    *store.lost_response.lock() = Some("c");
+    assert!(matches!(append_and_commit(&file, "b").await, Err(FileError::Failed(_))));
+    assert_eq!(store.content("k").unwrap(), "abc");
+}

@@ -1,5 +1,8 @@
 //! Tests of the directory tree against an in-memory store.
 
+use std::sync::atomic::Ordering;
+
+use super::renaming::rename_record;
 use super::*;
 use crate::testing::{OWNER, Store};
 
@@ -82,6 +85,45 @@ async fn repeating_an_interrupted_directory_rename_completes_it() {
         (names(&all, "new").await, all.find("old").await),
         (vec!["a".into(), "b".into()], Err(FileError::NotFound))
     );
+}
+
+#[tokio::test]
+async fn a_refused_directory_rename_leaves_everything_as_it_was() {
+    let store = Arc::new(Store::default());
+    let all = tree(&store, "");
+    for name in ["old", "new"] {
+        all.make_directory(name, &FileAttributes::new(FileKind::Directory, 0o700, OWNER, 7)).await.unwrap();
+    }
+    for number in 10..90 {
+        all.make_file(&format!("old/{number}"), &file(), Bytes::new()).await.unwrap();
+    }
+    let before = store.keys();
+    // The moved files could not return here, so the refusal must be found first.
+    *store.denied.lock() = vec!["PUT new/70", "PUT old/"];
+    assert!(matches!(all.rename("old", "new", false).await, Err(FileError::Denied(_))));
+    assert_eq!(store.keys(), before);
+    store.denied.lock().clear();
+    *store.too_large.lock() = Some("new/70");
+    assert!(matches!(all.rename("old", "new", false).await, Err(FileError::NoSpace(_))));
+    assert_eq!(store.keys(), before);
+    let long = "n".repeat(OBJECT_KEY_LENGTH_MAX - 2);
+    assert_eq!((all.rename("old", &long, false).await, store.keys()), (Err(FileError::LongName), before));
+}
+
+#[tokio::test]
+async fn removing_and_renaming_need_neither_space_nor_the_reserved_keys() {
+    let store = Arc::new(Store::default());
+    let all = tree(&store, "");
+    for path in ["logs/one", "logs/two"] {
+        all.make_file(path, &file(), Bytes::new()).await.unwrap();
+    }
+    *store.denied.lock() = vec![RESERVED];
+    all.rename("logs", "old", false).await.unwrap();
+    all.remove_file("old/one").await.unwrap();
+    assert_eq!(store.keys(), ["old/two"], "a marker was created for a directory that still has a file");
+    store.has_quota.store(true, Ordering::Relaxed);
+    all.remove_file("old/two").await.unwrap();
+    assert!(store.keys().is_empty());
 }
 
 #[tokio::test]

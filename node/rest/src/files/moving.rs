@@ -2,8 +2,8 @@
 //!
 //! A directory is moved file by file. A file is renamed without copying its bytes if the store can do that (ADR 0226).
 //! Otherwise its bytes are copied first. In both cases the move of one file is atomic (ADR 0230). During the move,
-//! readers find some files in the old directory and some in the new one. After an error, the files that were already
-//! moved stay in the new directory, and the client can repeat the request.
+//! readers find some files in the old directory and some in the new one. Before the first file moves, the names, the
+//! encryption keys and the quota are checked for all files. If a file fails after all, the moved files return.
 //!
 //! Invariants: a move does not delete a file that was changed after the copy; the number of keys in one page of a
 //! directory listing and the number of concurrent copies are limited.
@@ -11,10 +11,12 @@
 use axum::body::Body;
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
+use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use meridian_object::{
-    Attributes, Condition, CopyRequest, CopySource, DELETES_IN_REQUEST_MAX, DeleteItem, Directive, ListRequest,
-    ObjectError, Objects, Preconditions, RenameRequest,
+    Attributes, Condition, CopyRequest, CopySource, DELETES_IN_REQUEST_MAX, DeleteItem, Directive, EtagMatch,
+    GetRequest, ListRequest, ObjectError, ObjectInfo, Objects, Preconditions, RenameRequest, RequestedEncryption,
+    Stored, Versioning,
 };
 use meridian_types::{BucketName, ObjectKey};
 use serde_json::json;
@@ -25,6 +27,8 @@ use crate::blob::{argument, json_response};
 
 /// Maximum number of files of one directory that are copied at the same time.
 const COPIES_IN_FLIGHT_MAX: usize = 8;
+/// A move of a directory that fails is undone only if it has moved at most this many files.
+const RETURNED_MAX: usize = 100_000;
 
 pub(super) async fn transfer(
     objects: &Objects,
@@ -35,12 +39,12 @@ pub(super) async fn transfer(
 ) -> Result<Response, ObjectError> {
     let count = match (from, to) {
         (FilePath::File(from), FilePath::File(to)) => {
-            transfer_file(objects, &from, to, is_move).await?;
+            transfer_file(objects, (&from, to), is_move, Condition::None).await?;
             1
         }
         (FilePath::File(from), FilePath::Directory(to)) => {
             let to = to.file(from.name()).map_err(|reason| invalid("path", reason))?;
-            transfer_file(objects, &from, to, is_move).await?;
+            transfer_file(objects, (&from, to), is_move, Condition::None).await?;
             1
         }
         (FilePath::Directory(from), FilePath::Directory(to)) => {
@@ -54,31 +58,61 @@ pub(super) async fn transfer(
     Ok(json_response(uri, StatusCode::CREATED, &json!({ "count": count })))
 }
 
-async fn transfer_file(objects: &Objects, from: &FileName, to: FileName, is_move: bool) -> Result<(), ObjectError> {
+/// `condition` applies to the destination.
+async fn transfer_file(
+    objects: &Objects,
+    (from, to): (&FileName, FileName),
+    is_move: bool,
+    condition: Condition,
+) -> Result<(), ObjectError> {
     if is_move {
-        let (bucket, condition) = (from.bucket.clone(), Condition::None);
-        let (from, source) = (from.key.clone(), Preconditions::default());
+        let (bucket, from, source) = (from.bucket.clone(), from.key.clone(), Preconditions::default());
         let request = RenameRequest { bucket, from, to: to.key, condition, source };
         return objects.move_to(request, &to.bucket).await.map(drop);
     }
-    let source = CopySource {
-        bucket: from.bucket.clone(),
-        key: from.key.clone(),
-        version: None,
-        preconditions: Preconditions::default(),
+    let ObjectInfo { attributes: stored, etag, .. } = objects.head(read_of(from)).await?.info;
+    let encryption = RequestedEncryption::like(stored.encryption.as_deref())?;
+    let attributes = Attributes {
+        storage_class: stored.storage_class,
+        website_redirect: stored.website_redirect,
+        ..Attributes::default()
     };
+    // If the file is replaced meanwhile, the new content must not get this version's encryption.
+    let preconditions = Preconditions { if_match: Some(EtagMatch::OneOf(vec![etag])), ..Preconditions::default() };
+    let source = CopySource { bucket: from.bucket.clone(), key: from.key.clone(), version: None, preconditions };
     let request = CopyRequest {
         source,
         bucket: to.bucket,
         key: to.key,
         metadata: Directive::Copy,
         tags: Directive::Copy,
-        attributes: Attributes::default(),
-        condition: Condition::None,
+        attributes,
+        condition,
         changes: false,
         digest: None,
     };
-    objects.copy(request).await.map(drop)
+    objects.copy_with_keys(request, None, encryption).await.map(drop).map_err(|error| match error {
+        ObjectError::PreconditionFailed("x-amz-copy-source-If-Match") => {
+            refused("Conflict", format!("{} was changed meanwhile: repeat the request", from.key))
+        }
+        error => error,
+    })
+}
+
+fn read_of(file: &FileName) -> GetRequest {
+    let (bucket, key, preconditions) = (file.bucket.clone(), file.key.clone(), Preconditions::default());
+    GetRequest { bucket, key, version: None, range: None, part_number: None, preconditions }
+}
+
+/// The file with this key below `from`, and its name below `to`. The marker of `from`, whose key is exactly the prefix,
+/// becomes the marker of `to`.
+fn names(key: ObjectKey, from: &Directory, to: &Directory) -> Result<(FileName, FileName), ObjectError> {
+    let target = to.file(&key.as_str()[from.prefix.len()..]).map_err(|reason| invalid("path", reason))?;
+    Ok((FileName { bucket: from.bucket.clone(), key }, target))
+}
+
+fn is_missing(error: &ObjectError) -> bool {
+    matches!(error, ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. })
 }
 
 async fn transfer_directory(
@@ -90,28 +124,107 @@ async fn transfer_directory(
     if from.bucket == to.bucket && to.prefix.starts_with(&from.prefix) {
         return Err(invalid("path", "a directory can't be moved or copied into itself"));
     }
-    let (mut count, mut after) = (0, None);
+    let stored = check_files(objects, from, to).await?;
+    if stored.count == 0 {
+        let key = from.prefix.parse().map_err(|error| invalid("path", format!("{error}")))?;
+        return Err(ObjectError::NoSuchKey { bucket: from.bucket.clone(), key });
+    }
+    let target = objects.head_bucket(&to.bucket).await?;
+    if is_move && (from.bucket != to.bucket || target.settings.versioning == Versioning::Enabled) {
+        objects.check_room(&target, stored).await?;
+    }
+    let mut done = Transferred::default();
+    let Err(error) = transfer_files(objects, (from, to), is_move, &mut done).await else { return Ok(done.count) };
+    if is_move && let Err(cause) = return_files(objects, (from, to), done).await {
+        let reason = format!("the directory is partly moved ({error}), and that can't be undone ({cause})");
+        return Err(refused("Incomplete", format!("{reason}: repeat the request")));
+    }
+    Err(error)
+}
+
+/// Checks that each file has a valid new name and can be decrypted. Returns the number and the size of the files.
+async fn check_files(objects: &Objects, from: &Directory, to: &Directory) -> Result<Stored, ObjectError> {
+    let (mut stored, mut after) = (Stored::default(), None);
     loop {
         let (keys, next) = page(objects, &from.bucket, &from.prefix, after).await?;
-        if keys.is_empty() && count == 0 {
-            let key = from.prefix.parse().map_err(|error| invalid("path", format!("{error}")))?;
-            return Err(ObjectError::NoSuchKey { bucket: from.bucket.clone(), key });
-        }
-        count += keys.len();
-        let transfers = keys.into_iter().map(|key| async move {
-            let name = key.as_str()[from.prefix.len()..].to_owned();
-            let source = FileName { bucket: from.bucket.clone(), key };
-            // A directory may have a marker: an object whose key is exactly the directory's prefix. For this object,
-            // `name` is empty, and `target` is the marker of the target directory.
-            let target = to.file(&name).map_err(|reason| invalid("path", reason))?;
-            transfer_file(objects, &source, target, is_move).await
+        let checks = keys.into_iter().map(|key| async move {
+            match objects.head_with_key(read_of(&names(key, from, to)?.0), None).await {
+                Ok(head) => Ok(Stored { count: 1, bytes: head.info.size }),
+                Err(error) if is_missing(&error) => Ok(Stored::default()), // deleted since the listing, or expired
+                Err(error) => Err(error),
+            }
         });
-        stream::iter(transfers).buffer_unordered(COPIES_IN_FLIGHT_MAX).try_collect::<Vec<()>>().await?;
+        let files: Vec<Stored> = stream::iter(checks).buffer_unordered(COPIES_IN_FLIGHT_MAX).try_collect().await?;
+        stored = files.into_iter().fold(stored, |sum, file| sum + file);
         match next {
             Some(next) => after = Some(next),
-            None => return Ok(count),
+            None => return Ok(stored),
         }
     }
+}
+
+/// The files of a directory that have been moved or copied.
+#[derive(Default)]
+struct Transferred {
+    count: usize,
+    /// The old keys of the first `RETURNED_MAX` files.
+    keys: Vec<ObjectKey>,
+}
+
+/// After an error, returns only when all transfers that have begun have ended, so that `done` is complete.
+async fn transfer_files(
+    objects: &Objects,
+    (from, to): (&Directory, &Directory),
+    is_move: bool,
+    done: &mut Transferred,
+) -> Result<(), ObjectError> {
+    let mut after = None;
+    loop {
+        let (keys, next) = page(objects, &from.bucket, &from.prefix, after).await?;
+        for keys in keys.chunks(COPIES_IN_FLIGHT_MAX) {
+            let mut transfers = Vec::new();
+            for key in keys {
+                let (source, target) = names(key.clone(), from, to)?;
+                transfers
+                    .push(async move { transfer_file(objects, (&source, target), is_move, Condition::None).await });
+            }
+            let (outcomes, mut failure) = (join_all(transfers).await, None);
+            for (key, outcome) in keys.iter().zip(outcomes) {
+                match outcome {
+                    Ok(()) => {
+                        done.count += 1;
+                        done.keys.extend((done.count <= RETURNED_MAX).then(|| key.clone()));
+                    }
+                    Err(error) if is_missing(&error) => {}
+                    Err(error) => failure = Some(error),
+                }
+            }
+            failure.map_or(Ok(()), Err)?;
+        }
+        match next {
+            Some(next) => after = Some(next),
+            None => return Ok(()),
+        }
+    }
+}
+
+/// Gives moved files their old names back. Nothing is replaced.
+async fn return_files(
+    objects: &Objects,
+    (from, to): (&Directory, &Directory),
+    done: Transferred,
+) -> Result<(), ObjectError> {
+    if done.count > done.keys.len() {
+        return Err(refused("TooLarge", format!("more than {RETURNED_MAX} files were moved")));
+    }
+    for key in done.keys {
+        let (old, new) = names(key, from, to)?;
+        match transfer_file(objects, (&new, old), true, Condition::Absent).await {
+            Err(error) if !is_missing(&error) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 pub(super) async fn delete_file(objects: &Objects, file: FileName, uri: &Uri) -> Result<Response, ObjectError> {

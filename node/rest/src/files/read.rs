@@ -4,31 +4,48 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
-use meridian_object::{GetRequest, ObjectError, ObjectInfo, Objects};
+use meridian_object::{EtagMatch, GetRequest, ObjectError, ObjectInfo, Objects};
 
 use super::path::FileName;
 use crate::blob::{refuse, type_of};
-use crate::conditions::{http_date, preconditions, range};
+use crate::conditions::{allows_range, http_date, preconditions, range};
 
 /// Prefix of the header names of user metadata, as in S3.
 const METADATA_PREFIX: &str = "x-amz-meta-";
 
 pub(super) async fn read(objects: &Objects, file: FileName, parts: &Parts) -> Result<Response, ObjectError> {
-    let requested = range(&parts.headers);
     let name = file.name().to_owned();
-    let request = GetRequest {
+    let mut request = GetRequest {
         bucket: file.bucket,
         key: file.key,
         version: None,
-        range: requested,
+        range: range(&parts.headers),
         part_number: None,
         preconditions: preconditions(&parts.headers),
     };
-    let is_head = parts.method == Method::HEAD;
-    let found = if is_head {
-        objects.head(request).await.map(|head| (head.info, head.range, Body::empty()))
-    } else {
-        objects.get(request).await.map(|get| (get.info, get.range, Body::from_stream(get.body)))
+    let fetch = |request: GetRequest| async move {
+        if parts.method == Method::HEAD {
+            objects.head(request).await.map(|head| (head.info, head.range, Body::empty()))
+        } else {
+            objects.get(request).await.map(|get| (get.info, get.range, Body::from_stream(get.body)))
+        }
+    };
+    let mut found = None;
+    if request.range.is_some() && parts.headers.contains_key(header::IF_RANGE) {
+        if let Ok(head) = objects.head(GetRequest { range: None, ..request.clone() }).await
+            && allows_range(&parts.headers, &head.info.etag, head.info.last_modified_unix_ms)
+        {
+            // The file may be replaced at this moment, so the read names the version.
+            let mut pinned = request.clone();
+            pinned.preconditions.if_match = Some(EtagMatch::OneOf(vec![head.info.etag]));
+            found = Some(fetch(pinned).await).filter(|found| !matches!(found, Err(ObjectError::PreconditionFailed(_))));
+        }
+        request.range = request.range.filter(|_| found.is_some());
+    }
+    let requested = request.range;
+    let found = match found {
+        Some(found) => found,
+        None => fetch(request).await,
     };
     let (info, range, body) = match found {
         Ok(found) => found,

@@ -1,7 +1,8 @@
 //! Writes a file. A write can replace the file or append to it.
 //!
 //! Invariants: a write creates one version of one object atomically, as in S3; an append reads the file and writes it
-//! again, and fails if the file changes between these two steps.
+//! again, and fails if the file changes between these two steps; an append keeps all attributes of the file, and
+//! its encryption.
 
 use std::sync::Arc;
 
@@ -10,8 +11,10 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use futures::{StreamExt, TryStreamExt};
+use meridian_files::media_type;
 use meridian_object::{
     Attributes, BodyFinish, ByteStream, Condition, GetRequest, ObjectError, Objects, Preconditions, PutRequest,
+    RequestedEncryption,
 };
 use meridian_sigv4::{PayloadHash, PayloadHasher};
 use meridian_types::limits::PART_SIZE_MAX;
@@ -62,7 +65,7 @@ pub(super) async fn write(
     let put = PutRequest {
         bucket: file.bucket.clone(),
         key: file.key.clone(),
-        attributes: attributes(&parts.headers, &upload.content_type),
+        attributes: attributes(&parts.headers, &upload.content_type, &name),
         body,
         length: upload.length,
         content_md5: upload.content_md5,
@@ -77,8 +80,10 @@ pub(super) async fn write(
     if let Some(ttl_ms) = ttl_ms {
         put.attributes = objects.expiring(put.attributes, ttl_ms);
     }
-    let is_append = argument(&parts.uri, "op").is_some();
-    let stored = objects.put(put).await.map_err(|error| match error {
+    // If the client has set no condition, the condition of an append is this gateway's own.
+    let is_append = argument(&parts.uri, "op").is_some() && condition(&parts.headers)? == Condition::None;
+    let encryption = RequestedEncryption::like(put.attributes.encryption.as_deref())?;
+    let stored = objects.put_with_key(put, encryption).await.map_err(|error| match error {
         ObjectError::PreconditionFailed(_) if is_append => {
             refused("Conflict", "the file was changed meanwhile: append again")
         }
@@ -124,6 +129,9 @@ async fn appended(
 ) -> Result<PutRequest, ObjectError> {
     if put.content_md5.is_some() {
         return Err(invalid("Content-MD5", "it covers the whole file, so it can't be checked for an append"));
+    }
+    if put.condition == Condition::Absent {
+        return Ok(put);
     }
     let request = GetRequest {
         bucket: file.bucket,
@@ -180,14 +188,14 @@ fn condition(headers: &HeaderMap) -> Result<Condition, ObjectError> {
     }
 }
 
-fn attributes(headers: &HeaderMap, content_type: &str) -> Attributes {
+fn attributes(headers: &HeaderMap, content_type: &str, name: &str) -> Attributes {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let metadata = headers.iter().filter_map(|(name, value)| {
         let name = name.as_str().strip_prefix(METADATA_PREFIX)?;
         Some((name.to_owned(), value.to_str().ok()?.to_owned()))
     });
     Attributes {
-        content_type: Some(content_type.to_owned()).filter(|content_type| !content_type.is_empty()),
+        content_type: Some(content_type).filter(|sent| !sent.is_empty()).or(media_type(name)).map(str::to_owned),
         cache_control: text(header::CACHE_CONTROL),
         content_disposition: text(header::CONTENT_DISPOSITION),
         content_encoding: text(header::CONTENT_ENCODING),

@@ -113,17 +113,22 @@ pub(super) async fn put(
     let kept = found.as_ref().map(|found| found.attributes.clone()).filter(|kept| kept.kind == FileKind::File);
     let mut attributes = kept.unwrap_or_else(|| FileAttributes::new(FileKind::File, 0o644, OWNER, now_ns));
     attributes.note_write(now_ns);
-    let media_type = header_text(parts, "content-type")?.unwrap_or_else(|| type_of(target.name()));
+    let sent_type = header_text(parts, "content-type")?;
+    // Saving a file edits it, so the file keeps its encryption, tags, ACL and headers.
+    let describe = |call: Call| match (found.is_some(), sent_type) {
+        (false, sent) => described(call, &attributes, Some(sent.unwrap_or_else(|| type_of(target.name())))),
+        (true, sent) => described(call.header("x-meridian-keep", "true"), &attributes, sent),
+    };
     let call = |method: Method| Call::new(method, target.bucket(), target.name());
     let commit = |call: Call| if checked.is_conditional { call.replacing(found.as_ref()) } else { call };
-    let whole = commit(described(call(Method::PUT), &attributes, media_type)?);
+    let whole = commit(describe(call(Method::PUT))?);
 
     let stored = if let Some(content) = upload.small(length).await? {
         session.call(&whole, content).await.map(|response| etag_of(response.headers()))
     } else if let Some(length) = length.filter(|length| *length <= STREAMED_PART_BYTES) {
         upload.stream(&whole, length, true).await
     } else {
-        let begin = described(call(Method::POST).query("uploads"), &attributes, media_type)?;
+        let begin = describe(call(Method::POST).query("uploads"))?;
         upload.in_parts(&begin, commit(call(Method::POST)), length, buffers).await
     };
     let etag = stored.map_err(|failure| match failure.status {
@@ -135,9 +140,13 @@ pub(super) async fn put(
 }
 
 /// Adds the headers that describe a new version of a file.
-pub(super) fn described(call: Call, attributes: &FileAttributes, media_type: &str) -> Result<Call, Failure> {
+pub(super) fn described(call: Call, attributes: &FileAttributes, media_type: Option<&str>) -> Result<Call, Failure> {
     let add = |call: Call, (name, value): (String, String)| call.header(&format!("x-amz-meta-{name}"), value);
-    Ok(attributes.metadata()?.into_iter().fold(call.header("content-type", media_type), add))
+    let call = match media_type {
+        Some(media_type) => call.header("content-type", media_type),
+        None => call,
+    };
+    Ok(attributes.metadata()?.into_iter().fold(call, add))
 }
 
 /// The length of the request body. The Finder of macOS sends its body in chunks, and the length in its own header.

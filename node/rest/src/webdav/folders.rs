@@ -64,7 +64,7 @@ pub(super) async fn delete(session: &Session, target: &Target, parts: &Parts) ->
 pub(super) async fn note_removal(session: &Session, target: &Target) {
     session.locks.remove_below(target);
     // The request has succeeded, also for a user who may not create the folder's marker or has no quota left for it.
-    let _ = session.tree(target).keep_parent(target.name()).await;
+    session.tree(target).keep_parent(target.name()).await;
 }
 
 /// Checks that the user may delete every key below a folder.

@@ -190,7 +190,7 @@ pub(super) async fn lock(session: &Session, target: &Target, parts: &Parts, body
     session.locks.check(target, Change::Name, access_key, &checked.tokens)?;
     let attributes = FileAttributes::new(FileKind::File, 0o644, OWNER, session.client.now_ns());
     let create = Call::new(Method::PUT, target.bucket(), target.name()).replacing(None);
-    let create = content::described(create, &attributes, crate::blob::type_of(target.name()))?;
+    let create = content::described(create, &attributes, Some(crate::blob::type_of(target.name())))?;
     session.locks.acquire(&lock)?;
     match session.call(&create, Bytes::new()).await {
         Ok(_) => Ok(lock.response(StatusCode::CREATED)),

@@ -26,6 +26,7 @@ use s3s::dto;
 
 use crate::auth::actions::{Rule, attributes_rule, rule_of};
 use crate::auth::extra_rules::{actions_of_creation, rules_of_headers};
+use crate::auth::kept::{add_keys_of_kept, headers_with_kept, keeps, read_kept};
 use crate::auth::kms_rights::{DECRYPT, GENERATE, check_key, key_of, key_of_new};
 use crate::auth::policy_request::PolicyRequest;
 use crate::auth::principals::as_caller;
@@ -171,7 +172,8 @@ impl Guard {
         self.check_bucket(request, &user, &row, key, context).await.map(|()| authorized)
     }
 
-    /// Reads the row of the bucket that a request names, and keeps the row in `context`.
+    /// Reads the row of the bucket that a request names, and keeps the row in `context`. Does the same for the
+    /// attributes that a write keeps.
     async fn bucket_of(
         &self,
         request: PolicyRequest<'_>,
@@ -184,6 +186,9 @@ impl Guard {
             context.set_logged(LoggedHead::of(request.uri, request.headers, is_signed));
         }
         context.set_bucket(Arc::clone(&row));
+        if keeps(request) {
+            read_kept(&self.objects, request.headers, (&row, context.target.key()), context).boxed().await?;
+        }
         Ok(row)
     }
 
@@ -237,7 +242,14 @@ impl Guard {
         if is_charged(request, caller, row)? {
             context.set_charged();
         }
-        let keys = self.keys(request, caller, &access);
+        let headers = context.kept().map(|kept| headers_with_kept(request.headers, kept)).transpose()?;
+        let request = PolicyRequest { headers: headers.as_deref().unwrap_or(request.headers), ..request };
+        let mut keys = self.keys(request, caller, &access);
+        if let Some((kept, key)) = context.kept().zip(key) {
+            // Only a caller who may read an object can edit it.
+            self.check_read_and_delete(request, user, row, (key, None), false).boxed().await?;
+            add_keys_of_kept(kept, &row.owner, &mut keys);
+        }
         let version = request.version();
         let rule = rule_of(request.operation, version.is_some());
         let rule = rule.unwrap_or(Rule { action: "s3:Unknown", need: Need::Owner });

@@ -2,11 +2,14 @@
 
 use http::Extensions;
 use http::header::{CONTENT_LENGTH, IF_MATCH, IF_NONE_MATCH};
-use meridian_object::{CopyRequest, CopySource, Directive, DocumentKind, ObjectError, VersionName};
+use meridian_object::{
+    Condition, CopyRequest, CopySource, Directive, DocumentKind, EtagMatch, ObjectError, VersionName,
+};
 use s3s::dto;
 use s3s::{S3Error, S3Request, S3Response, S3Result};
 
 use crate::auth::gateway::{Gateway, failed};
+use crate::auth::kept::with_kept;
 use crate::object::attributes::{AttributeHeaders, REDIRECT};
 use crate::object::moving::WithoutCopy;
 use crate::protocol::checksums::{computed, named, type_name, write_elements};
@@ -63,7 +66,19 @@ impl Gateway {
         if let Some(request) = without_copy {
             return self.without_copy(request, &extensions).await;
         }
-        let copy = CopyRequest { changes: changes || encrypts, ..copy };
+        let (attributes, encryption) = with_kept(&extensions, copy.attributes, encryption)?;
+        let mut copy = CopyRequest { changes: changes || encrypts, attributes, ..copy };
+        if context_of(&extensions).is_some_and(|context| context.kept().is_some()) {
+            copy.tags = Directive::Replace; // with the kept tags
+            // An edit of the metadata must not replace a version that is written during the copy.
+            if let (Condition::None, Some(EtagMatch::OneOf(etags))) =
+                (&copy.condition, &copy.source.preconditions.if_match)
+                && let [etag] = &etags[..]
+                && (&copy.source.bucket, &copy.source.key, &copy.source.version) == (&copy.bucket, &copy.key, &None)
+            {
+                copy.condition = Condition::Etag(etag.clone());
+            }
+        }
         set_working(&extensions);
         let copied = self.objects.copy_with_keys(copy, source_key, encryption).await;
         let (outcome, source) = copied.map_err(source_failure(&extensions))?;

@@ -12,9 +12,7 @@ use std::sync::Arc;
 use http::header::{IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Response};
-use meridian_object::{
-    Change, ChangeRequest, Condition, CopyRequest, Directive, GetRequest, Preconditions, RenameRequest,
-};
+use meridian_object::{Change, ChangeRequest, Condition, CopyRequest, Directive, Preconditions, RenameRequest};
 use s3s::dto;
 use s3s::{Body, S3Response, S3Result};
 
@@ -34,7 +32,8 @@ const MOVED_HEADER: &str = "x-meridian-moved";
 
 /// The operation that a client requests instead of a copy.
 pub(crate) enum WithoutCopy {
-    Metadata(ChangeRequest),
+    /// With the conditions on the object.
+    Metadata(ChangeRequest, Preconditions),
     Rename(RenameRequest),
 }
 
@@ -42,7 +41,8 @@ impl WithoutCopy {
     /// The operation that replaces this copy; `None` if the request needs a normal copy.
     pub(crate) fn of(copy: &CopyRequest, headers: &HeaderMap) -> Option<Self> {
         let source = &copy.source;
-        let is_whole = source.version.is_none() && source.preconditions == Preconditions::default() && !copy.changes;
+        let other_conditions = Preconditions { if_match: None, ..source.preconditions.clone() };
+        let is_whole = source.version.is_none() && other_conditions == Preconditions::default() && !copy.changes;
         if source.bucket != copy.bucket || !is_whole || attribute_header(headers).is_some() {
             return None;
         }
@@ -51,15 +51,13 @@ impl WithoutCopy {
         let changes_metadata = copy.metadata == Directive::Replace && condition == Condition::None;
         if headers.contains_key(IN_PLACE_HEADER) && is_same && changes_metadata {
             let (key, change) = (copy.key.clone(), Change::Metadata(copy.attributes.user_metadata.clone()));
-            return Some(Self::Metadata(ChangeRequest {
-                bucket,
-                key,
-                version: None,
-                change,
-                bypass_governance: false,
-            }));
+            let change = ChangeRequest { bucket, key, version: None, change, bypass_governance: false };
+            return Some(Self::Metadata(change, source.preconditions.clone()));
         }
-        let is_move = headers.contains_key(MOVE_HEADER) && !is_same && copy.metadata == Directive::Copy;
+        let is_move = headers.contains_key(MOVE_HEADER)
+            && !is_same
+            && source.preconditions.if_match.is_none()
+            && copy.metadata == Directive::Copy;
         let (from, to, source) = (source.key.clone(), copy.key.clone(), Preconditions::default());
         is_move.then_some(Self::Rename(RenameRequest { bucket, from, to, condition, source }))
     }
@@ -107,7 +105,9 @@ impl Gateway {
         extensions: &Extensions,
     ) -> S3Result<S3Response<dto::CopyObjectOutput>> {
         match request {
-            WithoutCopy::Metadata(change) => self.change_metadata(change, extensions).await,
+            WithoutCopy::Metadata(change, preconditions) => {
+                self.change_metadata(change, preconditions, extensions).await
+            }
             WithoutCopy::Rename(rename) => {
                 set_working(extensions);
                 let renamed = self.objects.rename(rename).await.map_err(failed(extensions))?;
@@ -128,22 +128,14 @@ impl Gateway {
     async fn change_metadata(
         &self,
         change: ChangeRequest,
+        preconditions: Preconditions,
         extensions: &Extensions,
     ) -> S3Result<S3Response<dto::CopyObjectOutput>> {
-        let read = GetRequest {
-            bucket: change.bucket.clone(),
-            key: change.key.clone(),
-            version: None,
-            range: None,
-            part_number: None,
-            preconditions: Preconditions::default(),
-        };
         set_working(extensions); // in a bucket with object lock, the bytes are copied
-        self.objects.change(change).await.map_err(failed(extensions))?;
-        let info = self.objects.head(read).await.map_err(failed(extensions))?.info;
+        let changed = self.objects.change_if(change, &preconditions).await.map_err(failed(extensions))?;
         let result = Document::new("CopyObjectResult", |xml| {
-            xml.text("ETag", &format!("\"{}\"", info.etag));
-            xml.time("LastModified", info.last_modified_unix_ms);
+            xml.text("ETag", &format!("\"{}\"", changed.etag));
+            xml.time("LastModified", changed.last_modified_unix_ms);
         });
         Ok(result.with(dto::CopyObjectOutput::default()))
     }

@@ -15,6 +15,7 @@ use s3s::xml::{DeError, DeResult, Deserializer};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::gateway::{Gateway, failed, principal_of};
+use crate::auth::kept::with_kept;
 use crate::object::attributes::AttributeHeaders;
 use crate::object::copy::source_failure;
 use crate::object::lifecycle_rules::abort_of;
@@ -52,12 +53,9 @@ impl Gateway {
         let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let attributes = AttributeHeaders::of(&headers, input.metadata)?;
         let key = object_key(&input.key)?;
-        let create = CreateUploadRequest {
-            bucket,
-            key,
-            attributes: self.with_access(&extensions, &headers, attributes.into_attributes()?).await?,
-            checksum,
-        };
+        let attributes = self.with_access(&extensions, &headers, attributes.into_attributes()?).await?;
+        let (attributes, encryption) = with_kept(&extensions, attributes, encryption)?;
+        let create = CreateUploadRequest { bucket, key, attributes, checksum };
         let outcome = self.objects.create_upload_with_key(create, encryption).await.map_err(failed(&extensions))?;
         let row = context_of(&extensions).and_then(|context| context.bucket());
         let abort = row.and_then(|row| abort_of(row, &input.key, outcome.initiated.unix_ms()));

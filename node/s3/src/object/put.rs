@@ -9,6 +9,7 @@ use s3s::stream::ByteStream;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::gateway::{Gateway, failed};
+use crate::auth::kept::with_kept;
 use crate::object::attributes::AttributeHeaders;
 use crate::object::lifecycle_rules::expiration_of;
 use crate::protocol::checksums::{add_headers, kind_name, promised, texts, verified, with_default};
@@ -68,6 +69,7 @@ impl Gateway {
         let key = object_key(&input.key)?;
         let attributes = AttributeHeaders::of(&headers, input.metadata)?;
         let attributes = self.with_access(&extensions, &headers, attributes.into_attributes()?).await?;
+        let (attributes, encryption) = with_kept(&extensions, attributes, encryption)?;
         let promised = promised(&headers)?;
         let has_digest = promised.is_some() || input.content_md5.is_some();
         if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.bucket())) {

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http::Extensions;
 use meridian_http_listener::{Connection, KeyLimits, KeyPermit, Peer, Place};
-use meridian_object::{BucketRow, RequestTrace};
+use meridian_object::{Attributes, BucketRow, RequestTrace};
 use meridian_types::{DatacenterId, TraceParent};
 use meridian_upload_bodies::{ChunkedError, Trailers};
 use parking_lot::Mutex;
@@ -73,6 +73,8 @@ pub(crate) struct RequestContext {
     xml: OnceLock<Bytes>,
     /// The bucket that the request is authorised for.
     bucket: OnceLock<Arc<BucketRow>>,
+    /// The attributes of the current version, if the request keeps them (`auth::kept`).
+    kept: OnceLock<Box<Attributes>>,
     /// For DeleteObjects: the positions, in the request's list, of the keys that the sender may not delete.
     denied: OnceLock<HashSet<usize>>,
     /// For ListBuckets: the only buckets that the sender may see. Not set if it may see all buckets of its account.
@@ -124,6 +126,7 @@ impl RequestContext {
             trace_parent: OnceLock::new(),
             xml: OnceLock::new(),
             bucket: OnceLock::new(),
+            kept: OnceLock::new(),
             denied: OnceLock::new(),
             usable_buckets: OnceLock::new(),
             operation: OnceLock::new(),
@@ -180,6 +183,14 @@ impl RequestContext {
     /// The id of the distributed trace as 32 hex digits, for logs and error messages.
     pub fn trace_id(&self) -> Option<String> {
         self.trace_parent().map(|parent| parent.context.trace_id())
+    }
+
+    pub fn kept(&self) -> Option<&Attributes> {
+        self.kept.get().map(Box::as_ref)
+    }
+
+    pub fn set_kept(&self, attributes: Attributes) {
+        let _ = self.kept.set(Box::new(attributes));
     }
 
     pub fn logged(&self) -> Option<&LoggedHead> {
