@@ -11,7 +11,6 @@ use super::{Guard, bucket_arn, has_permission};
 use crate::auth::actions::rule_of;
 use crate::auth::policy_request::PolicyRequest;
 use crate::protocol::context::RequestContext;
-use crate::protocol::errors::access_denied;
 use crate::protocol::object_errors::object_error;
 use crate::protocol::operation::Operation;
 
