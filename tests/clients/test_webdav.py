@@ -166,6 +166,16 @@ def test_refused_requests_change_nothing(cluster, s3, folder):
         assert (status, contents(s3, folder)) == (expected, before), (user, method, source, destination, text)
 
 
+def test_a_move_that_can_have_no_record_does_not_replace_a_folder(cluster, s3, folder):
+    """The destination could hold the files that an interrupted attempt has moved."""
+    before = fill(s3, folder)
+    allow_bob(s3, folder, [("s3:*", ".meridian/*")])
+    for destination, expected in [("b/", 403), ("c/", 201)]:
+        assert contents(s3, folder) == before
+        headers = {"Destination": f"/dav/{folder}/{destination}"}
+        assert dav(cluster, "MOVE", f"/dav/{folder}/a/", user="bob", headers=headers)[0] == expected
+
+
 def test_a_copy_that_fails_halfway_restores_its_destination(cluster, s3, folder):
     before = fill(s3, folder)
     # This file passes the rehearsal, but can't be copied without its key.

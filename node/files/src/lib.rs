@@ -7,7 +7,7 @@
 //! connection inside a node. In the following diagram of the modules, "pure" means that a module does no I/O.
 //!
 //! ```text
-//!   mount (FUSE) · WebDAV
+//!   mount (FUSE) · WebDAV, which uses only `tree` and `client`
 //!        │
 //!   content      one open file: buffered parts over the stored version, committed as one new version
 //!        ├── write_buffer ─ budget      memory for unstored bytes, one limit for the process; budget is pure

@@ -36,7 +36,7 @@ use super::session::{Call, OWNER, Session, element, is_folder, modified_unix_ms}
 use super::target::Target;
 use super::{conditions, header_text, xml};
 use crate::blob::type_of;
-use crate::conditions::http_date;
+use crate::conditions::{allows_range, http_date};
 
 /// The sizes of the table above, in bytes.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -57,11 +57,10 @@ pub(super) async fn get(session: &Session, target: &Target, parts: &Parts) -> Re
         checked => checked?.is_conditional,
     };
     let mut call = Call::new(parts.method.clone(), target.bucket(), target.name());
-    let if_range = header_text(parts, "if-range")?;
-    let is_current = if_range.is_none_or(|version| version == etag || version == modified);
+    let is_current = allows_range(&parts.headers, &found.etag, modified_unix_ms(&found));
     if let Some(range) = header_text(parts, "range")?.filter(|_| is_current) {
         call = call.header("range", range);
-        is_conditional |= if_range.is_some();
+        is_conditional |= parts.headers.contains_key(header::IF_RANGE);
     }
     if is_conditional {
         call = call.replacing(Some(&found));

@@ -81,7 +81,8 @@ pub(super) async fn run(session: &Session, from: &Target, parts: &Parts) -> Resu
         None => session.find(to).await?,
     };
     // After an interrupted MOVE, the destination holds the only copies of the files that have already moved.
-    let is_resumed = is_move && is_folder(&source) && replaced.is_some() && has_begun(&tree, from, to).await?;
+    let is_resumed =
+        is_move && is_folder(&source) && replaced.is_some() && tree.has_begun(from.name(), to.name()).await?;
     if is_resumed {
         replaced = None;
     }
@@ -139,14 +140,6 @@ fn check_places(from: &Target, to: &Target) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn has_begun(tree: &FileTree, from: &Target, to: &Target) -> Result<bool, Failure> {
-    match tree.has_begun(from.name(), to.name()).await {
-        // A user who may not read the records of renames can't have begun one that has a record.
-        Err(FileError::Denied(_)) => Ok(false),
-        begun => Ok(begun?),
-    }
-}
-
 impl Transfer<'_> {
     /// Transfers a file with one request. With `expected`, the destination must be that version, or be missing.
     async fn file(&self, expected: Option<Option<&Found>>) -> Result<(), Failure> {
@@ -167,7 +160,14 @@ impl Transfer<'_> {
     }
 
     async fn in_steps(&self, replaced: Option<&Found>) -> Result<(), Halt> {
+        let moves_folder = self.is_move && is_folder(&self.source);
+        if moves_folder && replaced.is_none() {
+            return self.onto_nothing().await; // the rename of a folder checks its keys itself
+        }
         self.rehearse(replaced).await?;
+        if moves_folder && replaced.is_some_and(is_folder) {
+            self.check_records().await?;
+        }
         let Some(replaced) = replaced else { return self.onto_nothing().await };
         let (bucket, to) = (self.to.bucket(), self.to.name());
         let aside = format!("{to}.replaced-{:08x}", meridian_env::entropy::below(1 << 32));
@@ -191,6 +191,26 @@ impl Transfer<'_> {
             self.session.client.delete(bucket, &aside).await.map_err(Failure::from)
         };
         deleted.map_err(|failure| Halt::Partly(failure, format!("the transfer is complete; {kept}")))
+    }
+
+    /// Checks that the user can store and read the record of a rename. If not, the destination may be the first half of
+    /// an interrupted MOVE that has no record, and replacing it would destroy those files.
+    async fn check_records(&self) -> Result<(), Failure> {
+        let (client, bucket) = (&self.session.client, self.from.bucket());
+        let key = self.tree.reserved("renames").key(&hex::encode(meridian_env::entropy::upload_bytes()))?;
+        let text = Bytes::from(format!("{}\n{}", self.from.name(), self.to.name()));
+        let outcome = match self.session.call(&Call::new(Method::PUT, bucket, &key), text).await {
+            Ok(_) => {
+                let read = client.head(bucket, &key).await;
+                client.delete(bucket, &key).await.and(read).map(drop).map_err(Failure::from)
+            }
+            Err(failure) => Err(failure),
+        };
+        outcome.map_err(|Failure { status, message }| {
+            let advice = "a folder replaces a folder only if the user can write below .meridian/renames/; \
+                delete the destination first, or move the files one by one";
+            Failure::new(status, format!("{advice} ({message})"))
+        })
     }
 
     async fn rehearse(&self, replaced: Option<&Found>) -> Result<(), Failure> {
