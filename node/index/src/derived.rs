@@ -96,6 +96,20 @@ pub(crate) fn undoable(
     Ok(None)
 }
 
+/// The version that becomes current if `marker` is removed. It has the form of a queued row for `LostVersion`, although
+/// it is not in the reclaim queue.
+fn hidden_by(
+    kv: &dyn KvRead,
+    (bucket, key): (BucketId, &ObjectKey),
+    marker: &ObjectVersion,
+) -> Result<Option<Reclaimable>, IndexError> {
+    let newest = queries::newest_version_without(kv, bucket, key, marker.version)?;
+    let superseding = position_of(marker);
+    let hidden = queries::current(queries::null_version(kv, bucket, key)?, newest);
+    let hidden = hidden.filter(|version| directly_after(version) == superseding);
+    Ok(hidden.map(|version| Reclaimable { superseding, bucket, key: key.clone(), row: ReclaimRow::Version(version) }))
+}
+
 /// Whether `row` removed the old name of a renamed object whose copy is lost.
 pub(crate) fn is_void_removal(
     kv: &dyn KvRead,
@@ -138,8 +152,12 @@ pub(crate) fn lost_renames(
     for (bucket, key, position, moved) in marks {
         let Some(Undoable { removal, replaced }) = undoable(kv, (bucket, &key), position)? else { continue };
         if replaced.as_ref().is_none_or(|replaced| !replaced.chunks().iter().any(is_lost)) {
+            let falls_back_to = match replaced {
+                None => hidden_by(kv, (bucket, &key), &removal)?,
+                replaced => replaced,
+            };
             let version = ObjectVersion { stamp: moved, ..removal };
-            versions.push(LostVersion { bucket, key, version, falls_back_to: replaced });
+            versions.push(LostVersion { bucket, key, version, falls_back_to });
         }
     }
     Ok(LostPage { versions, next: last.filter(|_| rows == rows_max) })

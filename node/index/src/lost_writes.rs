@@ -54,7 +54,9 @@ impl LostWriteRow {
             ReclaimRow::Part { .. } => None,
         });
         let (version, stamp) = (lost.version, lost.stamp);
-        Self { bucket, key, version, stamp, lost: VersionSummary::of(lost).unwrap_or_default(), now }
+        // A lost delete is the removal of an old name whose rename is undone.
+        let delete = || VersionSummary { written_ms: stamp.timestamp.unix_ms(), ..VersionSummary::default() };
+        Self { bucket, key, version, stamp, lost: VersionSummary::of(lost).unwrap_or_else(delete), now }
     }
 
     /// The row that the fall-back of `lost` will record.
