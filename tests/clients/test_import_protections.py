@@ -107,6 +107,13 @@ def test_encryption_and_locks_are_kept_in_both_directions(cluster, minio):  # no
     for method in ("AES256", "aws:kms"):
         source.put_object(Bucket=bucket, Key=method, Body=mark, ServerSideEncryption=method)
         source.put_object(Bucket=bucket, Key=f"large-{method}", Body=mark * (MIB // 3), ServerSideEncryption=method)
+        names = {"Bucket": bucket, "Key": f"parts-{method}"}
+        names["UploadId"] = source.create_multipart_upload(**names, ServerSideEncryption=method)["UploadId"]
+        parts = [
+            {"PartNumber": number, "ETag": source.upload_part(**names, PartNumber=number, Body=body)["ETag"]}
+            for number, body in ((1, os.urandom(5 * MIB + 3)), (2, mark))
+        ]
+        source.complete_multipart_upload(**names, MultipartUpload={"Parts": parts})
     write_back(cluster, minio, name, bucket)
     admin = client_of(cluster, cluster.admin)
 
@@ -124,6 +131,8 @@ def test_encryption_and_locks_are_kept_in_both_directions(cluster, minio):  # no
     admin.put_object(Bucket=bucket, Key="new\\", Body=mark, ServerSideEncryption="AES256", Metadata=metadata, **lock)
     assert command(cluster, "cut-over", name)["skipped"] == 0
     check()
+    for method in ("AES256", "aws:kms"):
+        assert admin.get_object(Bucket=bucket, Key=f"parts-{method}", PartNumber=2)["Body"].read() == mark
     written = source.head_object(Bucket=bucket, Key="new\\")["Metadata"]["name"]
     assert str(make_header(decode_header(written))) == "Grüße"
     in_clear = subprocess.run(["grep", "-rlsF", mark, cluster.directory], capture_output=True, text=True).stdout

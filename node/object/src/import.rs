@@ -4,7 +4,10 @@
 //! imported any number of times, and is stored only once; nothing is stored after the import has ended.
 
 use std::sync::Arc;
+use std::task::{Poll, ready};
 
+use bytes::Bytes;
+use futures::StreamExt;
 use meridian_index::{
     Attributes, BucketRow, Condition, DocumentKind, ObjectBody, ObjectVersion, Operation, Original, Outcome, PartSize,
     SettingChange, SettingName, VersionId, VersionKind, VersionMode, imported_place, queries,
@@ -12,6 +15,7 @@ use meridian_index::{
 use meridian_sigv4::{NONCE_LENGTH, Purpose, key_version};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, PartitionId, Timestamp};
+use parking_lot::Mutex;
 
 use crate::bytes_in::{BodyCipher, ProposedChunks, greatest_stamp, store_body};
 use crate::encryption::{NewEncryption, invalid_request, key_name};
@@ -470,15 +474,47 @@ impl Inner {
             }
             (attributes.retention, attributes.legal_hold) = (None, None);
         }
-        // Object data is stored in pieces called chunks. In an encrypted object, the chunks are numbered from the start
-        // of their part, but an import splits the data into chunks without regard to parts. So an encrypted object is
-        // stored as a single part.
-        let parts = if new.is_some() { Vec::new() } else { parts };
-        let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
-        let stored = store_body(self, self.code_of(bucket), bytes, Some(size), OBJECT_SIZE_MAX, cipher).await?;
-        check_md5(md5, stored.md5)?;
+        // In an encrypted object, the chunks are numbered from the start of their part. So each part is stored as a
+        // body of its own. That yields no MD5 of all bytes, but the ETag of a multipart object is none.
+        let is_divisible = md5.is_none() && parts.iter().map(|part| part.size).sum::<u64>() == size;
+        let parts = if new.is_some() && !is_divisible { Vec::new() } else { parts };
+        let bodies: Vec<(u16, u64)> = match new.is_some() && !parts.is_empty() {
+            true => parts.iter().map(|part| (part.number, part.size)).collect(),
+            false => vec![(0, size)],
+        };
+        let (rest, count) = (Arc::new(Mutex::new((bytes, Bytes::new()))), bodies.len());
+        let mut stored = Vec::with_capacity(count);
+        for (part, length) in bodies {
+            // The last body takes all remaining bytes, so that a transfer that is too long is detected.
+            let bytes = next_bytes(Arc::clone(&rest), if stored.len() + 1 == count { u64::MAX } else { length });
+            let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part });
+            let body = store_body(self, self.code_of(bucket), bytes, Some(length), OBJECT_SIZE_MAX, cipher).await?;
+            check_md5(md5, body.md5)?;
+            stored.push(body);
+        }
         let checksums = finish()?;
-        let chunks = stored.chunks.release();
+        let chunks = stored.into_iter().flat_map(|body| body.chunks.release()).collect();
         Ok(ObjectBody { size, etag, attributes, chunks, parts, checksums, annotations: None })
     }
+}
+
+/// The next `left` bytes of a stream, or fewer at its end. `rest` holds the stream, and the bytes that were read from
+/// it and are not used yet.
+fn next_bytes(rest: Arc<Mutex<(ByteStream, Bytes)>>, mut left: u64) -> ByteStream {
+    Box::pin(futures::stream::poll_fn(move |context| {
+        if left == 0 {
+            return Poll::Ready(None);
+        }
+        let mut rest = rest.lock();
+        let (body, held) = &mut *rest;
+        while held.is_empty() {
+            match ready!(body.poll_next_unpin(context)) {
+                Some(Ok(piece)) => *held = piece,
+                end => return Poll::Ready(end),
+            }
+        }
+        let length = usize::try_from(left).unwrap_or(usize::MAX).min(held.len());
+        left -= length as u64;
+        Poll::Ready(Some(Ok(held.split_to(length))))
+    }))
 }
