@@ -148,7 +148,9 @@ impl Replication {
     async fn mirrored_in(&self, datacenter: DatacenterId) -> u64 {
         let own = crate::report::own_report(&self.inner).await;
         let reports = self.inner.observed.cached.lock();
-        let others = reports.iter().filter(|(other, _)| **other != datacenter).map(|(_, report)| report);
+        // The last report of a forgotten datacenter is still cached. Its mirrors are counted by `inherited_by`.
+        let others = reports.iter().filter(|(other, _)| **other != datacenter && self.inner.sources.contains(**other));
+        let others = others.map(|(_, report)| report);
         let all = others.chain((self.inner.own() != datacenter).then_some(&own));
         let to = u32::from(datacenter.get());
         all.flat_map(|report| &report.mirrored_to).filter(|bytes| bytes.datacenter == to).map(|to| to.bytes).sum()
