@@ -61,6 +61,8 @@ impl Settings {
         let mut settings = Self::default();
         for setting in &SETTINGS {
             let text = match source.setting(setting.name).await {
+                // A store that does not know the setting may ignore the query, and list the bucket.
+                Ok(text) if text.contains("<ListBucketResult") => String::new(),
                 Ok(text) => text,
                 // The setting is not set, or the other store does not support it.
                 Err(error) if error.is_missing() || error.is_unknown_request() => String::new(),
