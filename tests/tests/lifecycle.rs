@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use http::Method;
-use meridian_tests::{Cluster, ClusterOptions, LinkedCluster, S3, Shape, sever, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, LinkedCluster, S3, Shape, set_number, sever, wait_until};
 
 /// How long a test waits for an expiration. The value allows for a busy machine. An object is due after at most two of
 /// the shortened days.
@@ -122,9 +122,9 @@ async fn versions_expire_once_across_datacenters_and_locked_ones_remain() -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expiry_during_a_cut_leaves_the_newer_write_of_another_datacenter() -> Result<()> {
-    let options =
-        ClusterOptions { datacenters: 2, lifecycle_day_seconds: Some(2), ..ClusterOptions::new(Shape::Nodes) };
-    let mut linked = LinkedCluster::start(options).await?;
+    let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
+    let short_days = |cluster: &Cluster| set_number(cluster, "dc-a", "lifecycle", "day_seconds", 2);
+    let mut linked = LinkedCluster::start_prepared(options, short_days).await?;
     let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
     let tag = "<Tag><Key>due</Key><Value>yes</Value></Tag>";
     let rule = rules(&format!("<Rule><Filter>{tag}</Filter>{ON}<Expiration><Days>1</Days></Expiration></Rule>"));

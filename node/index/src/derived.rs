@@ -134,7 +134,6 @@ pub(crate) fn lost_renames(
     is_lost: &dyn Fn(&ChunkRef) -> bool,
 ) -> Result<LostPage, IndexError> {
     let start = after.map_or_else(|| keys::MOVED.to_vec(), |after| [after, &[0]].concat());
-    let safe_through = queries::stable(kv)?.data;
     let (mut marks, mut last, mut rows) = (Vec::new(), None, 0);
     scan(kv, &start, &keys::successor(keys::MOVED.to_vec()), |row, value| {
         if rows == rows_max {
@@ -143,7 +142,7 @@ pub(crate) fn lost_renames(
         (rows, last) = (rows + 1, Some(row.to_vec()));
         let (bucket, key, position) = keys::parse_moved(row).ok_or_else(|| IndexError::key(row))?;
         let MovedRow { moved, chunks } = decode(row, value)?;
-        if is_derived(position) && moved.timestamp > safe_through && chunks.iter().any(is_lost) {
+        if is_derived(position) && chunks.iter().any(is_lost) {
             marks.push((bucket, key, position, moved));
         }
         Ok(Step::Next)

@@ -203,7 +203,11 @@ fn target(entry: &LogEntry) -> Target {
             Target::Lost { bucket, key, stamp: row.stamp }
         }
         Ok(Mutation::Moved { bucket, key, row, .. }) => Target::Lost { bucket, key, stamp: row.stamp },
-        Ok(Mutation::Derived { bucket, key, row, .. }) if row.version == VersionId::Null => {
+        // The tombstone of a rename with a copy is released with its mark. It must stay until the bytes of the copy are
+        // everywhere, because the rename may have to be undone.
+        Ok(Mutation::Derived { bucket, key, row, mark })
+            if row.version == VersionId::Null && (mark.is_none() || row.kind != VersionKind::Tombstone) =>
+        {
             Target::Lost { bucket, key, stamp: row.stamp }
         }
         // Nothing is released for a version with its own id. Its row is kept, and later annotations, such as tags, are

@@ -262,6 +262,11 @@ fn the_old_bytes_stay_until_the_copy_is_everywhere() {
     let row = &queries::reclaimable_after(&a.kv, None, b.greatest(), 1).unwrap()[0];
     let live = crate::LiveChunks::new(&a.kv).unwrap().of(row).unwrap();
     assert!(!live.contains(&(row.chunks()[0].fid.volume, row.chunks()[0].fid.key)), "the old bytes are never deleted");
+    let (name, all) = (row.name(), b.greatest());
+    a.apply(&Command::Reclaimed { rows: vec![name] });
+    a.apply(&Command::RaiseHorizon { to: all });
+    reclaimable(&mut a, all);
+    assert_eq!((a.row("k"), a.rows_of(b'M').len()), (None, 0), "the tombstone and the mark must be released");
 }
 
 #[test]
@@ -277,6 +282,9 @@ fn the_old_name_returns_if_the_copy_is_lost() {
         for survivor in [&mut a, &mut c] {
             survivor.pull(&b);
         }
+        // The log entries have reached every datacenter. Only the bytes have not.
+        let meta = a.greatest();
+        a.apply(&Command::Stable(StableTimes { meta, settled: meta, ..StableTimes::default() }));
         lose(&mut a, &[5, 6]);
         c.pull(&a);
         assert_eq!((shown(&a, "k"), shown(&c, "k")), (Some(1), Some(1)), "{mode:?} {is_written_again}");
