@@ -96,7 +96,9 @@ async fn exactly_one_of_several_concurrent_renames_succeeds() {
         let renames = ["b", "c", "d"].map(|to| rename(&stack, bucket, "a", to, Condition::None));
         let outcomes = futures::future::join_all(renames).await;
         assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count(), 1, "{outcomes:?}");
-        let is_gone = |outcome: &Result<_, _>| matches!(outcome, Ok(_) | Err(ObjectError::NoSuchKey { .. }));
+        let is_gone = |outcome: &Result<_, _>| {
+            matches!(outcome, Ok(_) | Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }))
+        };
         assert!(outcomes.iter().all(is_gone), "{outcomes:?}");
     }
     stack.stop().await;
