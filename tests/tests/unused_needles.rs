@@ -145,7 +145,12 @@ async fn a_rebuilt_datacenter_deletes_the_bytes_of_its_failed_writes() -> Result
     cluster.spawn("dc-a")?;
     wait_until("a write in the rebuilt dc-a", DELETED, async || s3.put(BUCKET, "new", body.clone()).await.is_ok())
         .await?;
-    drop(begin_upload(&cluster, &s3).await?);
+    // A running node deletes the chunks of a failed write at once. Only a crash leaves them to the search.
+    let started = begin_upload(&cluster, &s3).await?;
+    cluster.kill("dc-a")?;
+    drop(started);
+    cluster.spawn("dc-a")?;
+    cluster.wait_ready().await?;
     let is_deleted = async || deleted_bytes(&cluster).await.is_ok_and(|bytes| bytes >= 4 << 20);
     wait_until("the bytes of the failed write to be deleted", DELETED, is_deleted).await?;
     for key in ["kept", "new"] {
