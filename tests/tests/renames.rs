@@ -6,9 +6,12 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::Method;
+use md5::{Digest, Md5};
 use meridian_chaos::link_proxy::{Direction, Flow};
 use meridian_tests::{
     Cluster, ClusterOptions, LinkedCluster, Random, S3, Shape, describing_body, forget, object_path, plain_get, sever,
@@ -110,12 +113,17 @@ async fn lose_half_of_each_rename(linked: &mut LinkedCluster) -> Result<Vec<usiz
 
 /// Waits until a datacenter has reclaimed everything that was deleted before this call.
 async fn await_reclaim(cluster: &Cluster, datacenter: &str) -> Result<()> {
+    await_reclaim_in(cluster, datacenter, BUCKET).await
+}
+
+/// Like `await_reclaim`, with another bucket for its own objects. The bucket must not have versioning.
+async fn await_reclaim_in(cluster: &Cluster, datacenter: &str, bucket: &str) -> Result<()> {
     let s3 = cluster.s3(datacenter);
     // Each partition reclaims its rows in order. Add some deleted rows to every partition: once these rows are
     // reclaimed, all earlier rows have been reclaimed too.
     for number in 0..16 {
-        s3.put(BUCKET, &format!("last/{number}"), "x").await?;
-        s3.delete(BUCKET, &format!("last/{number}")).await?;
+        s3.put(bucket, &format!("last/{number}"), "x").await?;
+        s3.delete(bucket, &format!("last/{number}")).await?;
     }
     for is_waiting in [true, false] {
         let is_reached = async || {
@@ -229,6 +237,40 @@ async fn the_old_names_return_if_the_copies_of_renamed_objects_are_lost() -> Res
     for (number, names) in shown(&b).await?.into_iter().enumerate() {
         ensure!(names.len() == 1, "object {number} has the names {names:?}");
         ensure!(b.get(BUCKET, &names[0]).await? == Some(body(number)), "{} is damaged", names[0]);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_that_is_locked_during_its_rename_keeps_its_bytes() -> Result<()> {
+    let linked = start().await?;
+    let cluster = &linked.cluster;
+    let [a, b] = ["dc-a", "dc-b"].map(|datacenter| cluster.s3(datacenter));
+    let configure = async |path: &str, body: &'static str| {
+        let md5 = BASE64.encode(Md5::digest(body));
+        b.call(Method::PUT, path, &[("content-md5", md5.as_str())], body).await?.ok().map(drop)
+    };
+    let hold = "<LegalHold><Status>ON</Status></LegalHold>";
+    // A first lock waits until dc-b has learned the feature level of dc-a, which it can't learn during a cut.
+    linked.heal();
+    b.call(Method::PUT, "/vault", &[("x-amz-bucket-object-lock-enabled", "true")], "").await?.ok()?;
+    b.put("vault", "first", "x").await?;
+    configure("/vault/first?legal-hold", hold).await?;
+
+    sever(linked.all_links());
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
+    configure("/renamed?versioning", versioning).await?;
+    configure("/renamed?object-lock", lock).await?;
+    configure("/renamed/old/0?legal-hold", hold).await?;
+    rename_all(&a).await?;
+    a.delete(BUCKET, "new/0").await?;
+    linked.heal();
+    cluster.wait_replicated("dc-a,dc-b", &[])?;
+    a.create_bucket("plain").await?;
+    await_reclaim_in(cluster, "dc-a", "plain").await?;
+    for s3 in [&a, &b] {
+        ensure!(s3.call(Method::GET, "/renamed/old/0", &[], "").await?.ok()?.body == body(0));
     }
     Ok(())
 }

@@ -83,7 +83,14 @@ pub struct Annotations {
     /// field separately too.
     #[serde(skip)]
     pub guards: Guards,
+    /// The value of `metadata` that the first added lock has seen, with the stamp of that lock. It applies instead of
+    /// `metadata`, which a datacenter that did not know of the lock may have changed. Stored only with `guards`.
+    #[serde(skip)]
+    pub locked_metadata: Option<Stamped<Option<UserMetadata>>>,
 }
+
+/// Names and values.
+pub(crate) type UserMetadata = Vec<(String, String)>;
 
 /// One change of an existing object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,8 +129,19 @@ impl Annotations {
         later(&mut self.legal_hold, other.legal_hold.as_ref());
         later(&mut self.acl, other.acl.as_ref());
         later(&mut self.metadata, other.metadata.as_ref());
+        if let Some(theirs) = &other.locked_metadata
+            && self.locked_metadata.as_ref().is_none_or(|own| own.stamp > theirs.stamp)
+        {
+            self.locked_metadata = Some(theirs.clone());
+        }
         self.guards.join(&other.guards);
         self.compliance_until_unix_ms = self.compliance_until_unix_ms.max(other.compliance_until_unix_ms);
+    }
+
+    /// Records that a lock with this stamp protects the current user metadata, unless an earlier lock does.
+    pub(crate) fn lock_metadata(&mut self, stamp: Stamp) {
+        let value = self.metadata.as_ref().map(|changed| changed.value.clone());
+        self.locked_metadata.get_or_insert(Stamped { stamp, value });
     }
 
     pub(crate) fn set(&mut self, stamp: Stamp, change: Change) {
@@ -150,8 +168,12 @@ impl Attributes {
         if let Some(tags) = &annotations.tags {
             self.tags.clone_from(&tags.value);
         }
-        if let Some(metadata) = &annotations.metadata {
-            self.user_metadata.clone_from(&metadata.value);
+        let metadata = match &annotations.locked_metadata {
+            Some(locked) => locked.value.as_ref(),
+            None => annotations.metadata.as_ref().map(|changed| &changed.value),
+        };
+        if let Some(metadata) = metadata {
+            self.user_metadata.clone_from(metadata);
         }
         if let Some(acl) = &annotations.acl {
             self.acl.clone_from(&acl.value);

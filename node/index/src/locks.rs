@@ -9,7 +9,7 @@
 //! against a lock stays lost, whatever arrives later. A change of a lock replaces only the locks that it has seen.
 
 use meridian_replicator::{CursorVector, OriginCursor};
-use meridian_types::{FeatureLevel, Stamp, Timestamp};
+use meridian_types::{BucketId, FeatureLevel, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::{Annotations, Attributes, Change, Retention, RetentionMode};
@@ -20,6 +20,8 @@ use crate::rows::{ObjectBody, ObjectVersion};
 
 /// The feature level that all datacenters need before `Operation::GuardLocks` may be proposed.
 pub const GUARD_LOCKS_LEVEL: FeatureLevel = FeatureLevel(3);
+/// The value of the row `keys::guarded_nulls` if `may_share_chunks` is true.
+pub(crate) const SHARES_CHUNKS: &[u8] = &[1];
 /// The end of a legal hold, which has no date.
 const FOR_EVER: u64 = u64::MAX;
 
@@ -255,6 +257,15 @@ impl ObjectVersion {
 /// `IndexError` when the store fails.
 pub fn guards_locks(kv: &dyn KvRead) -> Result<bool, IndexError> {
     Ok(kv.get(keys::GUARDS_LOCKS)?.is_some())
+}
+
+/// Whether a null version of `bucket` in this partition may share its chunks with another key. This happens if one
+/// datacenter renames the version without a copy, while another one enables object lock and locks it.
+///
+/// # Errors
+/// `IndexError` when the store fails.
+pub fn may_share_chunks(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexError> {
+    Ok(kv.get(&keys::guarded_nulls(bucket))?.is_some_and(|marker| marker[..] == *SHARES_CHUNKS))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Finds the objects whose bytes are in given needles (records in volumes). This is used to report which objects are
-//! affected by a damaged needle.
+//! affected by a damaged needle, and to keep needles that two keys share.
 //!
 //! No index maps a needle to its object, so the search reads the row of every object in a partition. Use it only for
-//! rare reports.
+//! rare cases.
 
 use std::collections::BTreeSet;
 

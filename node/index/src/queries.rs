@@ -24,7 +24,7 @@ pub use crate::events::{event_backlog, event_progress, events_behind, events_sin
 use crate::keys;
 use crate::kv::{KvRead, Step};
 pub use crate::list::{ListPage, ListQuery, list};
-pub use crate::locks::guards_locks;
+pub use crate::locks::{guards_locks, may_share_chunks};
 use crate::moves::OldMoves;
 pub use crate::moves::{loan, open_loans};
 pub use crate::old_names::{has_renames_before, old_names, old_names_planted, open_renames, removed_at, removed_names};

@@ -4,31 +4,33 @@
 //! `Option`. A row whose user metadata was never changed uses `Stored::Nothing` or `Stored::Plain`. These are encoded
 //! like `None` and `Some`, so the row has the same bytes as in older releases. `Stored::WithMetadata` adds the changed
 //! user metadata, and is written only when all nodes support it (feature level 2 or higher).
-//! `Stored::WithGuards` also has the guards of the locks, and is written from feature level 3 on.
+//! `Stored::WithGuards` also has the guards of the locks and the locked metadata, and is written from feature level 3 on.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::attributes::{Annotations, Stamped};
+use crate::attributes::{Annotations, Stamped, UserMetadata};
 use crate::locks::Guards;
 
 #[derive(Serialize, Deserialize)]
-enum Stored<A, M, G> {
+enum Stored<A, M, G, L> {
     Nothing,
     Plain(A),
     WithMetadata(A, M),
-    WithGuards(A, Option<M>, G),
+    WithGuards(A, Option<M>, G, Option<L>),
 }
 
-type Metadata = Stamped<Vec<(String, String)>>;
+type Metadata = Stamped<UserMetadata>;
+type LockedMetadata = Stamped<Option<UserMetadata>>;
 
 pub(crate) fn serialize<S: Serializer>(
     annotations: &Option<Box<Annotations>>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let stored: Stored<&Annotations, &Metadata, &Guards> = match annotations.as_deref() {
+    let stored: Stored<&Annotations, &Metadata, &Guards, &LockedMetadata> = match annotations.as_deref() {
         None => Stored::Nothing,
         Some(annotations) if !annotations.guards.is_empty() => {
-            Stored::WithGuards(annotations, annotations.metadata.as_ref(), &annotations.guards)
+            let Annotations { metadata, guards, locked_metadata, .. } = annotations;
+            Stored::WithGuards(annotations, metadata.as_ref(), guards, locked_metadata.as_ref())
         }
         Some(annotations) => match &annotations.metadata {
             None => Stored::Plain(annotations),
@@ -39,14 +41,14 @@ pub(crate) fn serialize<S: Serializer>(
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Annotations>>, D::Error> {
-    Ok(match Stored::<Annotations, Metadata, Guards>::deserialize(deserializer)? {
+    Ok(match Stored::<Annotations, Metadata, Guards, LockedMetadata>::deserialize(deserializer)? {
         Stored::Nothing => None,
         Stored::Plain(annotations) => Some(Box::new(annotations)),
         Stored::WithMetadata(annotations, metadata) => {
             Some(Box::new(Annotations { metadata: Some(metadata), ..annotations }))
         }
-        Stored::WithGuards(annotations, metadata, guards) => {
-            Some(Box::new(Annotations { metadata, guards, ..annotations }))
+        Stored::WithGuards(annotations, metadata, guards, locked_metadata) => {
+            Some(Box::new(Annotations { metadata, guards, locked_metadata, ..annotations }))
         }
     })
 }
@@ -85,8 +87,10 @@ mod tests {
     fn guards_have_fixed_bytes() {
         let mut annotations = Annotations::default();
         annotations.guards.record(stamp(5, 1), place(7), &Change::LegalHold(true));
+        annotations.lock_metadata(stamp(5, 1));
         let bytes = postcard::to_allocvec(&Now(Some(Box::new(annotations.clone())))).unwrap();
-        assert_eq!(hex::encode(&bytes), "030000000000000105010007ffffffffffffffffff010500ffffffffffffffffff01000000");
+        let golden = "030000000000000105010007ffffffffffffffffff010500ffffffffffffffffff0100000001050100";
+        assert_eq!(hex::encode(&bytes), golden);
         assert_eq!(postcard::from_bytes::<Now>(&bytes).unwrap().0, Some(Box::new(annotations)));
     }
 }

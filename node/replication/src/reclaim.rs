@@ -20,11 +20,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_index::{
-    ChunkRef, IndexError, LiveChunks, ReclaimName, Reclaimable, Superseded, is_needed_for_fall_back, queries,
+    ChunkRef, IndexError, LiveChunks, ReclaimName, ReclaimRow, Reclaimable, Superseded, VersionId,
+    is_needed_for_fall_back, needle_owners, queries,
 };
+use meridian_meta::ReadView;
 use meridian_replicator::FinishedReads;
 use meridian_store::GroupView;
-use meridian_types::{FeatureLevel, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
+use meridian_types::{BucketId, FeatureLevel, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
 use meridian_volume_replicas::{KEYS_IN_CALL_MAX, Replicas};
 use meridian_wire::fields::detail;
 use meridian_wire::replication::StatusReply;
@@ -222,6 +224,25 @@ impl Batch {
     }
 }
 
+/// Those of the needles `wanted` that an object still uses. Empty unless one of `buckets` may have shared chunks.
+fn shared_needles(
+    views: &[ReadView],
+    buckets: &[BucketId],
+    wanted: &BTreeSet<(VolumeId, NeedleKey)>,
+) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
+    let mut may_share = false;
+    for view in views {
+        for bucket in buckets {
+            may_share |= queries::may_share_chunks(view, *bucket)?;
+        }
+    }
+    let mut shared = BTreeSet::new();
+    for view in views.iter().filter(|_| may_share) {
+        shared.extend(needle_owners(view, wanted, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)));
+    }
+    Ok(shared)
+}
+
 /// Needles of one volume.
 #[derive(Default)]
 struct Needles {
@@ -414,6 +435,7 @@ impl Worker {
                 queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
             }
             needles.retain(|volume, _| !queue.failed.contains(volume));
+            self.keep_shared(&rows, &mut needles).await?;
             for (volume, reason) in self.delete(needles).await {
                 queue.failed.insert(volume);
                 queue.restart_at = queue.restart_at.min(Instant::now() + RETRY_INTERVAL);
@@ -431,6 +453,44 @@ impl Worker {
         }
         if queue.failed.is_empty() {
             *self.inner.reclaim.problem.lock() = None;
+        }
+        Ok(())
+    }
+
+    /// Removes from `needles` those that another key still uses, because a locked version has outlived its rename
+    /// (`one-owner-after-a-move`). Only then are the rows of all partitions searched.
+    async fn keep_shared(&self, rows: &[Reclaimable], needles: &mut BTreeMap<VolumeId, Needles>) -> Result<(), String> {
+        let meta = &self.inner.meta;
+        let is_null = |row: &&Reclaimable| matches!(&row.row, ReclaimRow::Version(it) if it.version == VersionId::Null);
+        let buckets: BTreeSet<BucketId> = rows.iter().filter(is_null).map(|row| row.bucket).collect();
+        if buckets.is_empty() || needles.is_empty() {
+            return Ok(());
+        }
+        let catalog = match meta.local_view(PartitionId::CATALOG) {
+            Ok(view) => ReadView::Here(view),
+            Err(_) => meta.read(PartitionId::CATALOG).await.map_err(in_words)?,
+        };
+        let mut lockable = Vec::new();
+        for bucket in buckets {
+            let row = queries::bucket_by_id(&catalog, bucket).map_err(in_words)?;
+            lockable.extend(row.filter(|row| row.settings.object_lock.is_some()).map(|_| bucket));
+        }
+        if lockable.is_empty() {
+            return Ok(());
+        }
+        let mut views = Vec::new();
+        for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
+            views.push(meta.read(partition).await.map_err(in_words)?);
+        }
+        let wanted = needles.iter().flat_map(|(volume, needles)| {
+            needles.keys.iter().copied().chain(needles.of_mirror.iter().map(|fid| fid.key)).map(|key| (*volume, key))
+        });
+        let wanted = wanted.collect();
+        let search = tokio::task::spawn_blocking(move || shared_needles(&views, &lockable, &wanted));
+        let shared = search.await.map_err(in_words)?.map_err(in_words)?;
+        for (volume, needles) in needles {
+            needles.keys.retain(|key| !shared.contains(&(*volume, *key)));
+            needles.of_mirror.retain(|fid| !shared.contains(&(*volume, fid.key)));
         }
         Ok(())
     }

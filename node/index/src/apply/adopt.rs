@@ -31,7 +31,7 @@ use crate::machine::MachineError;
 use crate::moves::MovedRow;
 use crate::old_names::{RenameRow, are_valid};
 use crate::queries;
-use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionKind, WriteFreezeRow};
+use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, WriteFreezeRow};
 use crate::user_rows::{GroupRow, UserRow};
 
 /// A row of another datacenter, decoded.
@@ -299,7 +299,12 @@ impl<P: Plant> Apply<'_, '_, P> {
                     return Ok(());
                 }
                 let existing = queries::version_row(self.view, bucket, &key, version)?;
+                let is_locked_null = version == VersionId::Null && row.has_guards();
                 self.place_whole(bucket, &key, *row, existing)?;
+                if is_locked_null {
+                    // The copy does not show whether this version has outlived a rename.
+                    self.mark_shared_chunks(bucket);
+                }
                 if is_tombstone {
                     self.save_tombstone(stamp, &keys::object_row(bucket, &key, version))?;
                 }

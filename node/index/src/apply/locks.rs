@@ -12,9 +12,10 @@
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::moves::is_end_of_loan;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::locks::{Bypass, Locks, guards_locks};
+use crate::locks::{Bypass, Locks, SHARES_CHUNKS, guards_locks};
 use crate::lost_versions::versions_superseded_by;
 use crate::machine::MachineError;
 use crate::merge::{Merge, merge, outranks};
@@ -52,7 +53,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         existing: Option<&ObjectVersion>,
     ) -> Result<bool, MachineError> {
         let id = incoming.version;
-        if id == VersionId::Null && incoming.has_guards() {
+        if id == VersionId::Null && incoming.has_guards() && self.view.get(&keys::guarded_nulls(bucket))?.is_none() {
             self.mark_versioned(bucket, false)?;
             self.view.put(keys::guarded_nulls(bucket), Vec::new());
         }
@@ -77,6 +78,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(false);
         }
         let winner = rivals.winner();
+        if winner.body().is_some() && rivals.rows.iter().any(|row| is_end_of_loan(row, winner.stamp)) {
+            self.mark_shared_chunks(bucket);
+        }
         if is_same(self.plant, winner, existing) {
             if winner != existing {
                 self.view.put(place.to_vec(), winner.encode());
@@ -89,6 +93,12 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         self.requeue((bucket, key), &rivals, &queued, [existing.stamp, incoming.stamp])?;
         Ok(true)
+    }
+
+    /// Records that a null version of the bucket may have outlived its rename, and so shares its chunks with the new
+    /// name. Call this only after the version was placed.
+    pub(super) fn mark_shared_chunks(&mut self, bucket: BucketId) {
+        self.view.put(keys::guarded_nulls(bucket), SHARES_CHUNKS.to_vec());
     }
 
     /// Adds to `loser` the annotations of its copy in the reclaim queue, which `loser` is about to replace. A lock that

@@ -241,6 +241,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         let is_allowed = match &change {
             Change::Retention(new) => self.locks_of(body)?.allow_retention(*new, stamp.timestamp.unix_ms(), bypass),
             // User metadata is part of the version. Clients that encrypt keep their wrapped key there.
+            Change::Metadata(_) if body.annotations.as_ref().is_some_and(|it| it.locked_metadata.is_some()) => false,
             Change::Metadata(_) => !is_guarding || !self.is_locked(&existing, stamp, Bypass::Nothing)?,
             // As in S3, a lock does not protect these.
             Change::Tags(_) | Change::Acl(_) | Change::LegalHold(_) => true,
@@ -258,6 +259,9 @@ impl<P: Plant> Apply<'_, '_, P> {
         // A row that has guards shows that all datacenters understand them, even before `Operation::GuardLocks`.
         if is_guarding || !annotations.guards.is_empty() {
             annotations.guards.record(stamp, self.next_place(), &change);
+            if matches!(change, Change::Retention(Some(_)) | Change::LegalHold(true)) {
+                annotations.lock_metadata(stamp);
+            }
         }
         annotations.set(stamp, change);
         let version = row.version;

@@ -246,3 +246,38 @@ fn a_partition_writes_no_guards_until_all_datacenters_understand_them() {
     group.propose(annotate("a", None, Change::LegalHold(true)));
     assert!(!group.row("a").unwrap().has_guards());
 }
+
+#[test]
+fn a_lock_keeps_the_metadata_that_it_has_seen() {
+    let metadata = |value: &str| vec![("key".to_owned(), value.to_owned())];
+    for (lock, wait_ms) in locks().into_iter().zip([0, 10, 10]) {
+        let [mut a, mut b, c] = datacenters();
+        a.propose(put("a", 1));
+        a.propose(annotate("a", None, Change::Metadata(metadata("seen"))));
+        b.pull(&a);
+        wait(&mut a, 5);
+        a.propose(annotate("a", None, lock));
+        wait(&mut b, wait_ms);
+        b.propose(annotate("a", None, Change::Metadata(metadata("unseen"))));
+        for group in after_every_order(&[a, b, c]) {
+            assert_eq!(group.object("a").unwrap().body().unwrap().attributes_now().user_metadata, metadata("seen"));
+        }
+    }
+}
+
+#[test]
+fn a_version_that_outlives_its_rename_is_known_to_share_its_chunks() {
+    let [mut a, mut b, c] = datacenters();
+    a.propose(put("a", 1));
+    b.pull(&a);
+    b.propose(annotate("a", None, Change::LegalHold(true)));
+    assert!(!queries::may_share_chunks(&b.kv, BUCKET).unwrap());
+    let (bucket, version) = (BUCKET, a.row("a").unwrap().stamp);
+    let lent = a.propose(Operation::LendChunks { bucket, key: key("a"), version, to: key("b") });
+    let Outcome::Lent { at: Some(lent) } = lent else { panic!("{lent:?}") };
+    a.propose(Operation::EndLoan { bucket, key: key("a"), version, lent, is_taken: true });
+    for group in after_every_order(&[a, b, c]) {
+        check_kept(&group);
+        assert!(queries::may_share_chunks(&group.kv, BUCKET).unwrap());
+    }
+}
