@@ -213,6 +213,23 @@ async fn a_refused_move_leaves_the_directory_whole() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn no_file_of_a_directory_replaces_another_file_of_that_directory() -> Result<()> {
+    let (cluster, rest) = start().await?;
+    let s3 = cluster.s3("dc-a");
+    for name in ["p/z", "p/p/z", "q/z"] {
+        s3.put("docs", name, name).await?;
+    }
+    let before = s3.list("docs", "").await?;
+    for verb in ["mv", "cp"] {
+        let done = call(&rest, Method::PUT, &format!("/buckets/docs/?{verb}.from=/buckets/docs/p/"), &[], "").await?;
+        assert_eq!((done.status.as_u16(), &s3.list("docs", "").await?), (409, &before));
+    }
+    call(&rest, Method::PUT, "/buckets/docs/?mv.from=/buckets/docs/q/", &[], "").await?.ok()?;
+    assert_eq!(rest.get("/buckets/docs/z").await?.ok()?.text(), "q/z");
+    Ok(())
+}
+
 /// When the time to live of a file has expired, no API returns the file any more, and the lifecycle worker deletes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_with_a_ttl_expires() -> Result<()> {

@@ -108,6 +108,11 @@ fn read_of(file: &FileName) -> GetRequest {
 /// becomes the marker of `to`.
 fn names(key: ObjectKey, from: &Directory, to: &Directory) -> Result<(FileName, FileName), ObjectError> {
     let target = to.file(&key.as_str()[from.prefix.len()..]).map_err(|reason| invalid("path", reason))?;
+    // When `a/` moves into its parent, `a/a/x` would replace `a/x`, which may not have moved yet.
+    if target.bucket == from.bucket && target.key.as_str().starts_with(&from.prefix) {
+        let reason = format!("{key} would become {}, which is inside the source: use another directory", target.key);
+        return Err(refused("Conflict", reason));
+    }
     Ok((FileName { bucket: from.bucket.clone(), key }, target))
 }
 
