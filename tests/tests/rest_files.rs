@@ -247,10 +247,18 @@ async fn a_file_with_a_ttl_expires() -> Result<()> {
     // Retry, because the write is refused until all datacenters are known to support a time to live.
     wait_until("a file with a ttl", EXPIRED, is_written).await?;
     call(&rest, Method::PUT, "/buckets/docs/long?ttl=1h", &[], "long").await?.ok()?;
-    put(&rest, "/buckets/docs/kept", "kept").await?;
-    let is_gone = async || rest.get("/buckets/docs/short").await.is_ok_and(|response| response.status.as_u16() == 404);
+    // The time to live of "kept" is removed in place, and "ended" gets one in place.
+    call(&rest, Method::PUT, "/buckets/docs/kept?ttl=10s", &[], "kept").await?.ok()?;
+    call(&rest, Method::PUT, "/buckets/docs/later?ttl=12s", &[], "later").await?.ok()?;
+    put(&rest, "/buckets/docs/ended", "ended").await?;
+    for (path, name) in [("/docs/kept", "x-amz-meta-other"), ("/docs/ended", "x-amz-meta-meridian-expires-ms")] {
+        let replace = ("x-amz-metadata-directive", "REPLACE");
+        let headers = [("x-meridian-in-place", "true"), replace, ("x-amz-copy-source", path), (name, "1")];
+        s3.call(Method::PUT, path, &headers, "").await?.ok()?;
+    }
+    let is_gone = async || rest.get("/buckets/docs/later").await.is_ok_and(|response| response.status.as_u16() == 404);
     wait_until("the file being gone", EXPIRED, is_gone).await?;
-    assert_eq!(s3.get("docs", "short").await?, None);
+    assert_eq!(s3.get("docs", "later").await?, None);
     let names = async || {
         let listed = s3.list("docs", "").await.ok()?;
         Some(listed.into_iter().map(|(key, _)| key).collect::<Vec<_>>())

@@ -8,6 +8,7 @@ use meridian_index::{Attributes, Change, Condition, Operation, Outcome, VersionI
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, Timestamp};
 
+use crate::expiring::expiry_in;
 use crate::propose::{refusal, unexpected};
 use crate::version::shown_version;
 use crate::{
@@ -41,8 +42,9 @@ pub struct ChangeOutcome {
 }
 
 impl Objects {
-    /// Applies the change. Returns the id of the changed version if the bucket has versioning. In a bucket with
-    /// object lock, a change of the user metadata writes a new version instead, and applies only to the current one.
+    /// Applies the change. Returns the id of the changed version if the bucket has versioning. A change of the
+    /// user metadata writes a new version instead, and applies only to the current one, if the bucket has object lock
+    /// or if the time to live changes.
     ///
     /// # Errors
     /// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`, `Locked`, `Busy`, `Unavailable`.
@@ -71,8 +73,10 @@ impl Objects {
         let found = inner.row_in(&bucket, &key, version.as_ref()).await?;
         let (etag, last_modified_unix_ms) = (found.info.etag.clone(), found.info.last_modified_unix_ms);
         preconditions.check_source(&etag, last_modified_unix_ms)?;
+        // Reads and the lifecycle worker use the expiry time that was written with the version.
         if let Change::Metadata(metadata) = &change
-            && bucket.settings.object_lock.is_some()
+            && (bucket.settings.object_lock.is_some()
+                || expiry_in(metadata) != expiry_in(&found.info.attributes.user_metadata))
         {
             let copied = Box::pin(self.copy_with_metadata(&bucket.name, found.info, metadata.clone())).await?;
             let last_modified_unix_ms = copied.stamp.timestamp.unix_ms();

@@ -22,7 +22,12 @@ const LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// When an object with these attributes expires, in milliseconds since the Unix epoch.
 pub(crate) fn expires_unix_ms(attributes: &Attributes) -> Option<u64> {
-    let (_, value) = attributes.user_metadata.iter().find(|(name, _)| name == METADATA)?;
+    expiry_in(&attributes.user_metadata)
+}
+
+/// Like `expires_unix_ms`, for the user metadata alone.
+pub(crate) fn expiry_in(user_metadata: &[(String, String)]) -> Option<u64> {
+    let (_, value) = user_metadata.iter().find(|(name, _)| name == METADATA)?;
     value.parse().ok()
 }
 
