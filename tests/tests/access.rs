@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Result;
 use base64::Engine;
@@ -207,5 +208,41 @@ async fn files_on_disk_are_accessible_only_to_their_owner() -> Result<()> {
     cluster.wait_ready().await?;
     assert_eq!(open_to_others(cluster.directory())?, [] as [PathBuf; 0]);
     assert_eq!(s3.get("private", "k").await?.map(|body| body.len()), Some(100_000));
+    Ok(())
+}
+
+/// Rule `served-as-authorised`: a public object and a private one replace each other while bob reads and copies.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_gets_no_object_that_was_written_after_it_was_authorised() -> Result<()> {
+    const ROUNDS: usize = 300;
+    let world = World::start().await?;
+    let (ann, bob) = (&world.ann, &world.bob);
+    put(ann, "/race", &[("x-amz-object-ownership", "ObjectWriter")], "").await?.ok()?;
+    ann.call(Method::DELETE, "/race?publicAccessBlock", &[], "").await?.ok()?;
+    bob.create_bucket("loot").await?;
+    let is_done = AtomicBool::new(false);
+    let write = async {
+        for _ in 0..ROUNDS {
+            put(ann, "/race/key", &[("x-amz-acl", "public-read")], "public").await?.ok()?;
+            put(ann, "/race/key", &[], "secret").await?.ok()?;
+        }
+        is_done.store(true, Ordering::Relaxed);
+        anyhow::Ok(())
+    };
+    let read = async |number: usize| {
+        let (copy, mut public) = (format!("/loot/{number}"), 0);
+        while !is_done.load(Ordering::Relaxed) {
+            let path = if number.is_multiple_of(2) { "/race/key" } else { copy.as_str() };
+            if path == copy {
+                put(bob, path, &[("x-amz-copy-source", "/race/key")], "").await?;
+            }
+            let body = get(bob, path).await?.body;
+            anyhow::ensure!(body != "secret", "bob has read the private object at {path}");
+            public += usize::from(body == "public");
+        }
+        Ok(public)
+    };
+    let ((), public) = tokio::try_join!(write, futures::future::try_join_all((0..8).map(read)))?;
+    assert!(public.iter().all(|count| *count > 0), "{public:?}");
     Ok(())
 }

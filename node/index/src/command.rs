@@ -417,6 +417,15 @@ pub enum Operation {
     /// From now on, the partition records a guard with each lock, and refuses every change that would alter a locked
     /// version (locks-outlive-unseen-removals). From feature level 3 on.
     GuardLocks,
+    /// Like `Annotate`, if the version has the stamp `read`. From feature level 3 on.
+    AnnotateRead {
+        bucket: BucketId,
+        key: ObjectKey,
+        version: Option<VersionId>,
+        change: Change,
+        bypass_governance: bool,
+        read: Stamp,
+    },
 }
 
 impl Operation {
@@ -438,6 +447,7 @@ impl Operation {
                 | Self::CompleteUpload { .. }
                 | Self::CreateBucket { .. }
                 | Self::Annotate { .. }
+                | Self::AnnotateRead { .. }
                 | Self::Import { .. }
                 | Self::TakeChunksV1 { .. }
                 | Self::TakeChunks { .. }

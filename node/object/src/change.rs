@@ -4,12 +4,12 @@
 //! Invariants: a change is one mutation of the key's partition. The gateway checks the client's permission. The index
 //! state machine (`apply`) decides whether the object's locks allow the change.
 
-use meridian_index::{Attributes, Change, Condition, Operation, Outcome, VersionId, Wanted};
+use meridian_index::{Attributes, BucketRow, Change, Condition, Operation, Outcome, VersionId, Wanted};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, Timestamp};
 
 use crate::expiring::expiry_in;
-use crate::propose::{refusal, unexpected};
+use crate::propose::{DERIVED_LEVEL, refusal, unexpected};
 use crate::version::shown_version;
 use crate::{
     CopyRequest, CopySource, Directive, ObjectError, ObjectInfo, Objects, Preconditions, PutOutcome,
@@ -19,6 +19,8 @@ use crate::{
 /// An object's user metadata can be changed only when every datacenter has at least this feature level, that is, runs a
 /// release that understands such a change.
 const METADATA_LEVEL: FeatureLevel = FeatureLevel(2);
+/// How often a change is tried while other requests replace the object between its check and its commit.
+const ATTEMPTS_MAX: u32 = 10;
 
 #[derive(Debug, Clone)]
 pub struct ChangeRequest {
@@ -52,8 +54,8 @@ impl Objects {
         Ok(self.change_if(request, &Preconditions::default()).await?.version)
     }
 
-    /// Like `change`, with conditions that are checked directly before the change is proposed. The outcome has the ETag
-    /// of the checked version or of its copy, never that of a concurrent write.
+    /// Like `change`, with conditions. Only the version that has met them is changed. The outcome has the ETag of that
+    /// version or of its copy, never that of a concurrent write.
     ///
     /// # Errors
     /// Those of `change`; `PreconditionFailed`.
@@ -63,14 +65,29 @@ impl Objects {
         preconditions: &Preconditions,
     ) -> Result<ChangeOutcome, ObjectError> {
         let inner = &self.inner;
-        let ChangeRequest { bucket, key, version, change, bypass_governance } = request;
-        if matches!(change, Change::Metadata(_)) && inner.buckets.feature_level() < METADATA_LEVEL {
+        if matches!(request.change, Change::Metadata(_)) && inner.buckets.feature_level() < METADATA_LEVEL {
             return Err(ObjectError::unavailable("a datacenter runs an older release: upgrade it first"));
         }
-        let bucket = inner.bucket_for_write(&bucket).await?;
-        inner.bring(&bucket, &key, version.as_ref()).await?;
+        let bucket = inner.bucket_for_write(&request.bucket).await?;
+        inner.bring(&bucket, &request.key, request.version.as_ref()).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            if let Some(outcome) = self.change_once(&bucket, request.clone(), preconditions).await? {
+                return Ok(outcome);
+            }
+        }
+        Err(ObjectError::Busy("other requests keep replacing the object"))
+    }
+
+    /// Returns `None` if the object was replaced after it had been checked.
+    async fn change_once(
+        &self,
+        bucket: &BucketRow,
+        request: ChangeRequest,
+        preconditions: &Preconditions,
+    ) -> Result<Option<ChangeOutcome>, ObjectError> {
+        let (inner, ChangeRequest { key, version, change, bypass_governance, .. }) = (&self.inner, request);
         // Read the row first, so that the error distinguishes a missing key, a missing version and a delete marker.
-        let found = inner.row_in(&bucket, &key, version.as_ref()).await?;
+        let found = inner.row_in(bucket, &key, version.as_ref()).await?;
         let (etag, last_modified_unix_ms) = (found.info.etag.clone(), found.info.last_modified_unix_ms);
         preconditions.check_source(&etag, last_modified_unix_ms)?;
         // Reads and the lifecycle worker use the expiry time that was written with the version.
@@ -80,16 +97,22 @@ impl Objects {
         {
             let copied = Box::pin(self.copy_with_metadata(&bucket.name, found.info, metadata.clone())).await?;
             let last_modified_unix_ms = copied.stamp.timestamp.unix_ms();
-            return Ok(ChangeOutcome { version: copied.version, etag: copied.etag, last_modified_unix_ms });
+            return Ok(Some(ChangeOutcome { version: copied.version, etag: copied.etag, last_modified_unix_ms }));
         }
-        let version = version.map(|_| found.info.version);
-        let partition = inner.partition(bucket.id, &key);
-        let operation = Operation::Annotate { bucket: bucket.id, key: key.clone(), version, change, bypass_governance };
+        let (version, read) = (version.map(|_| found.info.version), found.info.stamp);
+        let (partition, missing) = (inner.partition(bucket.id, &key), key.clone());
+        let was_checked = inner.trace.has_authorized_reads() || *preconditions != Preconditions::default();
+        let operation = if was_checked && found.there.is_none() && inner.control.feature_level() >= DERIVED_LEVEL {
+            Operation::AnnotateRead { bucket: bucket.id, key, version, change, bypass_governance, read }
+        } else {
+            Operation::Annotate { bucket: bucket.id, key, version, change, bypass_governance }
+        };
         match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Annotated { version } => {
-                Ok(ChangeOutcome { version: shown_version(&bucket, version), etag, last_modified_unix_ms })
+                Ok(Some(ChangeOutcome { version: shown_version(bucket, version), etag, last_modified_unix_ms }))
             }
-            Outcome::NoSuchVersion => Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key }),
+            Outcome::PreconditionFailed => Ok(None),
+            Outcome::NoSuchVersion => Err(ObjectError::NoSuchKey { bucket: bucket.name.clone(), key: missing }),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a change", &outcome))),
         }
     }

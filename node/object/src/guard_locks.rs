@@ -28,7 +28,9 @@ pub(crate) fn changes_locks(operation: &Operation) -> bool {
         Operation::Put { body, .. } => body.attributes.has_lock(),
         Operation::Import { body, .. } => body.as_ref().is_some_and(|body| body.attributes.has_lock()),
         Operation::CreateUpload { attributes, .. } => attributes.has_lock(),
-        Operation::Annotate { change, .. } => matches!(change, Change::Retention(_) | Change::LegalHold(_)),
+        Operation::Annotate { change, .. } | Operation::AnnotateRead { change, .. } => {
+            matches!(change, Change::Retention(_) | Change::LegalHold(_))
+        }
         _ => false,
     }
 }

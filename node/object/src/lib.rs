@@ -12,6 +12,7 @@
 
 mod ack;
 mod assembled;
+mod authorized_reads;
 mod blob;
 mod body;
 mod bucket;

@@ -188,6 +188,7 @@ impl Inner {
                 // Describe the object as it will be stored, so that a reader needs its KMS key already now.
                 let new = self.imported_encryption(bucket, key, encryption).await?;
                 info.attributes.encryption = new.map(|new| new.encryption);
+                self.trace.check_authorized((&bucket.name, key, version), &info.attributes)?;
                 let there = Some(bytes);
                 Ok(ReadRow { info, chunks: Vec::new(), lease: None, there })
             }

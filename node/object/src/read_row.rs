@@ -113,6 +113,7 @@ impl Inner {
         let retention = found.body().and_then(|body| body.retention_at(now_unix_ms));
         match read_row(key.clone(), found) {
             Some(mut row) => {
+                self.trace.check_authorized((&bucket.name, key, version), &row.info.attributes)?;
                 row.info.attributes.retention = retention;
                 row.info.shown_version = shown_version(bucket, name);
                 let (bucket, key, version, stamp) = (bucket.id, key.clone(), id, row.info.stamp);

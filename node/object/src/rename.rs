@@ -244,6 +244,7 @@ impl Inner {
         let Some(body) = version.body().filter(|_| old_names.is_some()) else { return Ok(None) };
         request.source.check_source(&body.etag, version.modified_ms())?;
         let attributes = body.attributes_now();
+        self.trace.check_authorized((&bucket.name, &request.from, None), &attributes)?;
         let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= self.now_unix_ms());
         // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new name
         // without the customer's key.

@@ -12,15 +12,16 @@
 use std::sync::Arc;
 
 use meridian_index::kv::KvRead;
-use meridian_index::{ChunkRef, ObjectVersion, queries};
+use meridian_index::{Attributes, ChunkRef, ObjectVersion, queries};
 use meridian_replicator::OriginCursor;
 use meridian_traces::{Parent, Span};
-use meridian_types::{CausalToken, DatacenterId, PartitionId, Sequence, Stamp};
+use meridian_types::{BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Sequence, Stamp};
 use parking_lot::Mutex;
 
 use crate::ack::Written;
+use crate::authorized_reads::AuthorizedRead;
 use crate::loss_budget::BudgetOf;
-use crate::{Ack, ObjectError, Objects, RemoteError, WrittenPlaces};
+use crate::{Ack, ObjectError, Objects, RemoteError, VersionName, WrittenPlaces};
 
 /// The request header that contains a causal token. The request waits until this datacenter has the writes that the
 /// token names.
@@ -45,6 +46,8 @@ struct Record {
     /// The partitions that the request has written or read. They are recorded only for requests that another datacenter
     /// has forwarded.
     places: Option<WrittenPlaces>,
+    /// The objects on which the authorisation of the request depends: its target and its source.
+    authorized: Vec<AuthorizedRead>,
 }
 
 impl RequestTrace {
@@ -101,6 +104,28 @@ impl RequestTrace {
         if let Some(trace) = &self.0 {
             note(&mut trace.record.lock());
         }
+    }
+
+    pub(crate) fn note_authorized(&self, read: AuthorizedRead) {
+        self.record(|record| record.authorized.push(read));
+    }
+
+    /// Whether the authorisation of the request depends on an object.
+    pub(crate) fn has_authorized_reads(&self) -> bool {
+        self.0.as_ref().is_some_and(|trace| !trace.record.lock().authorized.is_empty())
+    }
+
+    /// Checks that the request was authorised for the object that it has found under a name.
+    ///
+    /// # Errors
+    /// Those of `AuthorizedRead::check`.
+    pub(crate) fn check_authorized(
+        &self,
+        name: (&BucketName, &ObjectKey, Option<&VersionName>),
+        attributes: &Attributes,
+    ) -> Result<(), ObjectError> {
+        let Some(trace) = &self.0 else { return Ok(()) };
+        trace.record.lock().authorized.iter().try_for_each(|read| read.check(name, attributes))
     }
 
     /// Adds the stamp of a log entry to the token. If the stamp belongs to datacenter `own`, the entry's partition and

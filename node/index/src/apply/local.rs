@@ -168,7 +168,10 @@ impl<P: Plant> Apply<'_, '_, P> {
                 self.delete_version(stamp, bucket, key, version, &condition, bypass_governance)?
             }
             Operation::Annotate { bucket, key, version, change, bypass_governance } => {
-                self.annotate(stamp, bucket, key, version, change, bypass_governance)?
+                self.annotate(stamp, bucket, key, (version, None), change, bypass_governance)?
+            }
+            Operation::AnnotateRead { bucket, key, version, change, bypass_governance, read } => {
+                self.annotate(stamp, bucket, key, (version, Some(read)), change, bypass_governance)?
             }
         };
         self.remember_request(request, &outcome)?;
@@ -267,6 +270,7 @@ impl Operation {
             | Operation::GuardLocks
             | Operation::DecideLoan { .. }
             | Operation::EndLoan { .. }
+            | Operation::AnnotateRead { .. }
             | Operation::Annotate { .. } => false,
             Operation::CreateBucket { .. }
             | Operation::DeleteBucket { .. }

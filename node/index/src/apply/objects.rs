@@ -213,13 +213,13 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 
     /// Changes the annotations of a version. The log entry contains the whole row, so that a datacenter can merge it
-    /// even if the version's write has not arrived there yet.
+    /// even if the version's write has not arrived there yet. With `read`, the version must have that stamp.
     pub(super) fn annotate(
         &mut self,
         stamp: Stamp,
         bucket: BucketId,
         key: ObjectKey,
-        version: Option<VersionId>,
+        (version, read): (Option<VersionId>, Option<Stamp>),
         change: Change,
         bypass_governance: bool,
     ) -> Result<Outcome, MachineError> {
@@ -231,6 +231,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             None => queries::object_row(self.view, bucket, &key)?,
         };
         let Some(existing) = existing else { return Ok(Outcome::NoSuchVersion) };
+        if read.is_some_and(|read| read != existing.stamp) {
+            return Ok(Outcome::PreconditionFailed);
+        }
         if self.is_lent(bucket, &key, existing.stamp)? {
             // The version is being renamed. A change made now would not reach its new name, so refuse it.
             return Ok(Outcome::Lent { at: None });

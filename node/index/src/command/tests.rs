@@ -271,6 +271,14 @@ fn derived_changes_have_fixed_bytes() {
         Operation::RemoveCopiedName { bucket, key: key("a"), mode, after: read, chunks: Vec::new() },
         Operation::RestoreCopiedName { bucket, key: key("a"), after: read },
         Operation::Repeated { above: read.timestamp, operation: Box::new(delete("a")) },
+        Operation::AnnotateRead {
+            bucket,
+            key: key("a"),
+            version: None,
+            change: crate::Change::LegalHold(true),
+            bypass_governance: false,
+            read,
+        },
     ];
     let row = Box::new(crate::testing::version(read, 1, &[], crate::VersionKind::Tombstone));
     let mutations = [
@@ -291,6 +299,7 @@ fn derived_changes_have_fixed_bytes() {
             "20B016102070100",
             "21B01610701",
             "220701B01610000",
+            "26B0161000201000701",
         ]
     );
     let encoded = mutations.map(|mutation| short(&mutation.encode()));

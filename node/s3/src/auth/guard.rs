@@ -384,7 +384,7 @@ impl Guard {
         if !uses_tags(caller, access) && !matches!(rule.need, Need::Object(_) | Need::ObjectOwner) {
             return Ok(has_permission(caller, rule, &arn, keys, access, None));
         }
-        let object = self.object_access(row, key, version).boxed().await?;
+        let object = self.object_access(rule, row, (key, version), uses_tags(caller, access)).boxed().await?;
         let mut keys = keys.clone();
         for (name, value) in object.iter().flat_map(|object| &object.tags) {
             keys.add(&format!("s3:ExistingObjectTag/{name}"), value.clone());
@@ -555,16 +555,23 @@ impl Guard {
         })
     }
 
-    async fn object_access(&self, row: &BucketRow, key: &str, version: Option<&str>) -> S3Result<Option<ObjectAccess>> {
+    /// Reads the object that `rule` is decided on. A request that reads or annotates it is bound to the result.
+    async fn object_access(
+        &self,
+        rule: Rule,
+        row: &BucketRow,
+        (key, version): (&str, Option<&str>),
+        uses_tags: bool,
+    ) -> S3Result<Option<ObjectAccess>> {
         let read = plain_read(row.name.clone(), key, version)?;
-        let info = match self.objects.head(read).await {
-            Ok(outcome) => outcome.info,
-            Err(failure) if is_absence(&failure) => return Ok(None),
-            Err(failure) => return Err(object_error(failure, None)),
+        let found = match rule.need {
+            Need::Object(_) | Need::ObjectOwner => self.objects.attributes_to_authorize(read, uses_tags).await,
+            _ => self.objects.attributes(read).await,
         };
-        let (owner, acl) = object_acl(row, &info.attributes)?;
-        let kms_key = key_of(info.attributes.encryption.as_deref()).map(str::to_owned);
-        Ok(Some(ObjectAccess { owner, acl, tags: info.attributes.tags, kms_key }))
+        let Some(attributes) = found.map_err(|failure| object_error(failure, None))? else { return Ok(None) };
+        let (owner, acl) = object_acl(row, &attributes)?;
+        let kms_key = key_of(attributes.encryption.as_deref()).map(str::to_owned);
+        Ok(Some(ObjectAccess { owner, acl, tags: attributes.tags, kms_key }))
     }
 
     fn policy(&self, text: &Arc<str>, kind: DocumentKind<'_>) -> S3Result<Arc<Policy>> {
@@ -627,13 +634,6 @@ fn uses_tags(caller: Caller<'_>, access: &BucketAccess) -> bool {
         || caller
             .user()
             .is_some_and(|user| user.policies.iter().chain(&user.session).any(|policy| policy.mentions(EXISTING_TAG)))
-}
-
-fn is_absence(failure: &ObjectError) -> bool {
-    matches!(
-        failure,
-        ObjectError::NoSuchKey { .. } | ObjectError::NoSuchVersion { .. } | ObjectError::DeleteMarker { .. }
-    )
 }
 
 /// Whether the requester pays for a request instead of the bucket's owner.

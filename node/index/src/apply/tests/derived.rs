@@ -370,3 +370,16 @@ fn the_retry_of_a_forgotten_part_is_refused() {
     group.propose(part(2));
     assert_eq!(group.submit(retry), Outcome::TookTooLong);
 }
+
+#[test]
+fn a_checked_change_applies_only_to_the_version_that_was_read() {
+    let (mut a, _) = pair(VersionMode::Null);
+    let annotate = |read| {
+        let change = crate::Change::Acl(Some("public".to_owned()));
+        Operation::AnnotateRead { bucket: BUCKET, key: key("k"), version: None, change, bypass_governance: false, read }
+    };
+    let read = a.row("k").unwrap().stamp;
+    assert_eq!(a.propose(annotate(read)), Outcome::Annotated { version: VersionId::Null });
+    a.propose(put_in(VersionMode::Null, "k", 2));
+    assert_eq!(a.propose(annotate(read)), Outcome::PreconditionFailed);
+}

@@ -50,7 +50,7 @@ impl Guard {
         let (access, mut keys) = (self.bucket_access(row)?, self.all_keys(request, &row.owner));
         let (version, needs_object) = (request.version(), matches!(rule.need, Need::Object(_) | Need::ObjectOwner));
         let object = match key.filter(|_| needs_object || uses_tags(caller, &access)) {
-            Some(key) => self.object_access(row, key, version.as_deref()).await?,
+            Some(key) => self.object_access(rule, row, (key, version.as_deref()), true).await?,
             None => None,
         };
         for (name, value) in object.iter().flat_map(|object| &object.tags) {
