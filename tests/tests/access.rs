@@ -246,3 +246,30 @@ async fn a_request_gets_no_object_that_was_written_after_it_was_authorised() -> 
     assert!(public.iter().all(|count| *count > 0), "{public:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rename_brings_no_attribute_to_a_key_where_a_policy_forbids_it() -> Result<()> {
+    let world = World::start().await?;
+    let ann = &world.ann;
+    put(ann, "/web", &[("x-amz-object-ownership", "ObjectWriter")], "").await?.ok()?;
+    ann.call(Method::DELETE, "/web?publicAccessBlock", &[], "").await?.ok()?;
+    let deny = |condition: Value| {
+        json!({ "Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::web/site/*",
+                "Condition": { "StringEquals": condition } })
+    };
+    let statements = [json!({ "s3:x-amz-acl": "public-read" }), json!({ "s3:RequestObjectTag/a": "b" })].map(deny);
+    let policy = json!({ "Version": "2012-10-17", "Statement": statements });
+    put(ann, "/web?policy", &[], policy.to_string()).await?.ok()?;
+    for (header, status) in
+        [(("x-amz-acl", "public-read"), 403), (("x-amz-tagging", "a=b"), 403), (("x-amz-tagging", "a=c"), 200)]
+    {
+        for (path, headers) in [
+            ("/web/site/x?renameObject", &[("x-amz-rename-source", "/web/draft")][..]),
+            ("/web/site/x", &[("x-amz-copy-source", "/web/draft"), ("x-meridian-move", "true")]),
+        ] {
+            put(ann, "/web/draft", &[header], "x").await?.ok()?;
+            assert_eq!(put(ann, path, headers, "").await?.status.as_u16(), status, "{header:?} {path}");
+        }
+    }
+    Ok(())
+}

@@ -26,7 +26,7 @@ use s3s::dto;
 
 use crate::auth::actions::{Rule, attributes_rule, rule_of};
 use crate::auth::extra_rules::{actions_of_creation, rules_of_headers};
-use crate::auth::kept::{add_keys_of_kept, headers_with_kept, keeps, read_kept};
+use crate::auth::kept::{add_keys_of_kept, headers_with_kept, keeps, read_kept, sets_attributes};
 use crate::auth::kms_rights::{DECRYPT, GENERATE, check_key, key_of, key_of_new};
 use crate::auth::policy_request::PolicyRequest;
 use crate::auth::principals::as_caller;
@@ -274,10 +274,13 @@ impl Guard {
             {
                 Err(method_not_allowed())
             }
-            Operation::CopyObject | Operation::UploadPartCopy => self.check_source(request, user).boxed().await,
+            Operation::CopyObject | Operation::UploadPartCopy => {
+                self.check_source(request, user, (row, key.unwrap_or_default())).boxed().await
+            }
             Operation::RenameObject => {
-                let key = rename_source(request.headers, &row.name)?;
-                self.check_read_and_delete(request, user, row, (key.as_str(), None), true).boxed().await
+                let from = rename_source(request.headers, &row.name)?;
+                self.check_read_and_delete(request, user, row, (from.as_str(), None), true).boxed().await?;
+                self.check_new_name(request, user, row, (from.as_str(), key.unwrap_or_default())).boxed().await
             }
             Operation::PutBucketLogging => self.check_log_target(request, caller, row).boxed().await,
             _ => Ok(()),
@@ -403,7 +406,13 @@ impl Guard {
             && has_permission(caller, Rule { need, ..rule }, &arn, &keys, access, None))
     }
 
-    async fn check_source(&self, request: PolicyRequest<'_>, user: &Option<UserCaller>) -> S3Result<()> {
+    /// Checks the source of a copy to the key `to` of the bucket `target`.
+    async fn check_source(
+        &self,
+        request: PolicyRequest<'_>,
+        user: &Option<UserCaller>,
+        (target, to): (&BucketRow, &str),
+    ) -> S3Result<()> {
         let source = request.headers.get("x-amz-copy-source").and_then(|value| value.to_str().ok()).unwrap_or_default();
         let Ok(dto::CopySource::Bucket { bucket, key, version_id }) = dto::CopySource::parse(source) else {
             return Ok(()); // the operation reports the error
@@ -411,7 +420,33 @@ impl Guard {
         let row =
             self.objects.head_bucket(&bucket_name(&bucket)?).await.map_err(|failure| object_error(failure, None))?;
         let deletes = request.headers.contains_key(MOVE_HEADER);
-        self.check_read_and_delete(request, user, &row, (&key, version_id.as_deref()), deletes).await
+        self.check_read_and_delete(request, user, &row, (&key, version_id.as_deref()), deletes).await?;
+        if deletes && row.id == target.id && version_id.is_none() && !sets_attributes(request.headers) {
+            self.check_new_name(request, user, &row, (&key, to)).await?;
+        }
+        Ok(())
+    }
+
+    /// A renamed object keeps its attributes. Checks that the caller could write the new name with these attributes.
+    async fn check_new_name(
+        &self,
+        request: PolicyRequest<'_>,
+        user: &Option<UserCaller>,
+        row: &BucketRow,
+        (from, to): (&str, &str),
+    ) -> S3Result<()> {
+        let (caller, access) = (caller_of(user), self.bucket_access(row)?);
+        if access.policy.is_none() && !caller.user().is_some_and(has_policies) {
+            return Ok(());
+        }
+        let found = self.objects.attributes_to_authorize(plain_read(row.name.clone(), from, None)?, true).await;
+        let Some(kept) = found.map_err(|failure| object_error(failure, None))? else { return Ok(()) };
+        let headers = headers_with_kept(request.headers, &kept)?;
+        let request = PolicyRequest { headers: &headers, ..request };
+        let mut keys = self.keys(request, caller, &access);
+        add_keys_of_kept(&kept, &row.owner, &mut keys);
+        let rule = rule_of(request.operation, false).ok_or_else(access_denied)?;
+        self.check_object(request, caller, rule, row, (to, None), &keys, &access).await
     }
 
     /// Checks the permissions for the source of a copy or a rename.

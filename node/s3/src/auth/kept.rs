@@ -40,6 +40,15 @@ pub(crate) fn keeps(request: PolicyRequest<'_>) -> bool {
         && request.headers.contains_key(KEEP_HEADER)
 }
 
+fn is_setting(name: &HeaderName) -> bool {
+    SETTING_HEADERS.iter().any(|start| name.as_str().starts_with(start))
+}
+
+/// Whether a request sets one of the attributes that a write can keep.
+pub(crate) fn sets_attributes(headers: &HeaderMap) -> bool {
+    headers.keys().any(is_setting)
+}
+
 /// Reads the attributes that a request keeps, and stores them in `context`. Stores nothing if there is no object.
 ///
 /// # Errors
@@ -50,8 +59,7 @@ pub(crate) async fn read_kept(
     (row, key): (&BucketRow, &str),
     context: &RequestContext,
 ) -> S3Result<()> {
-    let is_setting = |name: &str| name == MOVE_HEADER || SETTING_HEADERS.iter().any(|start| name.starts_with(start));
-    if let Some(name) = headers.keys().find(|name| is_setting(name.as_str())) {
+    if let Some(name) = headers.keys().find(|name| *name == MOVE_HEADER || is_setting(name)) {
         return Err(invalid_request(format!("{name} can't be combined with {KEEP_HEADER}.")));
     }
     match objects.head(plain_read(row.name.clone(), key, None)?).await {
