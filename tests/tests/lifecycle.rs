@@ -160,3 +160,42 @@ async fn an_expiry_during_a_cut_leaves_the_newer_write_of_another_datacenter() -
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_version_that_another_datacenter_makes_current_during_a_cut_does_not_expire() -> Result<()> {
+    let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
+    let short_days = |cluster: &Cluster| set_number(cluster, "dc-a", "lifecycle", "day_seconds", 1);
+    let linked = LinkedCluster::start_prepared(options, short_days).await?;
+    let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
+    let noncurrent = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>";
+    let rule = rules(&format!("<Rule><Filter/>{ON}{noncurrent}</Rule>"));
+    let expire = rules(&format!("<Rule><Filter/>{ON}<Expiration><Days>1</Days></Expiration></Rule>"));
+    let mut marker = String::new();
+    for bucket in ["kept", "witness"] {
+        a.create_bucket(bucket).await?;
+        let versioning = format!("<VersioningConfiguration>{ON}</VersioningConfiguration>");
+        put(&a, &format!("/{bucket}?versioning"), &versioning).await?;
+        a.put(bucket, "k", "precious").await?;
+        let deleted = a.call(Method::DELETE, &format!("/{bucket}/k"), &[], "").await?.ok()?;
+        if bucket == "kept" {
+            marker = deleted.header("x-amz-version-id").unwrap_or_default().to_owned();
+        }
+    }
+    // The version of "witness" is younger, so the version of "kept" is due once that one has expired.
+    put(&a, "/witness?lifecycle", &rule).await?;
+    wait_until("an expiry", SOON, async || versions(&a, "witness").await.is_ok_and(|it| it.0 == 0)).await?;
+    linked.cluster.wait_replicated("dc-b", &[])?;
+    sever(linked.all_links());
+    b.call(Method::DELETE, &format!("/kept/k?versionId={marker}"), &[], "").await?.ok()?;
+    put(&a, "/kept?lifecycle", &rule).await?;
+    // Buckets are walked in the order of their names, so this expiry shows that a round has seen the rule.
+    put(&a, "/witness?lifecycle", &expire).await?;
+    a.put("witness", "late", "x").await?;
+    wait_until("a round", SOON, async || a.get("witness", "late").await.is_ok_and(|it| it.is_none())).await?;
+    linked.heal();
+    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
+    for s3 in [&a, &b] {
+        assert_eq!(s3.get("kept", "k").await?, Some(Bytes::from("precious")));
+    }
+    Ok(())
+}

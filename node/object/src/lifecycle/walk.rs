@@ -22,8 +22,10 @@ pub(crate) struct Clock {
     pub own: DatacenterId,
     /// All datacenters have every write stamped at or below this time.
     pub everywhere: Timestamp,
-    /// This datacenter has every write of the others up to this time.
-    pub received: Timestamp,
+    /// All datacenters have the bytes of every write stamped at or below this time.
+    pub bytes_everywhere: Timestamp,
+    /// Whether this datacenter has the recent writes of all others. One of them may have made a version current again.
+    pub is_up_to_date: bool,
 }
 
 impl Clock {
@@ -48,6 +50,8 @@ pub(crate) struct Seen {
     pub object: Option<(u64, Vec<(String, String)>)>,
     /// When the version expires, if it was written with a time to live.
     pub expires_unix_ms: Option<u64>,
+    /// Whether some of its bytes were lost.
+    pub is_lost: bool,
 }
 
 /// What to do with a key.
@@ -68,6 +72,8 @@ pub(crate) struct KeyWalk {
     newer_unix_ms: Option<u64>,
     /// The number of noncurrent versions of the key so far.
     noncurrent: u32,
+    /// Whether a newer version of the key is readable in every datacenter (`last-readable-stays`).
+    has_safe_successor: bool,
     /// The pending removal of a delete marker that is the key's current version. The removal takes place only if no
     /// older version of the key follows.
     lone: Option<Action>,
@@ -88,7 +94,8 @@ impl KeyWalk {
             (false, Some(since_unix_ms)) => {
                 let place = self.noncurrent;
                 self.noncurrent = self.noncurrent.saturating_add(1);
-                if rules.iter().any(|rule| is_noncurrent_due(rule, seen, since_unix_ms, place, clock)) {
+                let may_go = self.has_safe_successor && clock.is_up_to_date;
+                if may_go && rules.iter().any(|rule| is_noncurrent_due(rule, seen, since_unix_ms, place, clock)) {
                     let (key, version, stamp) = (seen.key.clone(), seen.version, seen.stamp);
                     actions.push(Action::Remove { key, version, stamp });
                 }
@@ -97,6 +104,7 @@ impl KeyWalk {
             // is unknown.
             (false, None) => self.noncurrent = self.noncurrent.saturating_add(1),
         }
+        self.has_safe_successor |= seen.stamp.timestamp <= clock.bytes_everywhere && !seen.is_lost;
     }
 
     /// Ends the walk: no version follows.
@@ -141,9 +149,7 @@ fn is_noncurrent_due(rule: &LifecycleRule, seen: &Seen, since_unix_ms: u64, plac
         None => seen.key.starts_with(&rule.filter.prefix) && !rule.filter.needs_object(),
     };
     let due = due_unix_ms(since_unix_ms, noncurrent.days, clock.day_ms);
-    // Another datacenter may have made the version current again before it was due, by removing the newer versions.
-    let is_known = clock.received.unix_ms() >= due;
-    covers && is_known && place >= noncurrent.keep && clock.is_due(seen.stamp, due)
+    covers && place >= noncurrent.keep && clock.is_due(seen.stamp, due)
 }
 
 #[cfg(test)]
@@ -163,13 +169,21 @@ mod tests {
     fn clock(days: u64) -> Clock {
         let everywhere = Timestamp::from_unix_ms(BASE + days * DAY);
         let own = DatacenterId::new(1).unwrap();
-        Clock { now_unix_ms: BASE + days * DAY, day_ms: DAY, grace_ms: 3 * DAY, own, everywhere, received: everywhere }
+        Clock {
+            now_unix_ms: BASE + days * DAY,
+            day_ms: DAY,
+            grace_ms: 3 * DAY,
+            own,
+            everywhere,
+            bytes_everywhere: everywhere,
+            is_up_to_date: true,
+        }
     }
 
     fn object(key: &str, stamp: Stamp, is_latest: bool) -> Seen {
         let (version, modified_ms) = (VersionId::Stamp(stamp), stamp.timestamp.unix_ms());
         let (key, object) = (key.to_owned(), Some((5, Vec::new())));
-        Seen { key, stamp, modified_ms, version, is_latest, object, expires_unix_ms: None }
+        Seen { key, stamp, modified_ms, version, is_latest, object, expires_unix_ms: None, is_lost: false }
     }
 
     fn marker(key: &str, stamp: Stamp, is_latest: bool) -> Seen {
@@ -260,13 +274,21 @@ mod tests {
     }
 
     #[test]
-    fn a_noncurrent_version_stays_until_all_writes_up_to_its_due_date_have_arrived() {
+    fn a_noncurrent_version_stays_while_it_may_be_current_or_the_last_readable_one() {
         let versions = [marker("a", stamp(4, 1), true), object("a", stamp(1, 1), false)];
         let rule =
             LifecycleRule { noncurrent: Some(NoncurrentExpiry { days: 2, keep: 0 }), ..LifecycleRule::default() };
-        let received = |days| Clock { received: stamp(days, 2).timestamp, ..clock(9) };
-        assert!(walk(&versions, &rule, received(5)).is_empty());
-        assert_eq!(walk(&versions, &rule, received(6)), ["remove a 1"]);
+        assert!(walk(&versions, &rule, Clock { is_up_to_date: false, ..clock(9) }).is_empty());
+        assert_eq!(walk(&versions, &rule, clock(9)), ["remove a 1"]);
+
+        let mut versions =
+            [(5, true), (3, false), (1, false)].map(|(day, is_latest)| object("a", stamp(day, 1), is_latest));
+        let bytes_through = |days| Clock { bytes_everywhere: stamp(days, 2).timestamp, ..clock(9) };
+        assert!(walk(&versions, &rule, bytes_through(2)).is_empty());
+        assert_eq!(walk(&versions, &rule, bytes_through(4)), ["remove a 1"]);
+        assert_eq!(walk(&versions, &rule, bytes_through(5)), ["remove a 3", "remove a 1"]);
+        versions[0].is_lost = true;
+        assert_eq!(walk(&versions, &rule, clock(9)), ["remove a 1"]);
     }
 
     #[test]

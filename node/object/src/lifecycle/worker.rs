@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use meridian_index::{
-    BucketRow, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, queries,
+    BucketRow, ChunkRef, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, queries,
 };
 use meridian_types::{ObjectKey, PartitionId, Timestamp};
 
@@ -42,6 +42,11 @@ const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// until the grace period has passed. This lets the datacenter that wrote the version remove it first. The grace period
 /// is normally one day. The minimum matters only in tests, which use shorter days.
 const GRACE_MIN: Duration = Duration::from_secs(60);
+/// Noncurrent versions are removed only while this datacenter has the writes of all others up to the start of the
+/// round, and up to this many milliseconds ago. An idle partition reports its progress every 3 s.
+const LAG_MS_MAX: u64 = 6_000;
+/// How often a round checks whether these writes have arrived.
+const LAG_PAUSE: Duration = Duration::from_millis(100);
 
 /// Parses the lifecycle document of a bucket; disabled rules are omitted.
 pub type ParseRules = Arc<dyn Fn(&str) -> Vec<LifecycleRule> + Send + Sync>;
@@ -119,9 +124,10 @@ impl Worker<'_> {
                 return;
             }
         };
+        let began = self.inner.clock.wall();
         for (bucket, rules) in &buckets {
             for &partition in &led {
-                if let Err(failure) = self.walk(partition, bucket, rules).await {
+                if let Err(failure) = self.walk(partition, bucket, rules, began).await {
                     let bucket = bucket.name.as_str();
                     tracing::warn!(
                         %failure,
@@ -157,6 +163,7 @@ impl Worker<'_> {
         partition: PartitionId,
         bucket: &BucketRow,
         rules: &[LifecycleRule],
+        began: Timestamp,
     ) -> Result<(), ObjectError> {
         let prefix = if has_expiring(bucket) { String::new() } else { common_prefix(rules) };
         let is_elsewhere = bucket.settings.home.is_some_and(|home| home != self.inner.config.datacenter);
@@ -166,12 +173,15 @@ impl Worker<'_> {
             return self.abort_uploads(partition, bucket, rules, &prefix).await;
         }
         let mut query = VersionListQuery { prefix: prefix.clone(), delimiter: None, after: None, limit: PAGE_ROWS };
+        if rules.iter().any(|rule| rule.noncurrent.is_some()) {
+            self.await_others(partition, began).await?;
+        }
         let mut walk = KeyWalk::default();
         loop {
-            let (page, clock) = self.page(partition, bucket, &query).await?;
+            let (page, clock) = self.page(partition, bucket, &query, began).await?;
             let mut actions = Vec::new();
             for listed in &page.versions {
-                walk.visit(&seen(listed), rules, &clock, &mut actions);
+                walk.visit(&seen(listed, self.inner), rules, &clock, &mut actions);
             }
             if !page.truncated {
                 walk.end(&mut actions);
@@ -191,27 +201,43 @@ impl Worker<'_> {
         self.abort_uploads(partition, bucket, rules, &prefix).await
     }
 
+    /// Waits until the partition has the writes of the other datacenters up to `began`, or for `LAG_MS_MAX` since then.
+    async fn await_others(&self, partition: PartitionId, began: Timestamp) -> Result<(), ObjectError> {
+        while self.inner.clock.wall().ms_since(began) < LAG_MS_MAX && self.received(partition)? < began {
+            tokio::time::sleep(LAG_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// The time up to which the partition has every write of the other datacenters.
+    fn received(&self, partition: PartitionId) -> Result<Timestamp, ObjectError> {
+        let view = self.inner.meta.local_view(partition).map_err(meta_error)?;
+        self.inner.buckets.members().into_iter().try_fold(Timestamp::MAX, |received, (other, _)| {
+            Ok(received.min(queries::cursor(&view, other).map_err(index_error)?.applied_through))
+        })
+    }
+
     async fn page(
         &self,
         partition: PartitionId,
         bucket: &BucketRow,
         query: &VersionListQuery,
+        began: Timestamp,
     ) -> Result<(VersionListPage, Clock), ObjectError> {
+        let received = self.received(partition)?;
+        let is_up_to_date = received >= began && self.inner.clock.wall().ms_since(received) <= LAG_MS_MAX;
         let view = self.inner.meta.local_view(partition).map_err(meta_error)?;
         let (bucket, query) = (bucket.id, query.clone());
-        let others = self.inner.buckets.members();
-        let (page, stable, received) = on_blocking_thread(move || {
-            let mut received = Timestamp::MAX;
-            for (other, _) in others {
-                received = received.min(queries::cursor(&view, other).map_err(index_error)?.applied_through);
-            }
+        let (page, stable) = on_blocking_thread(move || {
             let stable = queries::stable(&view).map_err(index_error)?;
-            Ok((queries::list_versions(&view, bucket, &query).map_err(index_error)?, stable, received))
+            Ok((queries::list_versions(&view, bucket, &query).map_err(index_error)?, stable))
         })
         .await?;
         // A cluster of one datacenter does not wait for others.
-        let everywhere = if self.inner.buckets.others_count() > 0 { stable.meta } else { Timestamp::MAX };
-        Ok((page, Clock { received, ..self.clock(everywhere) }))
+        let is_alone = self.inner.buckets.others_count() == 0;
+        let (everywhere, bytes_everywhere) =
+            if is_alone { (Timestamp::MAX, Timestamp::MAX) } else { (stable.meta, stable.data) };
+        Ok((page, Clock { bytes_everywhere, is_up_to_date, ..self.clock(everywhere) }))
     }
 
     fn clock(&self, everywhere: Timestamp) -> Clock {
@@ -222,7 +248,8 @@ impl Worker<'_> {
             grace_ms: millis(self.config.day.max(GRACE_MIN)),
             own: self.inner.config.datacenter,
             everywhere,
-            received: everywhere,
+            bytes_everywhere: Timestamp::ZERO,
+            is_up_to_date: false,
         }
     }
 
@@ -303,7 +330,12 @@ fn operation(bucket: &BucketRow, action: Action) -> Option<(Operation, Counter)>
     })
 }
 
-fn seen(listed: &meridian_index::ListedVersion) -> Seen {
+fn seen(listed: &meridian_index::ListedVersion, inner: &Inner) -> Seen {
+    // A volume loses its end with the only node that had it.
+    let is_lost = |chunk: &ChunkRef| {
+        let length = inner.control.volume(chunk.fid.volume).and_then(|volume| volume.sealed_length);
+        length.is_some_and(|length| chunk.end_offset > length)
+    };
     Seen {
         key: listed.key.as_str().to_owned(),
         stamp: listed.row.stamp,
@@ -312,6 +344,7 @@ fn seen(listed: &meridian_index::ListedVersion) -> Seen {
         is_latest: listed.is_latest,
         object: listed.row.body().map(|body| (body.size, body.attributes_now().tags)),
         expires_unix_ms: listed.row.body().and_then(|body| expires_unix_ms(&body.attributes)),
+        is_lost: listed.row.body().is_some_and(|body| body.chunks.iter().any(is_lost)),
     }
 }
 
