@@ -699,6 +699,13 @@ pub enum Mutation {
     },
     /// From feature level 3 on.
     KmsKey(KmsKeyRow),
+    /// Keeps a renamed version like the loser of a conflict, because its new name is lost and its old name has another
+    /// object. `after` is the position of the removal of the old name. From feature level 3 on.
+    Stranded {
+        bucket: BucketId,
+        key: ObjectKey,
+        after: Stamp,
+    },
 }
 
 /// The newest known version of an encoded mutation.

@@ -12,8 +12,9 @@
 //!
 //! A rename that copies the bytes also leaves a mark (`MovedRow`) under that stamp. The mark names the chunks of the
 //! copy, and keeps the old version in the reclaim queue until every datacenter has the copy. If the copy is lost with
-//! its datacenter before that, the old name is restored. The marks of renames without a copy are stored under the stamp
-//! of the version itself, so the two kinds never replace each other.
+//! its datacenter before that, the old name is restored. If another object has that name by then, the old version is
+//! kept like the loser of a conflict. The marks of renames without a copy are stored under the stamp of the version
+//! itself, so the two kinds never replace each other.
 //!
 //! Invariant: a derived change loses against every write whose timestamp is later than that of the version that was
 //! read, and against every write of a client if that version was imported.
@@ -24,7 +25,7 @@ use crate::chunks::ChunkRef;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::lost_versions::{FALL_BACK_DATACENTER, LostPage, LostVersion, superseded_by};
+use crate::lost_versions::{FALL_BACK_DATACENTER, LostPage, LostVersion, fall_back_of, is_complete, superseded_by};
 use crate::moves::{MovedRow, is_elsewhere};
 use crate::queries::{self, decode, read, scan};
 use crate::reclaim::Reclaimable;
@@ -96,6 +97,41 @@ pub(crate) fn undoable(
     Ok(None)
 }
 
+/// The version that was renamed at the position `after`, if it is still queued and another object has its name now.
+pub(crate) fn stranded(
+    kv: &dyn KvRead,
+    (bucket, key): (BucketId, &ObjectKey),
+    after: Stamp,
+) -> Result<Option<ObjectVersion>, IndexError> {
+    if queries::null_version(kv, bucket, key)?.is_none_or(|row| row.stamp <= after || row.body().is_none()) {
+        return Ok(None);
+    }
+    Ok(superseded_by(kv, bucket, key, after)?.into_iter().find_map(|queued| match queued.row {
+        ReclaimRow::Version(version) if queued.superseding == after && directly_after(&version) == after => {
+            version.body().is_some().then_some(version)
+        }
+        ReclaimRow::Version(_) | ReclaimRow::Part { .. } => None,
+    }))
+}
+
+/// The result of a search for a `stranded` version, unless that version is lost too or the key falls back to it.
+fn lost_name(
+    kv: &dyn KvRead,
+    (bucket, key): (BucketId, &ObjectKey),
+    after: Stamp,
+    is_lost: &dyn Fn(&ChunkRef) -> bool,
+) -> Result<Option<LostVersion>, IndexError> {
+    let (Some(old), Some(current)) = (stranded(kv, (bucket, key), after)?, queries::null_version(kv, bucket, key)?)
+    else {
+        return Ok(None);
+    };
+    let returns = !is_complete(&current, is_lost)
+        && fall_back_of(kv, bucket, key, current.stamp, is_lost)?.is_some_and(|to| to.superseding == after);
+    let is_kept = is_complete(&old, is_lost) && !returns;
+    let version = ObjectVersion { stamp: after, kind: VersionKind::Tombstone, ..old };
+    Ok(is_kept.then(|| LostVersion { bucket, key: key.clone(), version, falls_back_to: None }))
+}
+
 /// The version that becomes current if `marker` is removed. It has the form of a queued row for `LostVersion`, although
 /// it is not in the reclaim queue.
 fn hidden_by(
@@ -149,7 +185,10 @@ pub(crate) fn lost_renames(
     })?;
     let mut versions = Vec::new();
     for (bucket, key, position, moved) in marks {
-        let Some(Undoable { removal, replaced }) = undoable(kv, (bucket, &key), position)? else { continue };
+        let Some(Undoable { removal, replaced }) = undoable(kv, (bucket, &key), position)? else {
+            versions.extend(lost_name(kv, (bucket, &key), position, is_lost)?);
+            continue;
+        };
         if replaced.as_ref().is_none_or(|replaced| !replaced.chunks().iter().any(is_lost)) {
             let falls_back_to = match replaced {
                 None => hidden_by(kv, (bucket, &key), &removal)?,

@@ -250,7 +250,8 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
             let body = row.kind.body()?;
             Some(ObjectEvent { size: body.size, etag: body.etag.clone(), ..event(kind, bucket, key, version)? })
         }
-        Mutation::Bucket(_)
+        Mutation::Stranded { .. }
+        | Mutation::Bucket(_)
         | Mutation::User(_)
         | Mutation::Group(_)
         | Mutation::Datacenter(_)

@@ -239,7 +239,8 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         Mutation::Annotated { bucket, key, row }
         | Mutation::Moved { bucket, key, row, .. }
         | Mutation::Derived { bucket, key, row, .. } => Some((bucket, key, *row)),
-        Mutation::Bucket(_)
+        Mutation::Stranded { .. }
+        | Mutation::Bucket(_)
         | Mutation::User(_)
         | Mutation::Group(_)
         | Mutation::Datacenter(_)

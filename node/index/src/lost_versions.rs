@@ -113,7 +113,7 @@ pub fn is_needed_for_fall_back(
     Ok(current.is_some_and(|current| !is_complete(&current, &|chunk| is_missing(current.stamp, chunk))))
 }
 
-fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -> bool) -> bool {
+pub(crate) fn is_complete(version: &ObjectVersion, is_lost: &dyn Fn(&ChunkRef) -> bool) -> bool {
     version.body().is_none_or(|body| !body.chunks.iter().any(is_lost))
 }
 
@@ -126,7 +126,7 @@ fn is_without_chunks(version: &ObjectVersion) -> bool {
 /// Finds the version that a key falls back to. `lost` is the stamp of the key's lost null version (the version that a
 /// write without versioning creates). The result is the newest complete version among those that the lost version has
 /// superseded, directly or indirectly.
-fn fall_back_of(
+pub(crate) fn fall_back_of(
     kv: &dyn KvRead,
     bucket: BucketId,
     key: &ObjectKey,
@@ -227,6 +227,11 @@ pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>
 }
 
 impl LostVersion {
+    /// Whether a write is lost. If not, the key does not change, and only an older version of it is kept (see `derived`).
+    pub fn is_write(&self) -> bool {
+        self.version.kind.is_visible() || !is_derived(self.version.stamp)
+    }
+
     /// The name of the row that the key falls back to.
     pub fn falls_back_name(&self) -> Option<ReclaimName> {
         self.falls_back_to.as_ref().map(Reclaimable::name)

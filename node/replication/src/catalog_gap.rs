@@ -121,6 +121,7 @@ fn name_of(mutation: &Mutation) -> Option<String> {
         | Mutation::Renamed { .. }
         | Mutation::Copied { .. }
         | Mutation::Derived { .. }
+        | Mutation::Stranded { .. }
         | Mutation::Moved { .. } => None,
     }
 }

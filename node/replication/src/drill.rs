@@ -320,7 +320,9 @@ fn described(mutation: Mutation, name_of: impl Fn(BucketId) -> String) -> DrillW
             None => write("delete", name_of(bucket), key.to_string()),
         },
         Mutation::Moved { bucket, key, .. } => write("rename", name_of(bucket), key.to_string()),
-        Mutation::Annotated { bucket, key, .. } => write("change", name_of(bucket), key.to_string()),
+        Mutation::Annotated { bucket, key, .. } | Mutation::Stranded { bucket, key, .. } => {
+            write("change", name_of(bucket), key.to_string())
+        }
         Mutation::Bucket(row) => write("bucket", row.name.to_string(), String::new()),
         Mutation::User(row) => write("user", String::new(), row.name),
         Mutation::Group(row) => write("group", String::new(), row.name),

@@ -385,7 +385,7 @@ impl Replication {
             self.reverted_page(request).await?
         } else {
             let (found, next) = self.search(request).await?;
-            (found.iter().map(|(_, lost)| LostWriteRow::of(lost)).collect(), next)
+            (found.iter().map(|(_, lost)| lost).filter(|lost| lost.is_write()).map(LostWriteRow::of).collect(), next)
         };
         let catalog = self.read(PartitionId::CATALOG).await?;
         let mut writes = Vec::new();

@@ -150,8 +150,11 @@ impl Inner {
         let (key, request) = (name.key.clone(), meridian_env::entropy::request_id());
         let restored = self.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
         match restored.map_err(in_words)? {
+            Outcome::Stored { replaced: false, .. } => {
+                tracing::warn!(%key, "a rename was lost; `meridian replication conflicts` lists the object");
+            }
             Outcome::Stored { .. } => tracing::info!(%key, "restored an old name, because the rename was lost"),
-            // The name is already restored, or was written again since.
+            // The name is already restored, or was deleted since.
             Outcome::NoSuchVersion | Outcome::BucketGone => {}
             other => return Err(format!("the old name {key} can't be restored now: {other:?}")),
         }

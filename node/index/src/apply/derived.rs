@@ -13,7 +13,7 @@ use crate::apply::Apply;
 use crate::apply::objects::New;
 use crate::chunks::ChunkRef;
 use crate::command::{Condition, Mutation, Outcome, Wanted};
-use crate::derived::{Undoable, directly_after, position_of, undoable};
+use crate::derived::{Undoable, directly_after, position_of, stranded, undoable};
 use crate::keys;
 use crate::kv::KvRead;
 use crate::locks::Bypass;
@@ -176,7 +176,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             Some(refusal) => return Ok(refusal),
         }
         let Some(Undoable { removal, replaced }) = undoable(self.view, (bucket, &key), after)? else {
-            return Ok(Outcome::NoSuchVersion);
+            return self.keep_stranded(stamp, (bucket, key), after);
         };
         let version = removal.version;
         if let Some(ReclaimRow::Version(returned)) = replaced.map(|replaced| replaced.row) {
@@ -193,6 +193,36 @@ impl<P: Plant> Apply<'_, '_, P> {
             self.place(bucket, &key, tombstone, Some(removal))?;
         }
         Ok(Outcome::Stored { stamp, version, replaced: true })
+    }
+
+    /// Keeps the version that was renamed at the position `after`, if its old name can't be restored.
+    pub(super) fn keep_stranded(
+        &mut self,
+        stamp: Stamp,
+        (bucket, key): (BucketId, ObjectKey),
+        after: Stamp,
+    ) -> Result<Outcome, MachineError> {
+        if !self.place_stranded(stamp, (bucket, &key), after)? {
+            return Ok(Outcome::NoSuchVersion);
+        }
+        self.append_log(stamp, Mutation::Stranded { bucket, key, after }.encode());
+        Ok(Outcome::Stored { stamp, version: VersionId::Null, replaced: false })
+    }
+
+    /// Queues a `stranded` version again, as the loser of a conflict with the log entry `logged`. Returns false if
+    /// there is no such version.
+    pub(super) fn place_stranded(
+        &mut self,
+        logged: Stamp,
+        (bucket, key): (BucketId, &ObjectKey),
+        after: Stamp,
+    ) -> Result<bool, MachineError> {
+        let Some(version) = stranded(self.view, (bucket, key), after)? else { return Ok(false) };
+        self.record_loser(bucket, key, logged, &version)?;
+        self.view.delete(keys::reclaim_version(after, bucket, key, version.stamp));
+        self.view
+            .put(keys::reclaim_version(logged, bucket, key, version.stamp), ReclaimRow::Version(version).to_record());
+        Ok(true)
     }
 
     /// Merges the row of a derived change. `logged` is the stamp of its log entry.

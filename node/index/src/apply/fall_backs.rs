@@ -14,6 +14,7 @@ use crate::apply::moves::{end_of_loan, is_end_of_loan};
 use crate::command::{Mutation, Operation, Outcome};
 use crate::derived::{is_derived, position_of};
 use crate::keys;
+use crate::locks::guards_locks;
 use crate::lost_versions::{LostVersion, replacement, superseded_by};
 use crate::lost_writes::LostWriteRow;
 use crate::machine::MachineError;
@@ -50,8 +51,8 @@ impl Operation {
     }
 
     /// Undoes the rename of an object. This is needed when the datacenter that performed the rename was lost, and the
-    /// other datacenters have received the removal of the old name but not the new name. Changes nothing if the old
-    /// name has been written again since the rename.
+    /// other datacenters have received the removal of the old name but not the new name. If the old name has been
+    /// written again since the rename, the renamed version is kept like the loser of a conflict.
     pub fn restore_old_name(RemovedName { bucket, key, version, .. }: RemovedName) -> Self {
         if is_derived(version) {
             return Self::RestoreCopiedName { bucket, key, after: version };
@@ -85,7 +86,13 @@ impl<P: Plant> Apply<'_, '_, P> {
         };
         let Some(existing) = existing.filter(|row| row.stamp == lost && (row.kind.is_visible() || is_old_name(row)))
         else {
-            return Ok(Outcome::NoSuchVersion);
+            // An old name that was written again. Only feature level 3 has the log entry for this.
+            let is_rename =
+                to.is_some_and(|to| matches!(to.superseded, Superseded::Version(old) if end_of_loan(old) == lost));
+            return match is_rename && guards_locks(self.view)? {
+                true => self.keep_stranded(stamp, (bucket, key), lost),
+                false => Ok(Outcome::NoSuchVersion),
+            };
         };
         let outcome = Outcome::Stored { stamp, version, replaced: true };
         if let VersionId::Stamp(removed) = version {
@@ -125,7 +132,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             None => None,
         };
         let outcome = self.fall_back(stamp, (bucket, key.clone()), (version, lost), to)?;
-        if let (Outcome::Stored { .. }, Some(existing)) = (&outcome, existing) {
+        if let (Outcome::Stored { replaced: true, .. }, Some(existing)) = (&outcome, existing) {
             let place = keys::lost_write(lost_with, lost, bucket, &key);
             self.view.put(place, LostWriteRow::new(bucket, key, &existing, returned.as_ref()).to_record());
         }

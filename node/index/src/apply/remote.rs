@@ -140,6 +140,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             }
             Mutation::Object { .. }
             | Mutation::Derived { .. }
+            | Mutation::Stranded { .. }
             | Mutation::Copied { .. }
             | Mutation::Renamed { .. }
             | Mutation::Moved { .. }
@@ -193,6 +194,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         match mutation {
             Mutation::Derived { bucket, key, row, mark } => self.place_derived(stamp, (bucket, &key), *row, mark),
+            Mutation::Stranded { bucket, key, after } => self.place_stranded(stamp, (bucket, &key), after).map(drop),
             Mutation::Annotated { bucket, key, row } => {
                 let existing = queries::version_row(self.view, bucket, &key, row.version)?;
                 // If the version's stamp is at or below `StableTimes::settled`, every datacenter has applied the write

@@ -217,6 +217,7 @@ fn target(entry: &LogEntry) -> Target {
             | Mutation::Imported { mode: VersionMode::Versioned | VersionMode::At(_), .. }
             | Mutation::Copied { mode: VersionMode::Versioned | VersionMode::At(_), .. }
             | Mutation::Derived { .. }
+            | Mutation::Stranded { .. }
             | Mutation::Annotated { .. }
             | Mutation::User(_)
             | Mutation::Group(_)

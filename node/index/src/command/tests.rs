@@ -284,6 +284,7 @@ fn derived_changes_have_fixed_bytes() {
     let mutations = [
         Mutation::Derived { bucket, key: key("a"), row, mark: Some(Vec::new()) },
         Mutation::Copied { bucket, key: key("a"), mode, body: body(), from: from() },
+        Mutation::Stranded { bucket, key: key("a"), after: read },
     ];
     // `B` stands for the bucket id, and `E` for an empty body.
     let empty = hex::encode(postcard::to_extend(&*body(), Vec::new()).unwrap());
@@ -303,7 +304,7 @@ fn derived_changes_have_fixed_bytes() {
         ]
     );
     let encoded = mutations.map(|mutation| short(&mutation.encode()));
-    assert_eq!(encoded, ["010aB0161070100020001000100", "010bB016102EB016207010007"]);
+    assert_eq!(encoded, ["010aB0161070100020001000100", "010bB016102EB016207010007", "010dB01610701"]);
 }
 
 #[test]

@@ -294,6 +294,33 @@ fn the_old_name_returns_if_the_copy_is_lost() {
 }
 
 #[test]
+fn a_renamed_version_is_kept_if_its_copy_is_lost_and_its_old_name_has_another_object() {
+    for has_new_name in [true, false] {
+        let (mut a, mut b) = pair(VersionMode::Null);
+        let old = a.row("k").unwrap();
+        rename(&mut b, VersionMode::Null);
+        b.propose(put_in(VersionMode::Null, "k", 6));
+        let mut c = group(3, 0);
+        c.pull(&a);
+        for survivor in [&mut a, &mut c] {
+            survivor.pull(&b);
+        }
+        if has_new_name {
+            lose(&mut a, &[5]);
+            lose(&mut a, &[5]);
+        } else {
+            let names = queries::removed_names(&a.kv, dc(2), Timestamp::ZERO, 9).unwrap();
+            names.into_iter().for_each(|name| drop(a.propose(Operation::restore_old_name(name))));
+        }
+        c.pull(&a);
+        for group in [&a, &c] {
+            let kept = queries::kept_loser(&group.kv, (BUCKET, &key("k")), old.stamp, group.greatest()).unwrap();
+            assert_eq!((shown(group, "k"), kept.as_ref()), (Some(6), Some(&old)));
+        }
+    }
+}
+
+#[test]
 fn half_of_a_rename_with_a_copy_is_completed_or_undone() {
     for mode in MODES {
         let (mut a, mut b) = pair(mode);
