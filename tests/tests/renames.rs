@@ -274,3 +274,47 @@ async fn a_version_that_is_locked_during_its_rename_keeps_its_bytes() -> Result<
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_old_name_returns_if_the_copy_is_lost_with_a_node() -> Result<()> {
+    let options = ClusterOptions { nodes: 3, partitions: 2, code: Some("100"), ..ClusterOptions::new(Shape::Nodes) };
+    let mut linked = LinkedCluster::start(ClusterOptions { datacenters: 2, ..options }).await?;
+    let (a, b) = (linked.cluster.s3("dc-a-1"), linked.cluster.s3("dc-b-1"));
+    b.create_bucket(BUCKET).await?;
+    for number in 0..OBJECTS {
+        b.put(BUCKET, &names(number)[0], body(number)).await?;
+    }
+    linked.cluster.wait_replicated("dc-a", &["--from", "dc-b"])?;
+    // dc-a copies the objects, because dc-b wrote them. The copies are never mirrored.
+    sever(linked.bulk_links_to("dc-a"));
+    for (number, [old, new]) in (0..OBJECTS).map(names).enumerate() {
+        let path = format!("{}?renameObject", object_path(BUCKET, &new));
+        let s3 = linked.cluster.s3(&format!("dc-a-{}", number % 3 + 1));
+        s3.call(Method::PUT, &path, &[("x-amz-rename-source", &old)], "").await?.ok()?;
+    }
+    let written = |node: &str| -> Result<u64> {
+        let volumes = volumes(&linked.cluster, "dc-a-1")?;
+        let copies = volumes.iter().filter_map(|volume| volume["copies"].as_array()).flatten();
+        Ok(copies.filter(|copy| copy["node"] == node).filter_map(|copy| copy["length"].as_u64()).sum())
+    };
+    let lost = if written("dc-a-2")? > written("dc-a-3")? { "dc-a-2" } else { "dc-a-3" };
+    linked.cluster.kill(lost)?;
+    linked.heal();
+    let remove = ["node", "remove", "--lost", lost];
+    let is_removed = async || linked.cluster.cli(&remove).is_ok_and(|output| output.status.success());
+    wait_until("the loss being accepted", DEADLINE, is_removed).await?;
+    for s3 in [&a, &b] {
+        let has_old = async || s3.list(BUCKET, "old/").await.is_ok_and(|old| !old.is_empty());
+        wait_until("an old name", DEADLINE, has_old).await?;
+    }
+    await_reclaim(&linked.cluster, "dc-b-1").await?;
+    for number in 0..OBJECTS {
+        let [old, new] = names(number);
+        let bytes = match b.get(BUCKET, &old).await? {
+            None => b.get(BUCKET, &new).await?,
+            restored => restored,
+        };
+        ensure!(bytes == Some(body(number)), "{old} is lost");
+    }
+    Ok(())
+}

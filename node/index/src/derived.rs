@@ -146,6 +146,21 @@ fn hidden_by(
     Ok(hidden.map(|version| Reclaimable { superseding, bucket, key: key.clone(), row: ReclaimRow::Version(version) }))
 }
 
+/// If `queued` is a version that was renamed with a copy, the position of the removal of its name and the chunks of the
+/// copy.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn copy_of_renamed(kv: &dyn KvRead, queued: &Reclaimable) -> Result<Option<(Stamp, Vec<ChunkRef>)>, IndexError> {
+    let ReclaimRow::Version(version) = &queued.row else { return Ok(None) };
+    if version.version != VersionId::Null || !version.kind.is_visible() || queued.superseding != directly_after(version)
+    {
+        return Ok(None);
+    }
+    let mark: Option<MovedRow> = read(kv, &keys::moved(queued.bucket, &queued.key, queued.superseding))?;
+    Ok(mark.map(|mark| (queued.superseding, mark.chunks)))
+}
+
 /// Whether `row` removed the old name of a renamed object whose copy is lost.
 pub(crate) fn is_void_removal(
     kv: &dyn KvRead,

@@ -80,7 +80,7 @@ pub use datacenter_rows::{
     DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, ForgottenAt,
     merge_datacenter,
 };
-pub use derived::{directly_after, is_derived};
+pub use derived::{copy_of_renamed, directly_after, is_derived};
 pub use encryption::{Encryption, EncryptionMethod};
 pub use error::IndexError;
 pub use events::{EventBacklog, EventKind, EventMove, EventPage, EventTarget, ObjectEvent};

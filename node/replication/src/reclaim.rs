@@ -19,9 +19,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use meridian_env::entropy;
 use meridian_index::{
-    ChunkRef, IndexError, LiveChunks, ReclaimName, ReclaimRow, Reclaimable, Superseded, VersionId,
-    is_needed_for_fall_back, needle_owners, queries,
+    ChunkRef, IndexError, LiveChunks, Operation, Outcome, ReclaimName, ReclaimRow, Reclaimable, Superseded, VersionId,
+    copy_of_renamed, is_needed_for_fall_back, needle_owners, queries,
 };
 use meridian_meta::ReadView;
 use meridian_replicator::FinishedReads;
@@ -166,6 +167,17 @@ struct Batch {
     kept: usize,
     /// The last row that was read.
     last: ReclaimName,
+    /// The rows of renamed versions whose copies are missing.
+    missing_copies: Vec<MissingCopy>,
+}
+
+/// A version that was renamed with a copy, of which no volume has all bytes. The copy is lost, or it was deleted.
+struct MissingCopy {
+    /// Restores the old name.
+    restore: Operation,
+    needles: BTreeSet<(VolumeId, NeedleKey)>,
+    /// False if this node only does not know the volume.
+    is_certain: bool,
 }
 
 impl Batch {
@@ -181,7 +193,7 @@ impl Batch {
         let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
         let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, inner.clock.wall());
         let live = LiveChunks::new(view)?;
-        let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), kept: 0, last };
+        let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), kept: 0, last, missing_copies: Vec::new() };
         // A version that is not stable yet may be in a new volume, which this node does not know yet.
         let is_missing =
             |stamp: Stamp, chunk: &ChunkRef| inner.is_beyond_end(chunk).unwrap_or(stamp.timestamp <= through);
@@ -196,6 +208,17 @@ impl Batch {
             {
                 batch.kept += 1;
                 continue;
+            }
+            if let Some((after, copy)) = copy_of_renamed(view, &row)? {
+                let missing = copy.iter().filter(|chunk| inner.is_beyond_end(chunk) != Some(false));
+                let needles: BTreeSet<_> = missing.map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
+                let is_certain = copy.iter().any(|chunk| inner.is_beyond_end(chunk) == Some(true));
+                let restore = Operation::RestoreCopiedName { bucket: row.bucket, key: row.key.clone(), after };
+                batch.missing_copies.extend((!needles.is_empty()).then_some(MissingCopy {
+                    restore,
+                    needles,
+                    is_certain,
+                }));
             }
             batch.add_needles(inner, &live, &row)?;
             batch.rows.push(row);
@@ -236,11 +259,19 @@ fn shared_needles(
             may_share |= queries::may_share_chunks(view, *bucket)?;
         }
     }
-    let mut shared = BTreeSet::new();
-    for view in views.iter().filter(|_| may_share) {
-        shared.extend(needle_owners(view, wanted, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)));
+    if may_share { used_needles(views, wanted) } else { Ok(BTreeSet::new()) }
+}
+
+/// Those of the needles `wanted` that an object uses. Reads every row of `views`.
+fn used_needles(
+    views: &[ReadView],
+    wanted: &BTreeSet<(VolumeId, NeedleKey)>,
+) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
+    let mut used = BTreeSet::new();
+    for view in views {
+        used.extend(needle_owners(view, wanted, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)));
     }
-    Ok(shared)
+    Ok(used)
 }
 
 /// Needles of one volume.
@@ -421,9 +452,11 @@ impl Worker {
     }
 
     async fn work_off(&self, partition: PartitionId, queue: &mut Queue) -> Result<(), String> {
-        let until = Instant::now() + QUEUE_TIME_MAX;
+        let (until, mut refused) = (Instant::now() + QUEUE_TIME_MAX, Vec::new());
         while Instant::now() < until {
-            let Some(Batch { rows, mut needles, kept, last }) = self.next_batch(partition, queue).await? else {
+            let Some(Batch { rows, mut needles, kept, last, missing_copies }) =
+                self.next_batch(partition, queue).await?
+            else {
                 queue.caught_up_at = Instant::now();
                 if queue.caught_up_at < queue.restart_at {
                     break;
@@ -431,6 +464,9 @@ impl Worker {
                 queue.restart();
                 continue;
             };
+            if self.restore_old_names(partition, missing_copies, &mut refused).await? {
+                continue;
+            }
             if kept > 0 {
                 queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
             }
@@ -457,6 +493,48 @@ impl Worker {
         Ok(())
     }
 
+    /// Undoes the renames whose new names refer to lost bytes, for example after the loss of a node
+    /// (`last-readable-stays`). Skips those in `refused`, and adds new refusals to it. Returns whether it tried any.
+    ///
+    /// The batch is then out of date even if nothing was undone here: another datacenter may have been faster.
+    async fn restore_old_names(
+        &self,
+        partition: PartitionId,
+        mut copies: Vec<MissingCopy>,
+        refused: &mut Vec<Operation>,
+    ) -> Result<bool, String> {
+        copies.retain(|copy| !refused.contains(&copy.restore));
+        if copies.is_empty() {
+            return Ok(false);
+        }
+        let wanted = copies.iter().flat_map(|copy| &copy.needles).copied().collect();
+        let views = self.all_views().await?;
+        let search = tokio::task::spawn_blocking(move || used_needles(&views, &wanted));
+        let used = search.await.map_err(in_words)?.map_err(in_words)?;
+        copies.retain(|copy| !copy.needles.is_disjoint(&used));
+        for MissingCopy { restore, is_certain, .. } in &copies {
+            if !is_certain {
+                return Err("the volume of a renamed object is not known yet".to_owned());
+            }
+            let proposal = self.inner.meta.propose(partition, entropy::request_id(), restore.clone(), Timestamp::ZERO);
+            match proposal.await.map_err(in_words)? {
+                Outcome::Stored { .. } => tracing::warn!(%partition, "a rename was undone, because its copy is lost"),
+                Outcome::NoSuchVersion | Outcome::BucketGone => refused.push(restore.clone()),
+                other => return Err(format!("the old name of a lost copy can't be restored now: {other:?}")),
+            }
+        }
+        Ok(!copies.is_empty())
+    }
+
+    /// Current views of all partitions of objects.
+    async fn all_views(&self) -> Result<Vec<ReadView>, String> {
+        let (meta, mut views) = (&self.inner.meta, Vec::new());
+        for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
+            views.push(meta.read(partition).await.map_err(in_words)?);
+        }
+        Ok(views)
+    }
+
     /// Removes from `needles` those that another key still uses, because a locked version has outlived its rename
     /// (`one-owner-after-a-move`). Only then are the rows of all partitions searched.
     async fn keep_shared(&self, rows: &[Reclaimable], needles: &mut BTreeMap<VolumeId, Needles>) -> Result<(), String> {
@@ -478,10 +556,7 @@ impl Worker {
         if lockable.is_empty() {
             return Ok(());
         }
-        let mut views = Vec::new();
-        for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
-            views.push(meta.read(partition).await.map_err(in_words)?);
-        }
+        let views = self.all_views().await?;
         let wanted = needles.iter().flat_map(|(volume, needles)| {
             needles.keys.iter().copied().chain(needles.of_mirror.iter().map(|fid| fid.key)).map(|key| (*volume, key))
         });
