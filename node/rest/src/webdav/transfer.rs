@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! 1  rehearse     the user may copy every key of the source, and delete every key that would disappear
-//! 2  set aside    an existing destination is renamed to a name beside it
+//! 2  set aside    an existing destination is renamed to a name beside it; a MOVE of a folder claims it first
 //! 3  transfer     if this fails, the copies are deleted, and the destination gets its name back
 //! 4  delete       the old destination
 //! ```
@@ -12,11 +12,15 @@
 //! Invariant: the old destination is deleted only after the new one is complete. If a node fails between the steps, the
 //! old destination remains visible as `NAME.replaced-ID`.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use meridian_files::{FileError, FileTree, Found};
+use sha2::{Digest, Sha256};
 
 use super::failure::Failure;
 use super::folders::{delete_below, note_removal, rehearse_delete};
@@ -28,6 +32,9 @@ use super::{Depth, conditions, header_text};
 
 /// The headers with which S3 both reports and requests the encryption of an object.
 const ENCRYPTION_HEADERS: [&str; 2] = ["x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"];
+
+/// How long the claim of a MOVE on its destination lasts if it is not renewed, as after the failure of a node.
+const CLAIM_KEPT: Duration = Duration::from_secs(60);
 
 struct Transfer<'a> {
     session: &'a Session,
@@ -140,6 +147,15 @@ fn check_places(from: &Target, to: &Target) -> Result<(), Failure> {
     Ok(())
 }
 
+fn busy() -> Failure {
+    Failure::new(StatusCode::LOCKED, "another request is replacing the destination; try again in a minute")
+}
+
+/// Random, so that each version of a claim has its own ETag.
+fn claim_text() -> Bytes {
+    hex::encode(meridian_env::entropy::upload_bytes()).into()
+}
+
 impl Transfer<'_> {
     /// Transfers a file with one request. With `expected`, the destination must be that version, or be missing.
     async fn file(&self, expected: Option<Option<&Found>>) -> Result<(), Failure> {
@@ -165,17 +181,34 @@ impl Transfer<'_> {
             return self.onto_nothing().await; // the rename of a folder checks its keys itself
         }
         self.rehearse(replaced).await?;
-        if moves_folder && replaced.is_some_and(is_folder) {
-            self.check_records().await?;
-        }
         let Some(replaced) = replaced else { return self.onto_nothing().await };
+        if !moves_folder || !is_folder(replaced) {
+            return self.replace(replaced).await;
+        }
+        let claim = self.claim().await?;
+        let done = tokio::select! {
+            done = async { self.check_unmoved().await?; self.replace(replaced).await } => done,
+            never = self.renew(&claim) => match never {},
+        };
+        if let Err(error) = self.session.client.delete(self.to.bucket(), &claim).await {
+            tracing::warn!(%error, claim, "the claim of an ended MOVE was not deleted; it expires");
+        }
+        done
+    }
+
+    /// Steps 2 to 4.
+    async fn replace(&self, replaced: &Found) -> Result<(), Halt> {
         let (bucket, to) = (self.to.bucket(), self.to.name());
         let aside = format!("{to}.replaced-{:08x}", meridian_env::entropy::below(1 << 32));
         let kept = format!("the old destination is kept, wholly or in part, as {aside}");
         let halt = match self.rename(to, &aside).await {
             Err(Halt::Refused(failure)) => return Err(Halt::Refused(failure)),
             Err(Halt::Partly(failure, _)) => return Err(Halt::Partly(failure, kept)),
-            Ok(()) => self.onto_nothing().await.err(),
+            // Claims do not exclude the requests of other datacenters, whose files may have been set aside too.
+            Ok(()) => match self.check_unmoved().await {
+                Ok(()) => self.onto_nothing().await.err(),
+                Err(failure) => Some(Halt::Refused(failure)),
+            },
         };
         match halt {
             None => {}
@@ -193,24 +226,51 @@ impl Transfer<'_> {
         deleted.map_err(|failure| Halt::Partly(failure, format!("the transfer is complete; {kept}")))
     }
 
-    /// Checks that the user can store and read the record of a rename. If not, the destination may be the first half of
-    /// an interrupted MOVE that has no record, and replacing it would destroy those files.
-    async fn check_records(&self) -> Result<(), Failure> {
+    /// Takes the claim on the destination, and returns its key. Without a claim, a second request would take the files
+    /// that the first one has moved for the old destination, and delete them. The claim also shows that the user can
+    /// store and read the record of a rename. If not, the destination may be the first half of an interrupted MOVE.
+    async fn claim(&self) -> Result<String, Failure> {
         let (client, bucket) = (&self.session.client, self.from.bucket());
-        let key = self.tree.reserved("renames").key(&hex::encode(meridian_env::entropy::upload_bytes()))?;
-        let text = Bytes::from(format!("{}\n{}", self.from.name(), self.to.name()));
-        let outcome = match self.session.call(&Call::new(Method::PUT, bucket, &key), text).await {
-            Ok(_) => {
-                let read = client.head(bucket, &key).await;
-                client.delete(bucket, &key).await.and(read).map(drop).map_err(Failure::from)
-            }
-            Err(failure) => Err(failure),
+        let key =
+            self.tree.reserved("renames").key(&format!("claim-{}", hex::encode(Sha256::digest(self.to.name()))))?;
+        let taking = async {
+            let old = match client.head(bucket, &key).await {
+                Ok(old) if client.now_ns() - old.stored_ns < CLAIM_KEPT.as_nanos() as i128 => return Err(busy()),
+                Ok(old) => Some(old.etag),
+                Err(FileError::NotFound) => None,
+                Err(error) => return Err(Failure::from(error)),
+            };
+            let put = Call::new(Method::PUT, bucket, &key);
+            let put = match old {
+                Some(etag) => put.header("if-match", format!("\"{etag}\"")),
+                None => put.replacing(None),
+            };
+            self.session.call(&put, claim_text()).await
         };
-        outcome.map_err(|Failure { status, message }| {
-            let advice = "a folder replaces a folder only if the user can write below .meridian/renames/; \
-                delete the destination first, or move the files one by one";
-            Failure::new(status, format!("{advice} ({message})"))
-        })
+        let Err(Failure { status, message }) = taking.await else { return Ok(key) };
+        if [StatusCode::LOCKED, StatusCode::PRECONDITION_FAILED].contains(&status) {
+            return Err(busy());
+        }
+        let advice = "a folder replaces a folder only if the user can write below .meridian/renames/; \
+            delete the destination first, or move the files one by one";
+        Err(Failure::new(status, format!("{advice} ({message})")))
+    }
+
+    /// Keeps a claim from expiring; never returns.
+    async fn renew(&self, claim: &str) -> Infallible {
+        loop {
+            tokio::time::sleep(CLAIM_KEPT / 4).await;
+            // If the claim is lost, `replace` still checks for another request before it deletes anything.
+            let _ = self.session.call(&Call::new(Method::PUT, self.to.bucket(), claim), claim_text()).await;
+        }
+    }
+
+    /// Fails if another request is moving the source to the destination, or has done so.
+    async fn check_unmoved(&self) -> Result<(), Failure> {
+        if self.tree.has_begun(self.from.name(), self.to.name()).await? {
+            return Err(busy());
+        }
+        self.session.find(self.from).await?.map(drop).ok_or_else(Failure::not_found)
     }
 
     async fn rehearse(&self, replaced: Option<&Found>) -> Result<(), Failure> {
