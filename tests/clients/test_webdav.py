@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
 
 import pytest
+from botocore.exceptions import ClientError
 from conftest import KEYS, MIB, fresh_name
 
 
@@ -174,6 +175,39 @@ def test_a_move_that_can_have_no_record_does_not_replace_a_folder(cluster, s3, f
         assert contents(s3, folder) == before
         headers = {"Destination": f"/dav/{folder}/{destination}"}
         assert dav(cluster, "MOVE", f"/dav/{folder}/a/", user="bob", headers=headers)[0] == expected
+
+
+def test_a_move_that_is_repeated_while_it_runs_loses_no_file(cluster, s3, folder):
+    def move(delay):
+        time.sleep(delay)
+        return dav(cluster, "MOVE", f"/dav/{folder}/a/", headers={"Destination": f"/dav/{folder}/b/"})[0]
+
+    moved = {f"b/f{number}" for number in range(100)}
+    for key in [*(key.replace("b/", "a/") for key in moved), *(f"b/old{number}" for number in range(20))]:
+        s3.put_object(Bucket=folder, Key=key, Body=b"x")
+    claim = ".meridian/renames/claim-" + hashlib.sha256(b"b").hexdigest()
+    s3.put_object(Bucket=folder, Key=claim)
+    before = contents(s3, folder)
+    assert (move(0), contents(s3, folder)) == (423, before)
+    s3.delete_object(Bucket=folder, Key=claim)
+    with ThreadPoolExecutor(16) as pool:
+        statuses = list(pool.map(move, [number / 50 for number in range(16)]))
+    assert 204 in statuses and set(contents(s3, folder)) == moved, statuses
+
+
+def test_a_file_that_is_set_aside_keeps_the_policy_of_its_name(s3, bob, folder):
+    allow_bob(s3, folder, [("s3:GetObject", "secret/*")])
+    for side in ["{}.replaced-0123abcd/f", ".meridian/deleted/0123/{}/f"]:
+        for name, expected in [("secret", 403), ("public", 200)]:
+            key = side.format(name)
+            s3.put_object(Bucket=folder, Key=key, Body=b"x")
+            copy = {"Bucket": folder, "Key": "copy", "CopySource": {"Bucket": folder, "Key": key}}
+            for read, request in [(bob.get_object, {"Bucket": folder, "Key": key}), (bob.copy_object, copy)]:
+                try:
+                    status = read(**request)["ResponseMetadata"]["HTTPStatusCode"]
+                except ClientError as error:
+                    status = error.response["ResponseMetadata"]["HTTPStatusCode"]
+                assert status == expected, key
 
 
 def test_a_copy_that_fails_halfway_restores_its_destination(cluster, s3, folder):

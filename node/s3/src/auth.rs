@@ -22,5 +22,6 @@ pub(crate) mod principals;
 pub(crate) mod query_headers;
 pub(crate) mod requester_pays;
 pub(crate) mod row_access;
+mod side_keys;
 pub(crate) mod signature_scope;
 pub(crate) mod upload_keys;

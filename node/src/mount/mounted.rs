@@ -494,7 +494,7 @@ impl Mounted {
             Ok(file) => file,
             Err(_) => content.hold().await?,
         };
-        let (from, to) = (file.key().to_owned(), deleted_key());
+        let (from, to) = (file.key().to_owned(), deleted_key(file.key()));
         let renamed = match self.tree.client().rename(self.tree.bucket(), &from, &to, false).await {
             Ok(()) => {
                 self.moved(&mut file, to.clone()).await;
@@ -574,7 +574,7 @@ impl Mounted {
         if let Some((_, _, file)) = replaced {
             // Copy the replaced file instead of moving it, so that the name always refers to the old or the new file.
             // Only a file above `COPIED_SIZE_MAX` is moved.
-            let key = deleted_key();
+            let key = deleted_key(file.key());
             let saved = match is_large {
                 true => client.rename(bucket, file.key(), &key, false).await,
                 false => client.copy(bucket, file.key(), &key).await,
@@ -714,8 +714,11 @@ impl Mounted {
     }
 }
 
-fn deleted_key() -> String {
+/// The reserved key for a deleted file. It ends with the file's key, because the store applies the policies of that key.
+fn deleted_key(key: &str) -> String {
     let mut id = [0; 16];
     entropy::fill(&mut id);
-    format!("{DELETED_PREFIX}{}", encode(id))
+    let mut deleted = format!("{DELETED_PREFIX}{}/{key}", encode(id));
+    deleted.truncate(deleted.floor_char_boundary(meridian_types::limits::OBJECT_KEY_LENGTH_MAX));
+    deleted
 }

@@ -32,6 +32,7 @@ use crate::auth::policy_request::PolicyRequest;
 use crate::auth::principals::as_caller;
 use crate::auth::requester_pays::{agrees_to_pay, requester_pays};
 use crate::auth::row_access::{access_block, bucket_acl, object_acl, ownership};
+use crate::auth::side_keys::original_key;
 use crate::auth::upload_keys::{add_keys_of_upload, continues_upload};
 use crate::protocol::context::RequestContext;
 use crate::protocol::document_xml::from_text;
@@ -393,7 +394,9 @@ impl Guard {
             keys.add(&format!("s3:ExistingObjectTag/{name}"), value.clone());
         }
         if object.is_some() || !matches!(rule.need, Need::Object(_) | Need::ObjectOwner) {
-            let allowed = has_permission(caller, rule, &arn, &keys, access, object.as_ref());
+            let allows = |arn: &str| has_permission(caller, rule, arn, &keys, access, object.as_ref());
+            let original = original_key(key).filter(|_| matches!(rule.need, Need::Object(_) | Need::ObjectOwner));
+            let allowed = allows(&arn) && original.is_none_or(|key| allows(&format!("{}/{key}", bucket_arn(row))));
             if let Some(key_id) = object.and_then(|object| object.kms_key).filter(|_| allowed && decrypts) {
                 check_key(caller, (DECRYPT, &key_id), row, key, self.objects.region(), &keys)?;
             }
