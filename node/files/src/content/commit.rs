@@ -67,6 +67,7 @@ impl FileContent {
     }
 
     async fn commit_content(&self, state: &mut State) -> Result<String, FileError> {
+        self.adopt_attributes(state).await?;
         let (appended, mut merges) = (self.appended(state), 0);
         loop {
             let is_small = state.upload.is_none() && state.scattered.is_none() && state.size <= self.config.part_size;
@@ -81,6 +82,33 @@ impl FileContent {
             tokio::time::sleep(Duration::from_millis(entropy::below(merges * MERGE_PAUSE_MS))).await;
             self.rebase(state, appended.clone()).await?;
         }
+    }
+
+    /// Takes over the attributes that another client has changed, unless this one has changed them too. Such a change
+    /// keeps the ETag, so the condition of the commit does not notice it.
+    async fn adopt_attributes(&self, state: &mut State) -> Result<(), FileError> {
+        fn adopt<T: PartialEq>(own: &mut T, before: &T, stored: T) {
+            if own == before {
+                *own = stored;
+            }
+        }
+        if state.stored.is_none() {
+            return Ok(());
+        }
+        let head = match self.config.client.head(&self.config.bucket, &state.key).await {
+            Ok(head) => head,
+            Err(FileError::NotFound | FileError::Denied(_)) => return Ok(()), // the commit reports this
+            Err(error) => return Err(error),
+        };
+        let (own, before) = (&mut state.attributes, &state.stored_attributes);
+        let owner = Owner { uid: before.uid, gid: before.gid, umask: !before.permissions };
+        let stored = FileAttributes::of(&head.metadata, false, owner, head.stored_ns);
+        adopt(&mut own.permissions, &before.permissions, stored.permissions);
+        adopt(&mut own.uid, &before.uid, stored.uid);
+        adopt(&mut own.gid, &before.gid, stored.gid);
+        adopt(&mut own.extended, &before.extended, stored.extended);
+        adopt(&mut own.other, &before.other, stored.other);
+        Ok(())
     }
 
     /// The bytes that were appended since the last commit, if they can be merged into another version.

@@ -313,3 +313,15 @@ async fn an_append_with_an_unknown_outcome_is_not_merged_again() {
     assert!(matches!(append_and_commit(&file, "b").await, Err(FileError::Failed(_))));
     assert_eq!(store.content("k").unwrap(), "abc");
 }
+
+#[tokio::test]
+async fn a_write_keeps_the_attributes_that_another_mount_has_changed() {
+    let store = Arc::new(Store::default());
+    let [writer, other] = opened_twice(&store, 4, "a").await;
+    other.change_attributes(|attributes| (attributes.permissions, attributes.gid) = (0o600, 7)).await;
+    other.commit().await.unwrap();
+    writer.change_attributes(|attributes| attributes.gid = 8).await;
+    append_and_commit(&writer, "b").await.unwrap();
+    let stored = crate::FileTree::new(store.client(), "b", "", OWNER).find("k").await.unwrap().attributes;
+    assert_eq!((stored.permissions, stored.gid), (0o600, 8));
+}
