@@ -198,6 +198,16 @@ fn covering(from: (u32, u32), to: (u32, u32)) -> (u32, u32) {
     if height >= to.1 { (to.0, height) } else { (scaled(from.0, to.1, from.1), to.1) }
 }
 
+/// The widths and heights of the lossy frames in a WebP file. The decoder allocates a frame before it compares its size
+/// with that of the picture. Every offset is tried, so that the result does not depend on how chunks are nested.
+///
+/// Source: RFC 9649, section 2.5, and RFC 6386, section 9.1.
+fn lossy_frames(bytes: &[u8]) -> impl Iterator<Item = (u32, u32)> {
+    let side = |bytes: &[u8]| u32::from(u16::from_le_bytes([bytes[0], bytes[1]]) & 0x3fff);
+    let frames = bytes.windows(18).filter(|chunk| chunk.starts_with(b"VP8 ") && chunk[11..14] == [0x9d, 0x01, 0x2a]);
+    frames.map(move |chunk| (side(&chunk[14..]), side(&chunk[16..])))
+}
+
 /// Returns the scaled picture and its media type. The picture is `None` if it needs no scaling.
 fn scale(bytes: &[u8], wanted: Wanted) -> Result<(Option<Bytes>, &'static str), PictureError> {
     let unreadable = |error: &dyn std::fmt::Display| PictureError::Unreadable(error.to_string());
@@ -211,6 +221,9 @@ fn scale(bytes: &[u8], wanted: Wanted) -> Result<(Option<Bytes>, &'static str), 
     let pixels = u64::from(width) * u64::from(height);
     if pixels > SOURCE_PIXELS_MAX {
         return Err(PictureError::TooLarge { pixels });
+    }
+    if format == ImageFormat::WebP && lossy_frames(bytes).any(|frame| frame.0 > width || frame.1 > height) {
+        return Err(PictureError::Unreadable("a frame is larger than the picture".to_owned()));
     }
     let orientation = decoder.orientation().map_err(|error| unreadable(&error))?;
     // The picture is scaled as it is stored, and turned afterwards, when it is smaller.
@@ -327,5 +340,15 @@ mod tests {
         assert!(scale(&bomb, want).is_err());
         let wide = picture(6001, 4000, ImageFormat::Png);
         assert!(matches!(scale(&wide, want), Err(PictureError::TooLarge { pixels: 24_004_000 })));
+    }
+
+    #[test]
+    fn a_frame_that_is_larger_than_its_picture_is_not_decoded() {
+        let chunk = |name: &[u8], data: &[u8]| [name, &(data.len() as u32).to_le_bytes(), data].concat();
+        let frame = chunk(b"VP8 ", &[0x10, 0, 0, 0x9d, 0x01, 0x2a, 0xff, 0x3f, 0xff, 0x3f]);
+        let canvas = chunk(b"VP8X", &[0, 0, 0, 0, 63, 0, 0, 63, 0, 0]);
+        let file = chunk(b"RIFF", &[b"WEBP".to_vec(), canvas, frame].concat());
+        let error = scale(&file, wanted("width=8").unwrap()).unwrap_err();
+        assert!(error.to_string().ends_with("a frame is larger than the picture"), "{error}");
     }
 }
