@@ -41,6 +41,6 @@ mod zip;
 
 pub use imports::Imports;
 pub use link::{Amount, ImportFailure, ImportLink};
-pub use minio::{MinioError, MinioGroup, MinioIam, MinioUser, bucket_quotas, minio_bucket_policy};
+pub use minio::{MinioError, MinioGroup, MinioIam, MinioKey, MinioUser, bucket_quotas, minio_bucket_policy};
 pub use report::{BucketReport, ChangeRequest, ImportReport, ImportState, StartBucket, StartRequest};
 pub use source::{Source, SourceError, SourcePage};

@@ -61,7 +61,8 @@ pub async fn import_users(connection: &ConnectionArgs, export: &Path, dry_run: b
                 created.push(user.clone());
             }
         }
-        let left_out = creation.left_out;
+        let (left_out, remaining) = (creation.left_out, remaining_rights(&iam, &creation.known, &groups));
+        iam.changes.extend(remaining);
         iam.left_out.extend(left_out);
         iam.users = created;
     }
@@ -272,6 +273,40 @@ fn is_same_user(user: &MinioUser, known: &UserInfo) -> bool {
         && known.access_keys.iter().any(|key| is_own(&key.access_key))
 }
 
+/// What imported users have here although the export does not give it to them. A repeated import takes nothing away,
+/// because an administrator may have given it here. `users` and `groups` are those from before this import.
+fn remaining_rights(iam: &MinioIam, users: &[UserInfo], groups: &[GroupInfo]) -> Vec<String> {
+    let exported = |here: &UserInfo| iam.users.iter().find(|user| is_same_user(user, here));
+    if users.iter().all(|here| exported(here).is_none()) {
+        return Vec::new(); // this is the first import
+    }
+    let mut found = Vec::new();
+    for here in users.iter().filter(|here| here.account.as_deref() == Some(ADMINISTRATOR)) {
+        let Some(user) = exported(here) else {
+            found.push(format!("user {} is not in the export, and keeps its rights", here.name));
+            continue;
+        };
+        let of_groups = iam.groups.iter().filter(|group| user.groups.contains(&group.name));
+        let given: Vec<&String> = of_groups.flat_map(|group| &group.policies).chain(&user.policies).collect();
+        let joined = groups.iter().filter(|group| here.groups.contains(&group.name));
+        let policies = joined.flat_map(|group| group.policies.keys()).chain(here.policies.keys());
+        let policies = policies.filter(|name| !given.contains(name)).map(|name| format!("policy {name}"));
+        let is_exported =
+            |key: &String| *key == placeholder_of(user) || user.keys.iter().any(|it| it.access_key == *key);
+        let keys = here.access_keys.iter().filter(|key| key.active && !is_exported(&key.access_key));
+        let keys = keys.map(|key| format!("access key {}", key.access_key));
+        let role = (here.admin && !user.admin).then(|| "the role of an administrator".to_owned());
+        let kept: Vec<String> = policies.chain(keys).chain(role).collect();
+        if !kept.is_empty() {
+            let (name, kept) = (&here.name, kept.join(", "));
+            found.push(format!(
+                "user {name} keeps what the export does not give it: {kept}; see `meridian user --help`"
+            ));
+        }
+    }
+    found
+}
+
 impl UsersReport {
     fn of(iam: &MinioIam) -> Self {
         Self {
@@ -305,6 +340,8 @@ impl UsersReport {
 
 #[cfg(test)]
 mod tests {
+    use meridian_import::MinioKey;
+
     use super::*;
 
     #[test]
@@ -316,5 +353,34 @@ mod tests {
             text,
             "Would create 1 users with 2 access keys, 0 groups and 0 policies.\nnot imported: access key a: it expires"
         );
+    }
+
+    #[test]
+    fn a_repeated_import_names_the_rights_that_the_export_no_longer_gives() {
+        let key = |name: &str| json!({ "access_key": name, "active": true, "created_unix_ms": 0 });
+        let here = |name: &str, keys: Value, policies: Value| {
+            let user = json!({
+                "name": name, "id": name, "display_name": name, "account": ADMINISTRATOR, "admin": false,
+                "created_unix_ms": 0, "access_keys": keys, "policies": policies, "groups": [],
+            });
+            serde_json::from_value::<UserInfo>(user).unwrap()
+        };
+        let user = |name: &str| MinioUser {
+            name: name.to_owned(),
+            keys: vec![MinioKey { access_key: name.to_owned(), secret_key: String::new(), is_active: true }],
+            policies: vec!["ro".to_owned()],
+            groups: Vec::new(),
+            admin: false,
+        };
+        let iam = MinioIam { users: vec![user("ann"), user("bob")], ..MinioIam::default() };
+        let users = [
+            here("ann", json!([key("ann"), key("leaked")]), json!({ "rw": "" })),
+            here("bob", json!([key("bob")]), json!({ "ro": "" })),
+            here("cat", json!([key("cat")]), json!({})),
+        ];
+        let found = remaining_rights(&iam, &users, &[]);
+        assert!(found.len() == 2 && found[0].contains("policy rw, access key leaked;"), "{found:?}");
+        assert!(found[1].starts_with("user cat is not in the export"), "{found:?}");
+        assert!(remaining_rights(&iam, &users[2..], &[]).is_empty());
     }
 }
