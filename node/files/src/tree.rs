@@ -235,10 +235,11 @@ impl FileTree {
         let source = source?;
         let is_directory = source.attributes.kind == FileKind::Directory;
         let (old, new) = (self.key(from)?, self.key(to)?);
+        let mut is_resumed = false;
         match target.map(|found| found.attributes.kind == FileKind::Directory) {
             Err(FileError::NotFound) => {}
             Err(error) => return Err(error),
-            Ok(true) if is_directory && self.has_begun(from, to).await? => {}
+            Ok(true) if is_directory && self.has_begun(from, to).await? => is_resumed = true,
             Ok(_) if is_new => return Err(FileError::Exists),
             Ok(true) if !is_directory => return Err(FileError::IsDirectory),
             Ok(false) if is_directory => return Err(FileError::NotDirectory),
@@ -246,7 +247,7 @@ impl FileTree {
             Ok(_) => {}
         }
         if is_directory {
-            self.rename_directory(&old, &new).await?;
+            self.rename_directory(&old, &new, is_resumed).await?;
         } else {
             match self.client.rename(&self.bucket, &old, &new, is_new).await {
                 // An earlier attempt may have succeeded although its response was lost. The target then has the

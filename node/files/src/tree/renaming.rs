@@ -4,12 +4,15 @@
 //! the moved keys return. A record of the rename is stored until all keys are in one directory. If a rename is
 //! interrupted and then repeated, this record allows it to continue.
 //!
-//! Invariants: every file has one of its two names at any time; a directory stays split only if the error is `Failed`;
-//! at most one page of keys is in memory.
+//! Invariants: every file has one of its two names at any time; no file is replaced; a directory stays split only if
+//! the error is `Failed`; at most one page of keys and `REMEMBERED_MAX` moved keys are in memory.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use meridian_types::limits::OBJECT_KEY_LENGTH_MAX;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use super::{FileTree, PAGE_KEYS, REQUESTS_IN_FLIGHT_MAX, RESERVED};
@@ -18,6 +21,8 @@ use crate::error::FileError;
 
 /// How often a directory is listed for files that other clients create in it while it is renamed.
 const PASSES_MAX: usize = 8;
+/// How many moved keys are remembered, so that they can return if another client takes the new name at the same time.
+const REMEMBERED_MAX: usize = 10_000;
 
 impl FileTree {
     /// Whether a rename of the directory `from` to `to` has begun and not completed.
@@ -32,8 +37,8 @@ impl FileTree {
         }
     }
 
-    /// `old` and `new` are keys without the trailing slash.
-    pub(super) async fn rename_directory(&self, old: &str, new: &str) -> Result<(), FileError> {
+    /// `old` and `new` are keys without the trailing slash. With `is_resumed`, `new` has files of an earlier attempt.
+    pub(super) async fn rename_directory(&self, old: &str, new: &str, is_resumed: bool) -> Result<(), FileError> {
         let (from, to) = (format!("{old}/"), format!("{new}/"));
         if to.starts_with(&from) {
             return Err(FileError::BadName); // a directory can't go into itself
@@ -47,10 +52,17 @@ impl FileTree {
             Err(FileError::Denied(_) | FileError::NoSpace(_)) => false,
             Err(error) => return Err(error),
         };
-        let moved = self.move_keys(&from, &to).await;
-        if let Err(error) = &moved
-            && let Err(cause) = self.return_keys(&from, &to).await
-        {
+        let remembered = Mutex::new(BTreeSet::new());
+        let moved = self.move_keys((&from, &to), is_resumed, &remembered).await;
+        let remembered = remembered.into_inner();
+        let returned = match &moved {
+            Ok(()) => Ok(()),
+            // Another client writes below `to`. Its files must stay there.
+            Err(FileError::Exists) if is_resumed || remembered.len() > REMEMBERED_MAX => Err(FileError::Exists),
+            Err(FileError::Exists) => self.return_keys(&from, &to, |key| remembered.contains(key)).await,
+            Err(_) => self.return_keys(&from, &to, |_| true).await,
+        };
+        if let (Err(error), Err(cause)) = (&moved, returned) {
             return Err(FileError::Failed(format!(
                 "{old} is partly renamed to {new} ({error}), and that can't be undone ({cause}): repeat the rename"
             )));
@@ -82,11 +94,33 @@ impl FileTree {
         Ok(())
     }
 
-    /// Moves the marker last, because it may replace the marker of an empty directory. That can't be undone.
-    async fn move_keys(&self, from: &str, to: &str) -> Result<(), FileError> {
+    /// Replaces no file. Moves the marker last, because it may replace the marker of an empty directory. That can't be
+    /// undone. Adds the new keys to `moved`, until that has more than `REMEMBERED_MAX`.
+    async fn move_keys(
+        &self,
+        (from, to): (&str, &str),
+        is_resumed: bool,
+        moved: &Mutex<BTreeSet<String>>,
+    ) -> Result<(), FileError> {
         let moving = |key: String| async move {
-            match self.client.rename(&self.bucket, &key, &format!("{to}{}", &key[from.len()..]), false).await {
-                Ok(()) => Ok(1_u64),
+            let (client, bucket, target) = (&self.client, &*self.bucket, format!("{to}{}", &key[from.len()..]));
+            let mut renamed = client.rename(bucket, &key, &target, key != from).await;
+            // An interrupted attempt may have left a file under both names.
+            if is_resumed && renamed == Err(FileError::Exists) {
+                renamed = match futures::join!(client.head(bucket, &key), client.head(bucket, &target)) {
+                    (Ok(old), Ok(new)) if old.etag == new.etag => client.rename(bucket, &key, &target, false).await,
+                    (Err(error), _) => Err(error),
+                    _ => renamed,
+                };
+            }
+            match renamed {
+                Ok(()) => {
+                    let mut moved = moved.lock();
+                    if moved.len() <= REMEMBERED_MAX {
+                        moved.insert(target);
+                    }
+                    Ok(1_u64)
+                }
                 Err(FileError::NotFound) => Ok(0), // deleted since the listing, or expired
                 Err(error) => Err(error),
             }
@@ -105,10 +139,11 @@ impl FileTree {
         }
     }
 
-    /// Moves the files below `to` back. Nothing is replaced.
-    async fn return_keys(&self, from: &str, to: &str) -> Result<(), FileError> {
+    /// Moves those files below `to` back for whose keys `is_own` is true. Nothing is replaced.
+    async fn return_keys(&self, from: &str, to: &str, is_own: impl Fn(&str) -> bool) -> Result<(), FileError> {
+        let is_own = &is_own;
         let returning = |key: String, head: ObjectHead| async move {
-            if key == to {
+            if key == to || !is_own(&key) {
                 return Ok(0);
             }
             let old = format!("{from}{}", &key[to.len()..]);

@@ -88,6 +88,19 @@ async fn repeating_an_interrupted_directory_rename_completes_it() {
 }
 
 #[tokio::test]
+async fn a_directory_rename_replaces_no_file_that_appears_meanwhile() {
+    let store = Arc::new(Store::default());
+    let all = tree(&store, "");
+    for path in ["old/a", "old/b", "old/c", "new/b", "new/d"] {
+        all.make_file(path, &file(), Bytes::from(path)).await.unwrap();
+    }
+    let before = store.keys();
+    // `rename` has found `new` missing, and another client has filled it since.
+    assert_eq!((all.rename_directory("old", "new", false).await, store.keys()), (Err(FileError::Exists), before));
+    assert_eq!(store.content("new/b").unwrap(), "new/b");
+}
+
+#[tokio::test]
 async fn a_refused_directory_rename_leaves_everything_as_it_was() {
     let store = Arc::new(Store::default());
     let all = tree(&store, "");
