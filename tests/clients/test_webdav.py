@@ -313,6 +313,14 @@ def test_nested_xml_is_refused_in_requests_and_ignored_in_stored_properties(clus
     assert dav(cluster, "PROPFIND", f"/dav/{folder}/f", headers={"Depth": "0"})[0] == 207
 
 
+def test_stored_properties_do_not_grow_in_a_response(cluster, s3, folder):
+    s3.put_object(Bucket=folder, Key="f")
+    stored = [{"name": f"r{n}", "xml": f"<r{n} xmlns:p='{'>' * 1200}'>{'<p:a/>' * 200}</r{n}>"} for n in range(26)]
+    s3.put_object(Bucket=folder, Key=".meridian/properties/f.properties", Body=json.dumps(stored))
+    status, text = dav(cluster, "PROPFIND", f"/dav/{folder}/f", headers={"Depth": "0"})
+    assert status == 207 and len(text) < 70_000
+
+
 def test_concurrent_patches_keep_all_properties_and_a_move_takes_them_along(cluster, s3, folder):
     def patch(number):
         update = f"<propertyupdate xmlns='DAV:'><set><prop><p{number} xmlns='n'/></prop></set></propertyupdate>"
