@@ -16,7 +16,7 @@ from email.header import decode_header, make_header
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import MIB, Cluster, free_ports, fresh_name
-from test_import import DEADLINE_S, KEYS, client_of, command, mc_of, minio, seaweedfs, start  # noqa: F401
+from test_import import DEADLINE_S, KEYS, client_of, command, mc_of, minio, seaweedfs, start, wait_for  # noqa: F401
 
 ARN = "arn:aws:s3:::"
 
@@ -71,6 +71,24 @@ def test_a_key_never_names_another_object_of_the_source(cluster, seaweedfs):  # 
         assert [(one["Key"], one["Size"]) for one in source.list_objects_v2(Bucket=bucket)["Contents"]] == [
             ("hr/a", 9 * MIB)
         ]
+
+
+@pytest.mark.parametrize("kind", ["minio", "seaweedfs"])
+def test_a_key_above_or_below_an_object_does_not_remove_it(cluster, request, kind):
+    store, bucket, name = request.getfixturevalue(kind), fresh_name(), fresh_name()
+    source, admin, keys = store.client(), client_of(cluster, cluster.admin), ["docs/1", "hr/a", "wiki/1"]
+    source.create_bucket(Bucket=bucket)
+    for key in keys:
+        source.put_object(Bucket=bucket, Key=key, Body=b"precious")
+    write_back(cluster, store, name, bucket)
+    wait_for(cluster, name, "following")
+    for key in ["docs", "hr/a/x"]:
+        admin.put_object(Bucket=bucket, Key=key, Body=b"new")
+    if kind == "minio":
+        source.put_object(Bucket=bucket, Key="wiki", Body=b"hides wiki/1 in listings")
+    assert command(cluster, "cut-over", name)["skipped"] >= 2
+    for client in (source, admin):
+        assert [client.get_object(Bucket=bucket, Key=key)["Body"].read() for key in keys] == [b"precious"] * 3
 
 
 def test_keys_that_the_source_stores_literally_are_imported(cluster, second_cluster):

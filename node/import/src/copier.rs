@@ -241,12 +241,22 @@ impl Copier {
     }
 
     /// Removes a local version, but only if a second listing of this key alone confirms that the source no longer has
-    /// it.
+    /// it. If the source lists nothing for the key, a request for the object must not find it either.
     async fn remove(&self, key: &ObjectKey, version: VersionId) -> Result<Done, CopyError> {
         let versions = self.source.versions_of(key.as_str()).await?;
         let here = self.here_of(key.as_str()).await?;
         if !reconcile(&versions, &here, false).contains(&Step::Remove { version }) {
             return Ok(Done::Unneeded);
+        }
+        // MinIO does not list `a/b` while an object `a` exists.
+        if versions.is_empty() {
+            let named = here.iter().find(|here| here.version == version).and_then(|here| here.id.as_deref());
+            let id = if version == VersionId::Null { self.source.null_id().await? } else { named };
+            match self.source.head(key.as_str(), id).await {
+                Err(error) if error.is_missing() => {}
+                Err(error) if !error.is_delete_marker() => return Err(error.into()),
+                _ => return Err(CopyError::Skipped("it stays: the source has it, but does not list it".to_owned())),
+            }
         }
         match self.objects.remove_import(&self.bucket, key, version).await {
             Ok(true) => Ok(Done::Removed),
@@ -286,6 +296,10 @@ impl Copier {
         }
         if found.info.size > WRITE_BACK_SIZE_MAX {
             let text = format!("the object is too large to write back in one request: {} bytes", found.info.size);
+            return Err(CopyError::Skipped(text));
+        }
+        if let Some(other) = self.source.overlapping(key.as_str()).await? {
+            let text = format!("it is not written back: the source can't list both this key and {other}");
             return Err(CopyError::Skipped(text));
         }
         let mut headers = headers_of(&found.info.attributes, format!("{}{stamp}", self.mark(key)));

@@ -353,6 +353,27 @@ impl Source {
         Ok(page.objects.into_iter().find(|(found, _)| found == key).map(|(_, version)| version).into_iter().collect())
     }
 
+    /// A key of the source that would be hidden or damaged if `key` were written. MinIO and SeaweedFS map keys to files
+    /// and directories, so they can't keep both `a` and `a/b`.
+    ///
+    /// # Errors
+    /// As `list`.
+    pub async fn overlapping(&self, key: &str) -> Result<Option<String>, SourceError> {
+        let traits = self.traits().await?;
+        if !traits.is_minio && !traits.is_tree_ordered {
+            return Ok(None);
+        }
+        for parent in key.match_indices('/').map(|(end, _)| &key[..end]).filter(|parent| !parent.is_empty()) {
+            if !self.versions_of(parent).await?.is_empty() {
+                return Ok(Some(parent.to_owned()));
+            }
+        }
+        if key.ends_with('/') {
+            return Ok(None);
+        }
+        Ok(self.list_with_prefix(&format!("{key}/"), None).await?.keys.into_iter().next().map(|(below, _)| below))
+    }
+
     /// A page of versions that ends at a key boundary.
     async fn list_versions(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<SourcePage, SourceError> {
         let mut keys: Vec<(String, Vec<SourceVersion>)> = Vec::new();
