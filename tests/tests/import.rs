@@ -293,3 +293,25 @@ async fn an_emptied_source_blocks_the_import_and_wrong_credentials_are_refused()
     assert!(here.list("wiped", "").await?.is_empty());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_datacenter_continues_the_import_of_a_forgotten_one() -> Result<()> {
+    let old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
+    let mut new = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    let there = old.s3("dc-a");
+    there.create_bucket("moved").await?;
+    there.put("moved", "before", "1").await?;
+    wait_until_imports_are_known(&new).await?;
+    json(&new, &source_words(&["import", "start", NAME], there.endpoint(), old.keys()))?;
+    wait_for_state(&new, &["following"]).await?;
+    new.kill("dc-a")?;
+    there.put("moved", "after", "2").await?;
+    meridian_tests::forget(&new, "dc-b", &["dc-a"]).await?;
+    let ended = new.cli_at("dc-b", &["import", "cut-over", NAME])?;
+    ensure!(ended.status.success(), "{ended:?}");
+    drop(old);
+    for (key, bytes) in [("before", "1"), ("after", "2")] {
+        assert_eq!(new.s3("dc-b").get("moved", key).await?, Some(Bytes::from(bytes)));
+    }
+    Ok(())
+}

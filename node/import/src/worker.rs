@@ -86,11 +86,12 @@ impl Imports {
     async fn due(&self) -> Result<Vec<BucketName>, ObjectError> {
         let buckets = self.objects.list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
-            Ok(Some(linked)) => linked.link.datacenter == self.objects.datacenter(),
+            Ok(Some(linked)) => self.objects.runs_job_of(linked.link.datacenter, bucket),
             // The bucket has no link (`ImportLink`), the setting that names its source. When an import ends, it removes
             // the link first, and cleans up afterwards. The saved progress shows whether the cleanup has finished.
-            Ok(None) => progress_of(bucket)
-                .is_some_and(|progress| !progress.finished && progress.datacenter == Some(self.objects.datacenter())),
+            Ok(None) => progress_of(bucket).is_some_and(|progress| {
+                !progress.finished && progress.datacenter.is_some_and(|it| self.objects.runs_job_of(it, bucket))
+            }),
             Err(error) => {
                 tracing::warn!(%error, "imports: a bucket can't be imported");
                 false
@@ -106,7 +107,12 @@ impl Imports {
             let progress = progress_of(&row).unwrap_or_default();
             self.wait_until_known(&row, &progress).await?;
             let row = self.objects.head_bucket(&name).await?;
-            let mut job = Job::new(progress_of(&row).unwrap_or(progress));
+            let mut progress = progress_of(&row).unwrap_or(progress);
+            if progress.datacenter.is_some_and(|before| before != self.objects.datacenter()) {
+                // What the running pass has imported may have been lost with its datacenter, so begin a new pass.
+                progress.began_ms = 0;
+            }
+            let mut job = Job::new(progress);
             let mut effects: VecDeque<Effect> = self.step(&mut job, &name, Event::Woke).await?.into();
             while let Some(effect) = effects.pop_front() {
                 let event = match effect {

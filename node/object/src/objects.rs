@@ -147,6 +147,16 @@ impl Objects {
         self.inner.config.datacenter
     }
 
+    /// Whether this datacenter runs a job on `bucket` that was given to the datacenter `given`. If that datacenter has
+    /// left the cluster, the job passes to the bucket's home, or to the member with the lowest id.
+    pub fn runs_job_of(&self, given: DatacenterId, bucket: &BucketRow) -> bool {
+        let (own, others) = (self.datacenter(), self.inner.buckets.members());
+        if given == own || others.iter().any(|(other, _)| *other == given) {
+            return given == own;
+        }
+        bucket.settings.home.map_or_else(|| others.iter().all(|(other, _)| own < *other), |home| home == own)
+    }
+
     /// The S3 region name of this datacenter.
     pub fn region(&self) -> &DatacenterName {
         &self.inner.config.region
