@@ -227,7 +227,7 @@ pub(crate) fn replacement(lost: &ObjectVersion, returned: Option<&ObjectVersion>
 }
 
 impl LostVersion {
-    /// Whether a write is lost. If not, the key does not change, and only an older version of it is kept (see `derived`).
+    /// Whether a write is lost. If not, the key does not change, and an older version is kept (see `derived`).
     pub fn is_write(&self) -> bool {
         self.version.kind.is_visible() || !is_derived(self.version.stamp)
     }

@@ -4,7 +4,7 @@
 //! `Option`. A row whose user metadata was never changed uses `Stored::Nothing` or `Stored::Plain`. These are encoded
 //! like `None` and `Some`, so the row has the same bytes as in older releases. `Stored::WithMetadata` adds the changed
 //! user metadata, and is written only when all nodes support it (feature level 2 or higher).
-//! `Stored::WithGuards` also has the guards of the locks and the locked metadata, and is written from feature level 3 on.
+//! `Stored::WithGuards` also has the guards of the locks and the locked metadata. It needs feature level 3.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

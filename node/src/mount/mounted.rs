@@ -714,7 +714,7 @@ impl Mounted {
     }
 }
 
-/// The reserved key for a deleted file. It ends with the file's key, because the store applies the policies of that key.
+/// The reserved key for a deleted file. It ends with the file's key, whose policies the store then applies.
 fn deleted_key(key: &str) -> String {
     let mut id = [0; 16];
     entropy::fill(&mut id);
