@@ -143,8 +143,14 @@ async fn a_rebuilt_datacenter_deletes_the_bytes_of_its_failed_writes() -> Result
     cluster.kill("dc-a")?;
     std::fs::remove_dir_all(cluster.node_directory("dc-a").join("data"))?;
     cluster.spawn("dc-a")?;
-    wait_until("a write in the rebuilt dc-a", DELETED, async || s3.put(BUCKET, "new", body.clone()).await.is_ok())
-        .await?;
+    // Until its rows are back, dc-a forwards writes to dc-b, and stores none of their bytes.
+    let has_write =
+        |volume: &serde_json::Value| volume["state"] == "open" && volume["committed"].as_u64() > Some(100_000);
+    let is_stored_here = async || {
+        s3.put(BUCKET, "new", body.clone()).await.is_ok()
+            && volumes(&cluster, "dc-a").is_ok_and(|volumes| volumes.iter().any(has_write))
+    };
+    wait_until("a write in the rebuilt dc-a", DELETED, is_stored_here).await?;
     // A running node deletes the chunks of a failed write at once. Only a crash leaves them to the search.
     let started = begin_upload(&cluster, &s3).await?;
     cluster.kill("dc-a")?;
