@@ -1,6 +1,7 @@
 //! Bits flip in the tables of a node's metadata store. With other nodes in its datacenter, the node copies the damaged
 //! groups from them. Alone, it reports the damage and keeps what it has.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -26,8 +27,9 @@ async fn filled(nodes: u16) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Stops a node, flips bits in the largest table of its state, and starts it again.
-async fn damage(cluster: &mut Cluster, node: &str) -> Result<()> {
+/// Stops a node, flips bits in the largest table of its state, and starts it again. Returns the table's path and its
+/// intact bytes.
+async fn damage(cluster: &mut Cluster, node: &str) -> Result<(PathBuf, Vec<u8>)> {
     // A start turns the write-ahead log into tables.
     cluster.stop(node)?;
     cluster.spawn(node)?;
@@ -43,11 +45,13 @@ async fn damage(cluster: &mut Cluster, node: &str) -> Result<()> {
     // The properties at the end of a table name its column family.
     tables.retain(|(bytes, _)| bytes.windows(9).any(|text| text == b"namestate"));
     let (mut bytes, path) = tables.into_iter().max_by_key(|(bytes, _)| bytes.len()).context("a table of the state")?;
+    let intact = bytes.clone();
     for place in [2, 4, 6].map(|tenths| bytes.len() * tenths / 10) {
         bytes[place] ^= 4;
     }
-    std::fs::write(path, bytes)?;
-    cluster.spawn(node)
+    std::fs::write(&path, bytes)?;
+    cluster.spawn(node)?;
+    Ok((path, intact))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,24 +80,23 @@ async fn a_node_with_a_damaged_table_copies_the_groups_again_and_can_form_a_majo
 async fn the_only_node_reports_a_damaged_table_and_keeps_its_store() -> Result<()> {
     let mut cluster = filled(1).await?;
     let node = cluster.nodes().remove(0);
-    damage(&mut cluster, &node).await?;
+    let (table, intact) = damage(&mut cluster, &node).await?;
     let is_reported = async || {
         let response = cluster.get(&node, "/readyz").await;
         response.is_ok_and(|(status, text)| status == 503 && text.contains("could not be repaired"))
     };
     wait_until("the report", DEADLINE, is_reported).await.with_context(|| cluster.log(&node))?;
-    let has_object = async || {
-        let s3 = cluster.s3(&node);
-        for number in 0..OBJECTS {
-            if s3.get(BUCKET, &number.to_string()).await.is_ok_and(|found| found.is_some()) {
-                return true;
-            }
-        }
-        false
-    };
-    wait_until("an object in an intact block", DEADLINE, has_object).await?;
     let status = cluster.cli_at(&node, &["status"])?;
     let shown = String::from_utf8_lossy(&status.stdout);
     ensure!(status.status.code() == Some(1) && shown.contains("metadata store is damaged"), "{shown}");
+    // Which objects are served meanwhile is not certain: a partition stops if a log entry needs a damaged row. But
+    // nothing was discarded, so all objects return when the table is readable again.
+    cluster.stop(&node)?;
+    std::fs::write(table, intact)?;
+    cluster.spawn(&node)?;
+    cluster.wait_ready().await?;
+    for key in (0..OBJECTS).map(|number| number.to_string()) {
+        ensure!(cluster.s3(&node).get(BUCKET, &key).await? == Some(Bytes::from(key.clone())), "object {key}");
+    }
     Ok(())
 }
