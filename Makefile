@@ -9,6 +9,7 @@ SHELL := /bin/bash
 SEEDS ?= 500
 SEED ?=
 BESIDE ?=
+PART ?= compose-test dist-test helm-test callgrind fuzz
 ARGS ?=
 DIR ?=
 
@@ -37,6 +38,9 @@ test: build ## run all tests; BESIDE="TARGET..." runs other targets in parallel
 	bash .ci/install-test.sh
 	bash .ci/previous-release.sh
 	bash .ci/test.sh $(BESIDE)
+
+test-slow: ## run the slow checks one after another: containers, packages, Helm, instruction counts, fuzzing; PART=...
+	for part in $(PART); do $(MAKE) --no-print-directory $$part; done
 
 fuzz: install ## run all fuzz targets for a minute: FUZZ_SECONDS=n, ARGS="TARGET..."
 	bash .ci/fuzz.sh $(ARGS)
@@ -122,5 +126,5 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: help install build release dev test fuzz unit e2e reference test-clients check callgrind \
+.PHONY: help install build release dev test test-slow fuzz unit e2e reference test-clients check callgrind \
     bench bench-kernels slow-clients chaos dist dist-image dist-test helm-test compose-image compose-test

@@ -2,7 +2,7 @@
 # Runs the fuzz targets of tests/fuzz, all at once, for FUZZ_SECONDS seconds each (default: 60).
 # Usage: .ci/fuzz.sh [build] [TARGET...]
 #   build   compiles the targets without running them
-# The targets run at the lowest priority, because CI runs them in parallel with the tests. Useful inputs are kept in the
+# The targets run at the lowest priority, so that they can run in parallel with the tests. Useful inputs are kept in the
 # cache folder for the next run. cargo-fuzz is installed in that folder once. If the installation fails, the script
 # prints a message and exits with status 0. tests/tests/fuzz_seeds.rs checks the seeds (the inputs in tests/fuzz/seeds)
 # without cargo-fuzz.
