@@ -43,8 +43,10 @@ impl LinkedCluster {
         let mut cluster = Cluster::create(options)?;
         prepare(&cluster)?;
         let mut links = BTreeMap::new();
-        for caller in cluster.datacenters() {
-            let path = cluster.node_directory(&caller).join("node.toml");
+        for node in cluster.nodes() {
+            let is_own = |datacenter: &String| node == *datacenter || node.starts_with(&format!("{datacenter}-"));
+            let caller = cluster.datacenters().into_iter().find(is_own).context("the datacenter of a node")?;
+            let path = cluster.node_directory(&node).join("node.toml");
             let mut file = read_node_file(&path)?;
             for datacenter in tables(&mut file, "datacenter")? {
                 let callee = text(datacenter, "name")?;
