@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::select_ok;
 use futures::stream::FuturesOrdered;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -24,7 +25,8 @@ use crate::tls_client::{HttpClient, http_client, read_ca};
 const RESPONSE_SIZE_MAX: usize = 16 << 20;
 /// The timeout of an ordinary call. If the server has to wait for something, the caller passes its own timeout.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
-/// How long a node may take to respond to the liveness check. The check is made only if there are several endpoints.
+/// How long a node may take to respond to the liveness check before a later endpoint is preferred. The check is made
+/// only if there are several endpoints.
 const ALIVE_DEADLINE: Duration = Duration::from_secs(2);
 
 const ACCESS_KEY_VARIABLE: &str = "MERIDIAN_ACCESS_KEY";
@@ -112,32 +114,24 @@ impl AdminClient {
     /// Returns the first endpoint that is alive. If there is only one endpoint, it is returned without a check.
     ///
     /// # Errors
-    /// If there are several and none responds.
+    /// If there are several and none responds within `CALL_DEADLINE`.
     async fn endpoint(&self) -> Result<&str> {
         let first = &self.endpoints[0];
         if self.endpoints.len() == 1 {
             return Ok(first);
         }
-        // Check all endpoints concurrently, and use the earliest one in the list that responds.
-        let mut candidates: FuturesOrdered<_> = self
-            .endpoints
-            .iter()
-            .map(|endpoint| async move { self.is_alive(endpoint).await.then_some(endpoint) })
-            .collect();
-        while let Some(response) = candidates.next().await {
-            let Some(endpoint) = response else { continue };
-            if endpoint != first && !self.fallback_logged.swap(true, Ordering::Relaxed) {
-                remark(format!("{first} does not respond; using {endpoint}"));
-            }
-            return Ok(endpoint);
+        let Some(endpoint) = first_alive(&self.endpoints, |endpoint| self.is_alive(endpoint)).await else {
+            bail!("no node responds at {}; is the cluster running?", self.endpoints.join(", "))
+        };
+        if endpoint != first && !self.fallback_logged.swap(true, Ordering::Relaxed) {
+            remark(format!("{first} does not respond; using {endpoint}"));
         }
-        bail!("no node responds at {}; is the cluster running?", self.endpoints.join(", "))
+        Ok(endpoint)
     }
 
     async fn is_alive(&self, endpoint: &str) -> bool {
         let Ok(request) = Request::get(format!("{endpoint}/healthz")).body(Full::default()) else { return false };
-        let response = tokio::time::timeout(ALIVE_DEADLINE, self.http.request(request)).await;
-        response.is_ok_and(|response| response.is_ok_and(|response| response.status() == StatusCode::OK))
+        self.http.request(request).await.is_ok_and(|response| response.status() == StatusCode::OK)
     }
 
     /// Sends an unsigned GET to all endpoints, and returns each endpoint with its response body. The body is `None`
@@ -337,6 +331,27 @@ fn first_ready_path(named: Option<&Path>, defaults: [PathBuf; 2]) -> Result<Path
     found.ok_or_else(|| UsageError(advice.to_owned()).into())
 }
 
+/// Returns the earliest endpoint of the list that responds within `ALIVE_DEADLINE`. If all are slower, as they are on a
+/// busy machine or behind a long link, returns the one that responds first within `CALL_DEADLINE`.
+async fn first_alive<'a, Check: Future<Output = bool>>(
+    endpoints: &'a [String],
+    is_alive: impl Fn(&'a str) -> Check,
+) -> Option<&'a str> {
+    let is_alive = &is_alive;
+    let check = |endpoint: &'a str, deadline| async move {
+        let response = tokio::time::timeout(deadline, is_alive(endpoint)).await;
+        response.is_ok_and(|is_alive| is_alive).then_some(endpoint).ok_or(())
+    };
+    let mut quick: FuturesOrdered<_> = endpoints.iter().map(|endpoint| check(endpoint, ALIVE_DEADLINE)).collect();
+    while let Some(response) = quick.next().await {
+        if let Ok(endpoint) = response {
+            return Some(endpoint);
+        }
+    }
+    let slow = endpoints.iter().map(|endpoint| Box::pin(check(endpoint, CALL_DEADLINE)));
+    select_ok(slow).await.ok().map(|(endpoint, _)| endpoint)
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -372,5 +387,24 @@ mod tests {
         assert_eq!(AdminClient::connect(&connection).unwrap().endpoints.len(), 4);
         let first = AdminClient::connect_to_first(&connection).unwrap().endpoints;
         assert_eq!(first, ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_node_is_used_if_no_other_responds_sooner() {
+        let chosen = async |seconds: [&str; 3]| {
+            let endpoints = seconds.map(str::to_owned);
+            let is_alive = |endpoint: &str| {
+                let response = tokio::time::sleep(Duration::from_secs(endpoint.parse().unwrap()));
+                async {
+                    response.await;
+                    true
+                }
+            };
+            first_alive(&endpoints, is_alive).await.map(str::to_owned)
+        };
+        assert_eq!(chosen(["1", "0", "0"]).await.as_deref(), Some("1"));
+        assert_eq!(chosen(["9", "1", "0"]).await.as_deref(), Some("1"));
+        assert_eq!(chosen(["60", "9", "5"]).await.as_deref(), Some("5"));
+        assert_eq!(chosen(["60", "60", "60"]).await, None);
     }
 }
