@@ -85,7 +85,7 @@ bench: release ## run `meridian bench` against a new cluster; writes bench.md an
 
 bench-kernels: install ## measure hot paths with Criterion and compare them with the last run
 	. .ci/env.sh
-	cd node/kernel-benches
+	cd tests/kernel-benches
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/benches" cargo bench --locked $(ARGS)
 
 slow-clients: release ## measure latency and memory with 2,000 slow readers and 500 slow writers

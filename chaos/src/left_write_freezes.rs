@@ -1,7 +1,7 @@
 //! Cleans up write freezes that were left behind (freeze-bucket-everywhere). A write freeze blocks writes to a bucket
 //! during one attempt to delete the bucket or to move its home. The freeze is left behind if the coordinator of the
 //! attempt crashes, or if the message to lift the freeze is lost. This is the simulation's counterpart of
-//! `left_write_freezes` in `node/object`.
+//! `left_write_freezes` in `node/objects/object`.
 //!
 //! Invariants: an attempt is over once the coordinating datacenter has lifted the write freeze in its catalog (the
 //! partition that stores buckets and users). Only that datacenter reports the outcome. After all faults have ended,

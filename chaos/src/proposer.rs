@@ -1,5 +1,6 @@
 //! The proposer of a raft group gives each mutation a stamp (a timestamp and a datacenter id), proposes the mutation,
-//! and returns its outcome. This is the simulation's counterpart of `node/meta`. Leader elections are in `elections`.
+//! and returns its outcome. This is the simulation's counterpart of `node/metadata/partitions`. Leader elections are in
+//! `elections`.
 //!
 //! Invariants: stamps are issued in the order of the log, unless an injected fault swaps two proposals. Before a
 //! mutation is stamped, the leader's clock advances past the stamps of the chunks (pieces of object data) that the

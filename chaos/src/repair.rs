@@ -276,7 +276,7 @@ impl Datacenter {
     }
 
     /// Performs the copies and file deletions that the control group's rows assign to a node, as `local_repair` in
-    /// `node/control` does. Returns whether there was any work.
+    /// `node/data/control` does. Returns whether there was any work.
     fn work(&mut self, id: NodeId, tally: &mut Tally) -> Checked<bool> {
         if self.nodes[&id].away_since.is_some() {
             return Ok(false);

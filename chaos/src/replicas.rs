@@ -1,5 +1,5 @@
 //! Simulates a volume with two replicas, one on each of the two nodes of its datacenter. It runs the production state
-//! machines of `meridian-volume-replicas` over models of files, syncs and calls. The primary replica receives each new
+//! machines of `meridian-replicas` over models of files, syncs and calls. The primary replica receives each new
 //! needle (blob) and sends it to the secondary. The module `sealing` simulates how such a volume is sealed (permanently
 //! closed for appends).
 //!
@@ -9,11 +9,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use meridian_replicas::protocol::Session;
+use meridian_replicas::protocol::primary::{Effect as PrimaryEffect, Event as PrimaryEvent, Primary};
+use meridian_replicas::protocol::sealing::{FenceResponse, Sealing};
+use meridian_replicas::protocol::secondary::{Effect, Event as SecondaryEvent, Refused, Secondary};
 use meridian_types::{Epoch, NodeId, VolumeId};
-use meridian_volume_replicas::protocol::Session;
-use meridian_volume_replicas::protocol::primary::{Effect as PrimaryEffect, Event as PrimaryEvent, Primary};
-use meridian_volume_replicas::protocol::sealing::{FenceResponse, Sealing};
-use meridian_volume_replicas::protocol::secondary::{Effect, Event as SecondaryEvent, Refused, Secondary};
 
 use crate::planted::Sown;
 use crate::world::{Event, World};

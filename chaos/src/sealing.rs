@@ -1,6 +1,6 @@
 //! Seals a volume with two replicas, that is, ends its appends and fixes its final length. The length is decided by
-//! `Sealing`, the same code that the server uses. This module is the simulation's counterpart of `node/control` and
-//! `node/volume-replicas` (seal-keeps-acknowledged).
+//! `Sealing`, the same code that the server uses. This module is the simulation's counterpart of `node/data/control`
+//! and `node/data/replicas` (seal-keeps-acknowledged).
 //!
 //! The control group is the raft group that manages the volumes of a datacenter. It sends a *fence request* to the
 //! nodes of both replicas. A node that receives the request refuses further appends and reports the length of its
@@ -10,10 +10,10 @@
 //! Invariants: a fenced replica first finishes its write in progress, then records the volume's new epoch (a counter
 //! that sealing increases), and only then reports its length. The sealed length includes all bytes that were committed.
 
+use meridian_replicas::protocol::primary::Event as PrimaryEvent;
+use meridian_replicas::protocol::sealing::{FenceResponse, Sealing};
+use meridian_replicas::protocol::secondary::Event as SecondaryEvent;
 use meridian_types::{NodeId, VolumeId};
-use meridian_volume_replicas::protocol::primary::Event as PrimaryEvent;
-use meridian_volume_replicas::protocol::sealing::{FenceResponse, Sealing};
-use meridian_volume_replicas::protocol::secondary::Event as SecondaryEvent;
 
 use crate::replicas::{SEALED, Step};
 use crate::world::World;

@@ -52,7 +52,7 @@ const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
 /// notification when it forgets a dead node.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns the current time. A node passes in the clock of `node/env`.
+/// Returns the current time. A node passes in the clock of `node/base/env`.
 pub type WallClock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// The configuration of a member.

@@ -140,7 +140,7 @@ impl Sealer {
     ///
     /// # Errors
     /// `TooLarge` above `MESSAGE_SIZE_MAX`, `Randomness`.
-    #[allow(clippy::disallowed_methods, reason = "this crate can't use node/env, which is in a higher layer")]
+    #[allow(clippy::disallowed_methods, reason = "this crate can't use node/base/env, which is in a higher layer")]
     pub(crate) fn seal(&mut self, now: Timestamp, message: &[u8]) -> Result<Vec<Vec<u8>>, SealError> {
         if message.len() > MESSAGE_SIZE_MAX {
             return Err(SealError::TooLarge { size_bytes: message.len() });

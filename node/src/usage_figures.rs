@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use meridian_index::{BucketRow, IndexError, Stored, Usage, queries};
-use meridian_meta::Meta;
 use meridian_object::Quota;
+use meridian_partitions::Meta;
 use meridian_rest::NodeMetrics;
 use meridian_types::{BucketId, PartitionId};
 use metrics::Label;

@@ -25,7 +25,7 @@ sync_api = pytest.importorskip("playwright.sync_api", reason="playwright is not 
 expect = sync_api.expect
 
 ROOT = Path(__file__).parents[2]
-SOURCES = ROOT / "node/rest/console"
+SOURCES = ROOT / "node/gateways/console"
 IMAGES = ROOT / "docs/images"
 DATACENTERS = ["dc-a", "dc-b", "dc-c"]
 # How long the page may take to show something, in milliseconds. A slow machine must not fail the tests.

@@ -23,7 +23,7 @@ const BANNED_WORDS: [(&str, &str); 8] = [
 ];
 /// The *pure* crates, which do no I/O. They receive the current time and events as arguments, and return the effects to
 /// execute.
-const PURE_CRATES: [&str; 5] = ["proto/types", "topology", "replicator", "node/index", "node/policy"];
+const PURE_CRATES: [&str; 5] = ["proto/types", "topology", "replicator", "node/metadata/index", "node/base/policy"];
 /// The modules of the S3 gateway. Each module may use only the modules that are listed before it.
 const S3_MODULES: [&str; 6] = ["protocol", "auth", "object", "bucket", "iam", "server"];
 /// Dependencies and paths that a pure crate must not use.
@@ -267,8 +267,8 @@ fn crates_depend_only_on_lower_layers() {
         ("meridian-store", 4),
         ("meridian-volume", 4),
         ("meridian-raft", 5),
-        ("meridian-volume-replicas", 5),
-        ("meridian-meta", 6),
+        ("meridian-replicas", 5),
+        ("meridian-partitions", 6),
         ("meridian-control", 6),
         ("meridian-object", 7),
         ("meridian-replication", 8),
@@ -308,7 +308,7 @@ fn crates_depend_only_on_lower_layers() {
 
 #[test]
 fn modules_of_the_s3_gateway_use_only_lower_ones() {
-    let source = root().join("node/s3/src");
+    let source = root().join("node/gateways/s3/src");
     let mut problems = Vec::new();
     for path in rust_files(&source) {
         let inside = path.strip_prefix(&source).unwrap().with_extension("");
@@ -343,8 +343,8 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
         let is_pure = PURE_CRATES.iter().any(|krate| place.starts_with(&format!("{krate}/")));
         let is_simulation = place.starts_with("chaos/");
         // `repair_rows.rs` counts as pure, because it is part of the control group's state machine.
-        let is_pure = is_pure || place == "node/control/src/repair_rows.rs";
-        let is_pure = is_pure || place.starts_with("node/volume-replicas/src/protocol/");
+        let is_pure = is_pure || place == "node/data/control/src/repair_rows.rs";
+        let is_pure = is_pure || place.starts_with("node/data/replicas/src/protocol/");
         for (number, line) in text.lines().enumerate() {
             if line.contains("Plant for ") {
                 plants.insert(place.clone());

@@ -17,7 +17,7 @@
 //!                                            one entry per volume follows: id (u32), generation (u32) and count (u64).
 //!                                            All numbers are little-endian
 //! ANY /v1/s3/…                                an S3 request that another datacenter has forwarded; see `forward`
-//! POST /v1/replica/…                         between the replicas of a datacenter's volumes: `node/volume-replicas`
+//! POST /v1/replica/…                         between the replicas of a datacenter's volumes: `node/data/replicas`
 //! ```
 //!
 //! The response to a range request gives the volume's committed length in the header `meridian-committed`.
@@ -43,10 +43,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
+use meridian_replicas::{PATH_PREFIX, PeerHandler};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Fid, FileGeneration, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, VolumeError, VolumeSet, VolumeStatus, encode_deletes};
-use meridian_volume_replicas::{PATH_PREFIX, PeerHandler};
 use meridian_wire::tls::Identity;
 use meridian_wire::{Handshakes, Listener, Members};
 use tokio::sync::{Semaphore, watch};

@@ -15,10 +15,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_control::{CommittedLengths, VolumeRecord};
+use meridian_replicas::MirrorReader;
 use meridian_topology::FileCensus;
 use meridian_types::{FileGeneration, VolumeId};
 use meridian_volume::DELETES_IN_MESSAGE_MAX;
-use meridian_volume_replicas::MirrorReader;
 use meridian_wire::call;
 use meridian_wire::replication::MirrorsRequest;
 

@@ -6,7 +6,7 @@
 //! first. A page has more conflicts than were requested only if the limit would separate losers with the same stamp.
 
 use meridian_index::{ConflictRow, LostWrite, queries};
-use meridian_meta::ReadView;
+use meridian_partitions::ReadView;
 use meridian_types::{BucketName, DatacenterId, PartitionId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use meridian_index::{COPY_END, CopiedRow, IndexError, queries};
-use meridian_meta::ReadView;
+use meridian_partitions::ReadView;
 use meridian_store::GroupView;
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, EntryHash, PartitionId};

@@ -15,7 +15,7 @@ use meridian_index::{
     CopyPhase, DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState,
     FALL_BACK_DATACENTER, Operation, Outcome, queries,
 };
-use meridian_meta::MetaError;
+use meridian_partitions::MetaError;
 use meridian_types::{DatacenterId, DatacenterName, FeatureLevel, NodeId, PartitionId, Stamp, Timestamp};
 use meridian_wire::call;
 use meridian_wire::replication::{DatacentersReply, DatacentersRequest};

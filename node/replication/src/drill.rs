@@ -255,7 +255,7 @@ impl Replication {
         Ok(report)
     }
 
-    async fn drill_view(&self, partition: PartitionId) -> Result<meridian_meta::ReadView, ReplicationError> {
+    async fn drill_view(&self, partition: PartitionId) -> Result<meridian_partitions::ReadView, ReplicationError> {
         let what = "read a partition";
         let view = self.inner.meta.read(partition).await;
         view.map_err(|source| ReplicationError::Meta { what, datacenter: self.inner.own(), source })

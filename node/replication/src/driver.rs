@@ -18,7 +18,7 @@ use std::time::Duration;
 use meridian_control::{Control, NodeReport, RememberedBoot};
 use meridian_env::HybridClock;
 use meridian_index::{DatacenterState, queries};
-use meridian_meta::Meta;
+use meridian_partitions::Meta;
 use meridian_replicator::{Cursor, LAG_MS_FREE, StableView, StreamState, WriteDelay, WritePressure, meta_watermark};
 use meridian_topology::Group;
 use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, RequestId, Timestamp};

@@ -30,7 +30,7 @@ pub enum ReplicationError {
     #[error("the bulk link to a peer: {0}")]
     Bulk(#[from] BulkError),
     #[error("{what} of datacenter {datacenter}: {source}")]
-    Meta { what: &'static str, datacenter: DatacenterId, source: meridian_meta::MetaError },
+    Meta { what: &'static str, datacenter: DatacenterId, source: meridian_partitions::MetaError },
     #[error("read the replication state: {0}")]
     Index(#[from] meridian_index::IndexError),
     #[error("the control group: {0}")]

@@ -583,7 +583,7 @@ impl Replication {
         missing.collect()
     }
 
-    pub(crate) async fn read(&self, partition: PartitionId) -> Result<meridian_meta::ReadView, ReplicationError> {
+    pub(crate) async fn read(&self, partition: PartitionId) -> Result<meridian_partitions::ReadView, ReplicationError> {
         let view = self.inner.meta.read(partition).await;
         let datacenter = self.inner.own();
         view.map_err(|source| ReplicationError::Meta { what: "read a partition", datacenter, source })

@@ -26,7 +26,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use meridian_control::{PeerRecord, RememberedBoot};
 use meridian_index::RemoteOutcome;
-use meridian_meta::MetaError;
+use meridian_partitions::MetaError;
 use meridian_replicator::{Batch, Cursor, Effect, Event, Stream, StreamState};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};

@@ -24,11 +24,11 @@ use meridian_index::{
     ChunkRef, IndexError, LiveChunks, Operation, Outcome, ReclaimName, ReclaimRow, Reclaimable, Superseded, VersionId,
     copy_of_renamed, is_needed_for_fall_back, needle_owners, queries,
 };
-use meridian_meta::ReadView;
+use meridian_partitions::ReadView;
+use meridian_replicas::{KEYS_IN_CALL_MAX, Replicas};
 use meridian_replicator::FinishedReads;
 use meridian_store::GroupView;
 use meridian_types::{BucketId, FeatureLevel, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
-use meridian_volume_replicas::{KEYS_IN_CALL_MAX, Replicas};
 use meridian_wire::fields::detail;
 use meridian_wire::replication::StatusReply;
 use parking_lot::Mutex;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use meridian_index::kv::KvRead;
 use meridian_index::{OpenRename, Operation, Outcome, RemovedName, VersionMode, is_derived, queries};
-use meridian_meta::ReadView;
+use meridian_partitions::ReadView;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
 
 use crate::driver::{Inner, Replication};

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use meridian_env::entropy;
 use meridian_index::{GUARD_LOCKS_LEVEL, Operation, queries};
-use meridian_meta::Meta;
+use meridian_partitions::Meta;
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
 use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Timestamp};
 use meridian_wire::call;

@@ -21,11 +21,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meridian_index::{HORIZON_STEP, IndexError, PartitionState, horizon_before, queries};
-use meridian_meta::ReadView;
 use meridian_object::{BLOB_START_SIZE, blob_expiry};
+use meridian_partitions::ReadView;
+use meridian_replicas::Replicas;
 use meridian_types::{Incarnation, NeedleKey, PartitionId, Timestamp, VolumeId};
 use meridian_volume::UnknownNeedle;
-use meridian_volume_replicas::Replicas;
 use tokio::time::Instant;
 
 use crate::driver::Replication;

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use meridian_env::RealDisk;
 use meridian_env::disk::{read_file, replace_file};
+use meridian_replicas::Replicas;
 use meridian_topology::{FileToVerify, VerifyRound, VerifyStep};
 use meridian_types::{RecordError, RecordKind, VolumeId, decode_record, encode_record};
 use meridian_volume::{DamagedRange, VolumeCheck, VolumeError};
-use meridian_volume_replicas::Replicas;
 use tokio::time::Instant;
 
 use crate::driver::{Inner, Replication};

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use meridian_control::{Control, ControlError};
-use meridian_meta::Meta;
+use meridian_partitions::Meta;
 
 /// How often the leader checks the plan.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);

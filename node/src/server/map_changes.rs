@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Result;
 use meridian_control::{Control, KnownDatacenters};
 use meridian_index::{DatacenterState, queries};
-use meridian_meta::Meta;
+use meridian_partitions::Meta;
 use meridian_replication::Replication;
 use meridian_types::{DatacenterId, NodeId, PartitionId};
 use meridian_wire::Members;

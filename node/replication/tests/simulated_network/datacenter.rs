@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use meridian_control::{Control, ControlConfig, NodeInfo};
 use meridian_env::{ClockConfig, HybridClock, ManualClock, RealDisk};
-use meridian_meta::{Meta, MetaConfig};
 use meridian_object::{Objects, ObjectsConfig};
+use meridian_partitions::{Meta, MetaConfig};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
+use meridian_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
 use meridian_replication::{Replication, ReplicationService, serve_bulk};
 use meridian_store::{GroupId, SharedMemory, Store};
 use meridian_topology::DiskState;
 use meridian_types::{DatacenterId, NodeId, ReplicaCode};
 use meridian_volume::{VolumeOptions, VolumeSet};
-use meridian_volume_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
 use meridian_wire::tls::Identity;
 use meridian_wire::{replication_server, secured, server};
 use tokio::task::JoinSet;

@@ -1,0 +1,218 @@
+//! This node's current view of the datacenter, used to choose the nodes of new volumes.
+//!
+//! This module builds the tree of racks and nodes from which the `topology` crate selects nodes, and checks whether all
+//! nodes of a volume are writable. This module does not decide which nodes are lost. It only keeps new writes away from
+//! nodes that do not respond.
+//!
+//! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
+//! nearly full disk; the local node always counts as live.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use meridian_replicas::Replicas;
+use meridian_topology::{LocalSet, Node, PlacementError, Policy, Tree};
+use meridian_types::{DatacenterId, DatacenterName, NodeId, ReplicaCode};
+use meridian_volume::DISK_RESERVE_BYTES;
+use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
+
+use crate::datacenters::KnownDatacenters;
+use crate::expiring_volumes::VolumeClass;
+use crate::registry::Registry;
+use crate::{Liveness, VolumeRecord, VolumeState};
+
+/// How long a node is avoided after it failed to append to a volume or to create a volume file. If the node is down,
+/// gossip detects that within this time.
+const SUSPECT_FOR: Duration = Duration::from_secs(10);
+/// The free space that a node needs to get a replica, in bytes. No space is reserved for the growth of a volume.
+pub const PLACEMENT_FREE_BYTES_MIN: u64 = DISK_RESERVE_BYTES + (64 << 20);
+/// Free space is compared in steps of this size. Smaller differences are noise, because nodes may share a disk and
+/// report at different times.
+const FREE_BYTES_STEP: u64 = 256 << 20;
+/// Placement ranks nodes by free space, and breaks ties with a score that prefers nodes with fewer replicas. A node's
+/// score is this constant minus its number of replicas. One `FREE_BYTES_STEP` outweighs the highest score.
+const REPLICAS_COUNTED_MAX: u64 = 1 << 20;
+
+/// This node's view of the datacenter for placement.
+pub(crate) struct PlacementView {
+    pub(crate) datacenter: (DatacenterId, DatacenterName),
+    pub(crate) node: NodeId,
+    pub(crate) liveness: Liveness,
+    /// Knows which nodes did not respond recently.
+    replicas: Replicas,
+    suspects: Mutex<BTreeMap<NodeId, Instant>>,
+    datacenters: RwLock<Arc<KnownDatacenters>>,
+}
+
+impl PlacementView {
+    pub(crate) fn new(
+        datacenter: (DatacenterId, DatacenterName),
+        node: NodeId,
+        members: BTreeSet<DatacenterId>,
+        liveness: Liveness,
+        replicas: Replicas,
+    ) -> Self {
+        let known = KnownDatacenters { all: members.clone(), members, ..KnownDatacenters::default() };
+        let datacenters = RwLock::new(Arc::new(known));
+        Self { datacenter, node, liveness, replicas, suspects: Mutex::default(), datacenters }
+    }
+
+    pub(crate) fn datacenters(&self) -> Arc<KnownDatacenters> {
+        Arc::clone(&self.datacenters.read())
+    }
+
+    pub(crate) fn set_datacenters(&self, known: KnownDatacenters) {
+        *self.datacenters.write() = Arc::new(known);
+    }
+
+    /// Returns `class` with a replica code that can be met now. If a datacenter has left the cluster, is leaving or was
+    /// lost, the returned code may require fewer mirrors than the original code.
+    pub(crate) fn possible(&self, class: VolumeClass) -> VolumeClass {
+        VolumeClass { code: self.datacenters.read().possible(class.code), ..class }
+    }
+
+    /// Marks a node that failed to create a file as suspect.
+    pub(crate) fn suspect(&self, node: NodeId) {
+        if node != self.node {
+            self.suspects.lock().insert(node, Instant::now());
+        }
+    }
+
+    /// Whether new bytes may be written to the node now.
+    pub(crate) fn is_usable(&self, node: NodeId) -> bool {
+        if node == self.node {
+            return true;
+        }
+        let mut suspects = self.suspects.lock();
+        suspects.retain(|_, since| since.elapsed() < SUSPECT_FOR);
+        !suspects.contains_key(&node) && !self.replicas.is_suspect(node) && self.liveness.is_live(node)
+    }
+
+    /// Whether a node has room for a replica, by the free space that it reports. A node that has not reported is
+    /// assumed to have room. The local disk is also checked directly. Otherwise a stale report could cause a volume to
+    /// be placed on this node's full disk, where it would fail at once.
+    pub(crate) fn has_room(&self, node: NodeId) -> bool {
+        if node == self.node && self.is_full_here() {
+            return false;
+        }
+        self.liveness.free_bytes(node).is_none_or(|free| free >= PLACEMENT_FREE_BYTES_MIN)
+    }
+
+    /// The nodes that are avoided because their disks are full, as a suffix for an error message.
+    pub(crate) fn reported_full(&self, registry: &Registry) -> String {
+        let full = registry.nodes.iter().filter(|node| !self.has_room(node.id));
+        full.map(|node| format!("; the disk of {} is nearly full", node.info.name)).collect()
+    }
+
+    /// Whether this node's disk accepts no more needles (the blobs that volumes store).
+    pub(crate) fn is_full_here(&self) -> bool {
+        !self.replicas.volumes().has_room()
+    }
+
+    /// Whether an append to the volume can be acknowledged, as far as is known. The check takes no lock if this node
+    /// holds the only replica.
+    pub(crate) fn can_append(&self, record: &VolumeRecord) -> bool {
+        record.replicas().all(|node| self.is_usable(node))
+    }
+
+    /// Selects the replicas of a new volume. If the replica code allows it, this node becomes the primary: the replica
+    /// that receives the appends.
+    ///
+    /// # Errors
+    /// `PlacementError` says what is missing to meet the code.
+    pub(crate) fn select(&self, registry: &Registry, code: ReplicaCode) -> Result<LocalSet, PlacementError> {
+        let is_usable = |node| self.has_room(node) && self.is_usable(node);
+        // Try without slow nodes first, but use a slow node if the code can't be met otherwise.
+        let with_quick = self.select_of(registry, code, |node| is_usable(node) && !self.replicas.is_slow(node));
+        with_quick.or_else(|_| self.select_of(registry, code, is_usable))
+    }
+
+    fn select_of(
+        &self,
+        registry: &Registry,
+        code: ReplicaCode,
+        is_usable: impl Fn(NodeId) -> bool,
+    ) -> Result<LocalSet, PlacementError> {
+        let (tree, policy) = (self.tree(registry, is_usable)?, Policy::new(code, 0));
+        let around_this = policy.select_local(&tree, self.datacenter.0, Some(self.node));
+        around_this.or_else(|_| policy.select_local(&tree, self.datacenter.0, None))
+    }
+
+    /// Selects the replicas of many volumes at once. The usable nodes take turns as the primary.
+    ///
+    /// # Errors
+    /// `PlacementError` says what is missing for the first code that can't be met.
+    pub(crate) fn share_out(
+        &self,
+        registry: &Registry,
+        codes: &[ReplicaCode],
+    ) -> Result<Vec<LocalSet>, PlacementError> {
+        let nodes = registry.nodes.iter().map(|node| node.id);
+        let usable: Vec<NodeId> = nodes.filter(|node| self.has_room(*node) && self.is_usable(*node)).collect();
+        let tree = self.tree(registry, |node| usable.contains(&node))?;
+        let select = |(index, code): (usize, &ReplicaCode)| {
+            let (policy, around) = (Policy::new(*code, 0), usable.get(index % usable.len().max(1)).copied());
+            let around_it = policy.select_local(&tree, self.datacenter.0, around);
+            around_it.or_else(|_| policy.select_local(&tree, self.datacenter.0, None))
+        };
+        codes.iter().enumerate().map(select).collect()
+    }
+
+    /// Whether a volume of `code` could be placed now without `node` and without any slow node.
+    pub(crate) fn can_do_without(&self, registry: &Registry, code: ReplicaCode, node: NodeId) -> bool {
+        let is_usable =
+            |other| other != node && self.has_room(other) && self.is_usable(other) && !self.replicas.is_slow(other);
+        self.select_of(registry, code, is_usable).is_ok()
+    }
+
+    /// Checks that the member datacenters and the registered nodes can meet a replica code (code-fits-machines). All
+    /// nodes are assumed to be live.
+    ///
+    /// # Errors
+    /// `PlacementError` says what is missing.
+    pub(crate) fn check(&self, registry: &Registry, code: ReplicaCode) -> Result<(), PlacementError> {
+        let policy = Policy::new(self.datacenters().possible(code), 0);
+        policy.select_mirrors(&self.datacenters().members, self.datacenter.0, 0)?;
+        let mut tree = Tree::default();
+        tree.add_datacenter(self.datacenter.0, self.datacenter.1.clone());
+        for node in &registry.nodes {
+            tree.add_node(self.datacenter.0, &node.info.rack, node.id, Node { live: true, free_bytes: 0 })?;
+        }
+        policy.select_local(&tree, self.datacenter.0, None).map(drop)
+    }
+
+    /// Whether the code could be met if all nodes were usable, except for those that are draining.
+    pub(crate) fn could_meet(&self, registry: &Registry, code: ReplicaCode) -> bool {
+        let tree = self.tree(registry, |_| true);
+        tree.and_then(|tree| Policy::new(code, 0).select_local(&tree, self.datacenter.0, None)).is_ok()
+    }
+
+    /// Builds the tree that placement selects nodes from. A node's free space is divided among the volumes that are
+    /// still growing on that node. This spreads the open volumes over different nodes. On a tie, the node with fewer
+    /// replicas counts as emptier.
+    fn tree(&self, registry: &Registry, is_usable: impl Fn(NodeId) -> bool) -> Result<Tree, PlacementError> {
+        let (mut held, mut growing) = (BTreeMap::<NodeId, u64>::new(), BTreeMap::<NodeId, u64>::new());
+        for record in &registry.volumes {
+            for node in record.replicas() {
+                *held.entry(node).or_default() += 1;
+                *growing.entry(node).or_default() += u64::from(record.state <= VolumeState::Open);
+            }
+        }
+        let known = registry.nodes.iter().filter_map(|node| self.liveness.free_bytes(node.id));
+        let free_max = known.max().unwrap_or(0);
+        let mut tree = Tree::default();
+        tree.add_datacenter(self.datacenter.0, self.datacenter.1.clone());
+        for node in &registry.nodes {
+            let count = |of: &BTreeMap<NodeId, u64>| of.get(&node.id).copied().unwrap_or(0);
+            // A node that has not reported its free space yet is assumed to have as much as the emptiest node.
+            let free_steps = self.liveness.free_bytes(node.id).unwrap_or(free_max) / FREE_BYTES_STEP;
+            let few = REPLICAS_COUNTED_MAX - count(&held).min(REPLICAS_COUNTED_MAX);
+            let free_bytes = free_steps / (1 + count(&growing)) * (REPLICAS_COUNTED_MAX + 1) + few;
+            let live = !node.draining && is_usable(node.id);
+            tree.add_node(self.datacenter.0, &node.info.rack, node.id, Node { live, free_bytes })?;
+        }
+        Ok(tree)
+    }
+}

@@ -1,0 +1,597 @@
+//! The volumes that this node writes to. They are created in advance. A volume that is full or has failed is retired
+//! (taken out of use), and then sealed (closed for appends at a final length).
+//!
+//! Because volumes are created in advance, `lease_volume` can return one without a network round trip. The registry is
+//! the datacenter's list of volumes, and is stored in a raft group called the control group. This module creates the
+//! files of the volumes that were registered for this node, and seals full and failed volumes. It does not append, and
+//! it does not decide where copies go (`placement_view` and `topology` do).
+//!
+//! This node is normally the primary of the volumes that it writes to. If a replica code can't be met with this node as
+//! the primary, another node is the primary, and appends are sent there. The leader of the control group also seals the
+//! volumes that the repair planner selects for sealing.
+//!
+//! Invariants: a volume is writable here only once its registration and its `OpenVolume` command are committed and its
+//! files exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, and a lost file
+//! is never created again; a retired volume never becomes writable again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream;
+use meridian_env::stop_point;
+use meridian_replicas::{PeerError, Refusal as PeerRefusal, ReplicaError, Replicas};
+use meridian_topology::Policy;
+use meridian_types::{Epoch, NodeId, ReplicaCode, VolumeId};
+use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet, VolumeStatus};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::directory::placement;
+use crate::expiring_volumes::VolumeClass;
+use crate::local_repair::replica_error;
+use crate::missing_nodes::MissingNodes;
+use crate::placement_view::PlacementView;
+use crate::proposing::Proposing;
+use crate::registry::Registry;
+use crate::space::is_worth_sealing;
+use crate::{Command, CommittedLengths, ControlError, VolumeRecord, VolumeState};
+
+/// The number of open volumes for each replica code in use. The first volume receives the writes. The second takes over
+/// when the first is full or fails.
+pub const VOLUMES_OPEN_TARGET: usize = 2;
+
+/// A writer gets an error after this many consecutive attempts to create a volume have failed. Each attempt selects
+/// nodes again.
+const PLACE_ATTEMPTS_MAX: usize = 4;
+/// If a node does not know a new volume yet, the request is repeated after this pause, for up to `UNKNOWN_VOLUME_WAIT`.
+const UNKNOWN_VOLUME_PAUSE: Duration = Duration::from_millis(20);
+const UNKNOWN_VOLUME_WAIT: Duration = Duration::from_secs(3);
+/// How long writes wait for a volume, counted from the first write that found no volume. Waiting helps because this
+/// node may not know yet which nodes are live, for example just after it has started or another node has failed.
+const VOLUME_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The pause before a waiting write tries again.
+const VOLUME_WAIT_PAUSE: Duration = Duration::from_millis(50);
+/// The maximum number of volumes that a node seals at the same time.
+const SEALS_AT_ONCE_MAX: usize = 8;
+
+pub(crate) struct Writable {
+    pub(crate) place: PlacementView,
+    proposing: Arc<Proposing>,
+    replicas: Replicas,
+    files: Arc<VolumeSet>,
+    leased: Mutex<OpenVolumes>,
+    /// How long each node has been missing from gossip.
+    pub(crate) missing: Mutex<MissingNodes>,
+    pub(crate) known: OnceLock<Arc<dyn CommittedLengths>>,
+    /// Only one task creates volumes at a time, so that many waiting writers create only one volume.
+    growing: tokio::sync::Mutex<()>,
+}
+
+/// The volumes of this node that are not sealed yet. A volume is never in both `open` and `retiring`.
+#[derive(Default)]
+struct OpenVolumes {
+    /// The writable volumes of each class (a replica code and an optional time to live). The first volume of a class is
+    /// in use. A class without a time to live stays in the map once it has had a volume, so its next volumes are
+    /// created in advance. Volumes of expiring blobs are created on demand.
+    open: BTreeMap<VolumeClass, Vec<VolumeId>>,
+    /// Not writable any more, and not yet sealed.
+    retiring: BTreeSet<VolumeId>,
+    /// The classes for which a write found no volume, with the times of the first and the last such failure. At most
+    /// one entry for each class in use.
+    refused: BTreeMap<VolumeClass, (Instant, Instant)>,
+}
+
+impl OpenVolumes {
+    fn holds(&self, volume: VolumeId) -> bool {
+        self.retiring.contains(&volume) || self.open.values().any(|volumes| volumes.contains(&volume))
+    }
+}
+
+impl Writable {
+    pub(crate) fn new(place: PlacementView, code: ReplicaCode, proposing: Arc<Proposing>, replicas: Replicas) -> Self {
+        let leased = OpenVolumes { open: BTreeMap::from([(code.into(), Vec::new())]), ..OpenVolumes::default() };
+        let (leased, missing, growing) = (Mutex::new(leased), Mutex::default(), tokio::sync::Mutex::default());
+        let files = Arc::clone(replicas.volumes());
+        Self { place, proposing, replicas, files, leased, missing, known: OnceLock::new(), growing }
+    }
+
+    pub(crate) fn attach(&self, known: Arc<dyn CommittedLengths>) {
+        if self.known.set(known).is_err() {
+            tracing::error!("a source of committed lengths is already attached");
+        }
+    }
+
+    /// Whether the local file of a volume must be kept although it was dropped here. While the node starts, this is not
+    /// known yet, so all mirrors are kept.
+    pub(crate) fn must_keep(&self, volume: VolumeId) -> bool {
+        let is_mirror = self.files.state(volume).is_some_and(|state| state.mirror);
+        is_mirror && self.known.get().is_none_or(|known| known.has_last_bytes(volume))
+    }
+
+    /// Returns the volume to write to now. It is open, and none of its nodes is known to be down.
+    pub(crate) fn first(&self, class: impl Into<VolumeClass>) -> Option<VolumeId> {
+        let class = self.place.possible(class.into());
+        let leased = self.leased.lock();
+        let open = leased.open.get(&class)?;
+        if class.ttl_ms.is_none() && class.code.other_racks() == 0 && class.code.same_rack() == 0 {
+            return open.first().copied();
+        }
+        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let is_usable = |volume: &&VolumeId| {
+            let record = registry.volume(**volume).filter(|record| record.state == VolumeState::Open);
+            record.is_some_and(|record| registry.is_assigned(record.id, now) && self.place.can_append(record))
+        };
+        let is_quick = |volume: &&VolumeId| {
+            registry.volume(**volume).is_some_and(|record| !record.replicas().any(|node| self.replicas.is_slow(node)))
+        };
+        open.iter().filter(is_usable).find(is_quick).or_else(|| open.iter().find(is_usable)).copied()
+    }
+
+    /// Whether this node's disk has room for appends to a volume. Always true if the volume has no file on this node.
+    pub(crate) fn has_room(&self, volume: VolumeId) -> bool {
+        self.files.role(volume).is_none() || self.files.has_room()
+    }
+
+    /// Creates a volume to write to, unless another task has just created one. After a temporary failure, retries until
+    /// `VOLUME_WAIT_MAX` has passed since the first failure for this class. While the failures continue beyond that
+    /// time, callers get the error without waiting.
+    pub(crate) async fn make_first(&self, class: impl Into<VolumeClass>) -> Result<VolumeId, ControlError> {
+        let class = self.place.possible(class.into());
+        loop {
+            match self.try_make_first(class).await {
+                Err(error) if error.may_pass() && !self.place.is_full_here() && self.may_wait(class) => {
+                    tokio::time::sleep(VOLUME_WAIT_PAUSE).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Records that no volume of a class could be created. Returns whether the current series of failures began less
+    /// than `VOLUME_WAIT_MAX` ago.
+    fn may_wait(&self, class: VolumeClass) -> bool {
+        let (mut leased, now) = (self.leased.lock(), Instant::now());
+        let (since, last) = leased.refused.entry(class).or_insert((now, now));
+        if now.duration_since(*last) > VOLUME_WAIT_MAX {
+            *since = now;
+        }
+        *last = now;
+        now.duration_since(*since) < VOLUME_WAIT_MAX
+    }
+
+    async fn try_make_first(&self, class: VolumeClass) -> Result<VolumeId, ControlError> {
+        self.grow(class, 1).await?;
+        let reason = || "the new volume failed immediately".to_owned();
+        self.first(class).ok_or_else(|| ControlError::NoWritableVolume { code: class.code, reason: reason() })
+    }
+
+    /// Takes a volume out of use at once, because it failed or is full. `seal_retired` seals it later. The caller need
+    /// not name the failed node, because the links between replicas already track failed nodes
+    /// (`PlacementView::is_usable`).
+    pub(crate) fn retire(&self, volume: VolumeId) {
+        let mut leased = self.leased.lock();
+        for volumes in leased.open.values_mut() {
+            if let Some(place) = volumes.iter().position(|other| *other == volume) {
+                volumes.remove(place);
+                leased.retiring.insert(volume);
+                return;
+            }
+        }
+    }
+
+    /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
+    /// knows how long a node has been silent.
+    pub(crate) fn listen(&self) {
+        let registry = self.proposing.cache.get();
+        let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.place.node);
+        self.missing.lock().listen(others, &self.place.liveness, Instant::now());
+    }
+
+    /// Retires the volumes that the repair planner wants sealed; `seal_retired` seals them later.
+    pub(crate) fn retire_orphans(&self, orphans: Vec<VolumeId>) {
+        let mut leased = self.leased.lock();
+        for volume in orphans {
+            leased.open.values_mut().for_each(|volumes| volumes.retain(|other| *other != volume));
+            leased.retiring.insert(volume);
+        }
+    }
+
+    /// If this node's disk is full and other nodes have room, retires the volumes whose primary is this node, so that
+    /// writes go to the other nodes. A volume with another primary is retired when an append fails on this node's full
+    /// disk.
+    pub(crate) fn leave_full_disk(&self) {
+        if !self.place.is_full_here() {
+            return;
+        }
+        let (registry, own) = (self.proposing.cache.get(), self.place.node);
+        let is_led_here = |volume: &VolumeId| registry.volume(*volume).is_some_and(|record| record.primary == own);
+        let open = self.leased.lock().open.clone();
+        let left = open.into_iter().filter(|(class, _)| self.place.can_do_without(&registry, class.code, own));
+        for volume in left.flat_map(|(_, volumes)| volumes).filter(is_led_here) {
+            tracing::warn!(%volume, "this node's disk is nearly full; sealing the volume; other nodes have room");
+            self.retire(volume);
+        }
+    }
+
+    /// Retires a volume if this node is its primary and much of its data is deleted. The space of deleted data can be
+    /// freed only after the volume is sealed.
+    pub(crate) fn leave_garbage(&self) {
+        let open: Vec<VolumeId> = self.leased.lock().open.values().flatten().copied().collect();
+        let registry = self.proposing.cache.get();
+        let is_led_here =
+            |volume: &VolumeId| registry.volume(*volume).is_some_and(|record| record.primary == self.place.node);
+        for volume in open.into_iter().filter(is_led_here) {
+            if self.files.state(volume).is_some_and(|state| is_worth_sealing(&state)) {
+                tracing::info!(%volume, "much of an open volume is deleted; sealing it to free the space");
+                self.retire(volume);
+            }
+        }
+    }
+
+    /// Retires a volume for expiring blobs once it no longer accepts new blobs.
+    fn retire_expiring(&self) {
+        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let is_open = |volume: VolumeId| registry.volume(volume).is_some_and(|it| it.state <= VolumeState::Open);
+        for expiry in registry.expiries.values().filter(|expiry| !expiry.takes(expiry.ttl_ms, now)) {
+            if is_open(expiry.volume) {
+                self.retire(expiry.volume);
+            }
+        }
+        self.leased.lock().open.retain(|class, volumes| class.ttl_ms.is_none() || !volumes.is_empty());
+    }
+
+    /// Retires an open volume if this node is one of its secondaries and the local file is missing. The data is then
+    /// copied from the other replicas (`local_repair`).
+    pub(crate) fn retire_missing(&self) {
+        let registry = self.proposing.cache.get();
+        let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
+        for record in open.filter(|record| record.secondaries.contains(&self.place.node)) {
+            if self.files.role(record.id).is_none() && self.leased.lock().retiring.insert(record.id) {
+                tracing::error!(volume = %record.id, "the file of an open volume is gone here; sealing the volume");
+            }
+        }
+    }
+
+    /// Seals the retired volumes, several at once, because each seal may wait for seconds for a silent replica. A
+    /// volume whose length can't be determined stays *sealing* and is tried again (seal-keeps-acknowledged).
+    pub(crate) async fn seal_retired(&self) {
+        self.retire_expiring();
+        let retiring: Vec<_> = self.leased.lock().retiring.iter().copied().collect();
+        let seal = async |volume| match self.seal(volume).await {
+            Ok(()) => {
+                self.leased.lock().retiring.remove(&volume);
+            }
+            Err(error) => tracing::warn!(%volume, %error, "a volume is not sealed yet"),
+        };
+        stream::iter(retiring).for_each_concurrent(SEALS_AT_ONCE_MAX, seal).await;
+    }
+
+    /// Retires the volumes whose replica codes can no longer be met, because a datacenter is gone. Other volumes are
+    /// used instead.
+    fn retire_impossible(&self) {
+        let mut leased = self.leased.lock();
+        let OpenVolumes { open, retiring, .. } = &mut *leased;
+        for (_, volumes) in open.iter_mut().filter(|(class, _)| self.place.possible(**class) != **class) {
+            retiring.extend(volumes.drain(..));
+        }
+    }
+
+    /// Creates the missing open volumes for every code in use. A code that can't be met does not block the others.
+    pub(crate) async fn grow_all(&self) -> Result<(), ControlError> {
+        self.retire_impossible();
+        let used: Vec<_> = self.leased.lock().open.keys().copied().filter(|class| class.ttl_ms.is_none()).collect();
+        let classes: BTreeSet<_> = used.into_iter().map(|class| self.place.possible(class)).collect();
+        let mut failed = None;
+        for class in classes {
+            failed = self.grow(class, VOLUMES_OPEN_TARGET).await.err().or(failed);
+        }
+        failed.map_or(Ok(()), Err)
+    }
+
+    /// Creates volumes of a class until `target` of them are writable. Volumes that are already registered are used
+    /// before new ones are created.
+    async fn grow(&self, class: VolumeClass, target: usize) -> Result<(), ControlError> {
+        let _growing = self.growing.lock().await;
+        self.adopt().await?;
+        let mut attempts = 0;
+        while self.usable_count(class) < target {
+            let record = match self.another_nodes(class) {
+                Some(record) => {
+                    self.add(&record);
+                    continue;
+                }
+                None => self.register(class).await?,
+            };
+            // The volume is registered, but no node has created its file yet.
+            stop_point("volume-registered").await;
+            attempts += 1;
+            match self.make(&record).await {
+                Ok(()) => attempts = 0,
+                // Another set of nodes may succeed. The volume whose files were partly created is retired.
+                Err(error) if attempts < PLACE_ATTEMPTS_MAX && !record.secondaries.is_empty() => {
+                    tracing::warn!(volume = %record.id, %error, "a volume could not be created; trying elsewhere");
+                    self.leased.lock().retiring.insert(record.id);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn usable_count(&self, class: VolumeClass) -> usize {
+        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let leased = self.leased.lock();
+        let records = leased.open.get(&class).into_iter().flatten().filter_map(|volume| registry.volume(*volume));
+        let open = records.filter(|record| record.state == VolumeState::Open && registry.is_assigned(record.id, now));
+        open.filter(|record| self.place.can_append(record)).count()
+    }
+
+    /// Finds an existing open volume to write to, if the code can't be met with this node as the primary.
+    fn another_nodes(&self, class: VolumeClass) -> Option<VolumeRecord> {
+        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let set = self.place.select(&registry, class.code).ok()?;
+        if set.primary == self.place.node {
+            return None;
+        }
+        let leased = self.leased.lock();
+        let is_of_class = |record: &&VolumeRecord| registry.class_of(record) == class;
+        let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open).filter(is_of_class);
+        let open = open.filter(|record| registry.is_assigned(record.id, now));
+        let has_room = |record: &VolumeRecord| record.replicas().all(|node| self.place.has_room(node));
+        let mut fitting =
+            open.filter(|record| !leased.holds(record.id) && self.place.can_append(record) && has_room(record));
+        fitting.next().cloned()
+    }
+
+    /// Handles each of this node's volumes in the registry according to its state. A cancelled or failed creation is
+    /// finished here, so that no further volume is created in its place.
+    async fn adopt(&self) -> Result<(), ControlError> {
+        let registry = self.proposing.cache.get();
+        let mut unmade = None;
+        for volumes in self.leased.lock().open.values_mut() {
+            // Another node may have sealed one of these volumes.
+            volumes.retain(|volume| registry.volume(*volume).is_some_and(|record| record.state <= VolumeState::Open));
+        }
+        for record in registry.primaries_of(self.place.node) {
+            let is_leased = self.leased.lock().holds(record.id);
+            match record.state {
+                VolumeState::Creating if is_leased => {}
+                VolumeState::Creating => match self.make(record).await {
+                    Ok(()) => {}
+                    Err(error) if record.secondaries.is_empty() => unmade = unmade.or(Some(error)),
+                    Err(error) => {
+                        tracing::warn!(volume = %record.id, %error, "a volume could not be created");
+                        self.leased.lock().retiring.insert(record.id);
+                    }
+                },
+                VolumeState::Open if is_leased => {}
+                VolumeState::Open => match self.files.state(record.id) {
+                    Some(status) if !status.sealed && !status.fenced && status.failed.is_none() => {
+                        // Add the volume to `open` before resuming it. A failed resume calls `retire`, which ignores
+                        // volumes that are not in `open`.
+                        self.add(record);
+                        if status.durable > status.committed {
+                            self.resume(record.id);
+                        }
+                    }
+                    found => {
+                        // The volume may have held acknowledged bytes, so its file is never created again. If the
+                        // volume is lost, it stays *sealing* for ever.
+                        let reason = found.map_or("its file is missing", |_| "it is fenced, sealed or failed here");
+                        tracing::error!(volume = %record.id, reason, "an open volume takes no more appends");
+                        self.leased.lock().retiring.insert(record.id);
+                    }
+                },
+                VolumeState::Sealing => {
+                    self.leased.lock().retiring.insert(record.id);
+                }
+                VolumeState::Sealed | VolumeState::Dropped => {} // `local_repair` seals and fills it, or deletes it
+            }
+        }
+        unmade.map_or(Ok(()), Err)
+    }
+
+    /// Decides whether an append that was in flight when this node last stopped is committed. Until that is decided,
+    /// the volume can't report that its bytes are complete up to a later time. This holds back the data watermark
+    /// (W_data), the time up to which other datacenters are known to have all writes with their bytes. Without this
+    /// call, the decision would be made only at the volume's next append (closed-before-watermark).
+    fn resume(&self, volume: VolumeId) {
+        if let Err(error) = self.replicas.resume(volume) {
+            tracing::warn!(%volume, %error, "could not recover an interrupted append; sealing the volume");
+            self.retire(volume);
+        }
+    }
+
+    fn add(&self, record: &VolumeRecord) {
+        // closed-before-watermark: every needle (appended blob) must get a timestamp that is later than the creation
+        // time of the volume.
+        self.proposing.clock.observe(record.created);
+        let class = self.proposing.cache.get().class_of(record);
+        let mut leased = self.leased.lock();
+        if !leased.holds(record.id) {
+            leased.open.entry(class).or_default().push(record.id);
+        }
+    }
+
+    /// Registers a new volume of a class. This node becomes its primary if possible.
+    async fn register(&self, class: VolumeClass) -> Result<VolumeRecord, ControlError> {
+        let code = class.code;
+        let registry = self.proposing.cache.get();
+        let set =
+            self.place.select(&registry, code).map_err(|missing| match self.place.could_meet(&registry, code) {
+                // The code could be met if every node were live, so a retry may succeed.
+                true => {
+                    let reason = format!("{missing}{}", self.place.reported_full(&registry));
+                    ControlError::NoWritableVolume { code, reason }
+                }
+                false => missing.into(),
+            })?;
+        let (owner, policy) = (self.place.datacenter.0, Policy::new(code, 0));
+        let mirrors = policy.select_mirrors(&self.place.datacenters().members, owner, registry.state.next_volume)?;
+        let command = |created| {
+            let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());
+            match class.ttl_ms {
+                None => Command::CreateVolume { code, primary, secondaries, mirrors, created },
+                Some(ttl_ms) => Command::CreateExpiringVolume { code, primary, secondaries, mirrors, created, ttl_ms },
+            }
+        };
+        self.proposing.propose_stamped(command).await
+    }
+
+    /// Creates the files of a registered volume on all its nodes and opens it for appends.
+    async fn make(&self, record: &VolumeRecord) -> Result<(), ControlError> {
+        let volume = record.id;
+        // closed-before-watermark: the clock must pass the creation time before the first needle is stamped.
+        self.proposing.clock.observe(record.created);
+        let made = join_all(record.replicas().map(|node| self.make_on(record, node))).await;
+        made.into_iter().collect::<Result<Vec<()>, ControlError>>()?;
+        stop_point("volume-made").await; // all replicas have files, and no node may append yet
+        let record = self.proposing.propose_volume(Command::OpenVolume { volume }).await?;
+        self.add(&record);
+        Ok(())
+    }
+
+    async fn make_on(&self, record: &VolumeRecord, node: NodeId) -> Result<(), ControlError> {
+        let (placement, deadline) = (placement(record), Instant::now() + UNKNOWN_VOLUME_WAIT);
+        loop {
+            match self.replicas.create_on(&placement, node).await {
+                Ok(()) => return Ok(()),
+                Err(ReplicaError::Peer(PeerError::Refused { refusal: PeerRefusal::NoSuchVolume(_), .. }))
+                    if Instant::now() < deadline =>
+                {
+                    tokio::time::sleep(UNKNOWN_VOLUME_PAUSE).await; // the node has not applied the registration yet
+                }
+                Err(error) => {
+                    self.place.suspect(node);
+                    return Err(replica_error(error));
+                }
+            }
+        }
+    }
+
+    async fn seal(&self, volume: VolumeId) -> Result<(), ControlError> {
+        let registry = self.proposing.cache.get();
+        let record = registry.volume(volume).ok_or(ControlError::NoSuchVolume { volume })?;
+        let record = match record.state {
+            // The volume never accepted an append, so no other node has to confirm its length. Waiting for a node that
+            // died before creating its file would stall the data watermark (W_data) until that node is back.
+            VolumeState::Creating => self.proposing.propose_volume(Command::AbandonVolume { volume }).await?,
+            VolumeState::Open => {
+                let command = Command::BeginSeal { volume, epoch: record.epoch };
+                self.proposing.propose_volume(command).await?
+            }
+            VolumeState::Sealing | VolumeState::Sealed => record.clone(),
+            VolumeState::Dropped => return Ok(()),
+        };
+        // seal-keeps-acknowledged: sealing increases the volume's epoch. Each replica is first fenced: it makes the new
+        // epoch durable, so that it refuses appends of the old epoch. Only then does it report its length. The registry
+        // decides the final length, and the replicas are sealed at that length.
+        let epoch = record.epoch;
+        let is_sole = record.secondaries.is_empty() && record.primary == self.place.node;
+        let length = match record.sealed_length {
+            Some(length) => length,
+            None => {
+                let length = self.end_of(&registry, &record, is_sole).await?;
+                // The replicas are fenced, and the length is not committed yet.
+                stop_point("seal-decided").await;
+                let command = Command::FinishSeal { volume, epoch, length };
+                let sealed = self.proposing.propose_volume(command).await?;
+                sealed.sealed_length.unwrap_or(length)
+            }
+        };
+        if is_sole {
+            if self.files.state(volume).is_some_and(|status| !status.sealed) {
+                // Fence again, because another node may have sealed the volume without reaching this file.
+                self.files.fence(volume, epoch).await?;
+                self.files.seal_at(volume, epoch, length).await?;
+            }
+            return Ok(());
+        }
+        for (node, reason) in self.replicas.end(volume).await.map_err(replica_error)? {
+            tracing::info!(%volume, %node, reason, "a replica is not sealed yet; its node will seal it later");
+        }
+        Ok(())
+    }
+
+    /// Determines the final length of a volume that is being sealed. The length comes from the replicas, or from the
+    /// mirrors if no complete replica is left.
+    async fn end_of(&self, registry: &Registry, record: &VolumeRecord, is_sole: bool) -> Result<u64, ControlError> {
+        if registry.has_lost(record, &[]) {
+            return self.mirrored(record.id).await;
+        }
+        if self.known.get().is_none() && !(is_sole && record.mirrors.is_empty()) {
+            // Only the other copies can reveal that a replica has lost bytes (seal-keeps-acknowledged).
+            let reason = "this node is starting, and can't query the other copies of the volume yet".to_owned();
+            return Err(ControlError::Unavailable { reason });
+        }
+        match self.fence(record.id, record.epoch, is_sole).await {
+            Err(ControlError::Replica(ReplicaError::Sealing { source, .. }))
+                if registry.has_lost(record, &source.short) =>
+            {
+                self.mirrored(record.id).await
+            }
+            fenced => fenced,
+        }
+    }
+
+    /// Fences the replicas of a volume; returns their length.
+    async fn fence(&self, volume: VolumeId, epoch: Epoch, is_sole: bool) -> Result<u64, ControlError> {
+        let known = match self.known.get() {
+            Some(known) => known.committed(volume).await,
+            None => 0,
+        };
+        let length = match is_sole {
+            true => self.files.fence(volume, epoch).await?,
+            false => self.replicas.seal(volume, epoch, known).await.map_err(replica_error)?.length,
+        };
+        if length < known {
+            // Committed bytes are missing: the disk of the only replica was restored from an older copy.
+            return Err(ControlError::LostBytes { volume, length, known });
+        }
+        Ok(length)
+    }
+
+    /// Returns the final length of a volume when each of its replicas is either lost or shorter than a mirror
+    /// (`lost-node-seals`). The length is the end of the last needle that any mirror has. Waiting for more data would
+    /// not help: none is left, and W_data is stalled until the volume is sealed.
+    async fn mirrored(&self, volume: VolumeId) -> Result<u64, ControlError> {
+        let known = self.known.get().ok_or(ControlError::Stopped)?;
+        let length = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
+        tracing::error!(
+            %volume,
+            length,
+            "no complete replica of a volume is left; sealing it at the length of its longest mirror"
+        );
+        Ok(length.max(VOLUME_HEADER_SIZE))
+    }
+
+    /// The files on this node that belong to volumes of this datacenter. Mirrors are excluded.
+    pub(crate) fn own_files(&self) -> Vec<VolumeStatus> {
+        let own = |volume: VolumeId| volume.datacenter() == self.place.datacenter.0;
+        self.files.states().into_iter().filter(|status| !status.mirror && own(status.header.volume)).collect()
+    }
+
+    /// Fails if the registry does not account for one of `files`. Such a file means that the registry was lost or
+    /// restored from an older copy, and would issue ids and offsets again (ids-issued-once, rollback-detected).
+    ///
+    /// Call this before anything is created. `files` must have been listed before this node added itself to the
+    /// registry. A later listing could cause a false alarm: another node may seal a volume at any time, and the new
+    /// epoch may reach the local file before it reaches this node's copy of the registry.
+    pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {
+        let registry = self.proposing.cache.get();
+        for status in files {
+            let volume = status.header.volume;
+            let reason = match registry.volume(volume) {
+                None => "it was never registered",
+                Some(record) if record.epoch < status.header.epoch => "its epoch is above the registered one",
+                Some(record) if record.state == VolumeState::Creating && status.needles > 0 => "it has needles already",
+                Some(_) => continue,
+            };
+            return Err(ControlError::RegistryWentBack { volume, reason });
+        }
+        Ok(())
+    }
+}

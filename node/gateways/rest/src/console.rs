@@ -1,0 +1,211 @@
+//! The web console at `/ui`: static files in the binary, and an S3 endpoint for the console's own requests.
+//!
+//! ```text
+//! GET  /ui, /ui/FILE       the pages                                                    unsigned: they hold no data
+//! .../ui/s3/BUCKET/KEY     the S3 gateway, as on the S3 port. The signature covers `/BUCKET/KEY`
+//! ```
+//!
+//! The console signs its requests in the browser, so the server keeps no session that a page of another site could
+//! abuse. A browser lets a page read only same-origin responses, so S3 is also served on the console's port, below
+//! `/ui/s3` (ADR 0189).
+//!
+//! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
+//! console's origin (`isolate`).
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::Path;
+use axum::http::{self, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use futures::future::BoxFuture;
+use http_body_util::combinators::UnsyncBoxBody;
+use meridian_http_listener::{Peer, RequestBody};
+
+use crate::admin::refuse;
+
+/// The body of a response of the S3 gateway.
+pub type S3Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Passes an S3 request that arrived on the REST port to the S3 gateway. Returns `None` while the node starts.
+pub type S3Handler =
+    Arc<dyn Fn(Request<RequestBody>, Peer) -> BoxFuture<'static, Option<http::Response<S3Body>>> + Send + Sync>;
+
+/// The S3 gateway is served below this path.
+const S3_PREFIX: &str = "/ui/s3";
+
+/// The Content Security Policy of the console's pages. They may not load anything from other origins, run inline
+/// scripts, build markup from strings, or be shown in a frame.
+const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: blob:; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// The Content Security Policy of objects that clients have stored. These objects may run scripts, but only in a
+/// sandbox that has a separate origin.
+const DOCUMENT_POLICY: &str = "sandbox allow-downloads allow-forms allow-modals allow-popups allow-scripts";
+
+/// Media types that run no scripts in a browser.
+const PASSIVE_TYPES: [&str; 7] =
+    ["application/octet-stream", "image/", "text/plain", "application/json", "video/", "audio/", "application/pdf"];
+
+struct Asset {
+    name: &'static str,
+    media_type: &'static str,
+    content: &'static [u8],
+}
+
+macro_rules! assets {
+    ($($name:literal: $media_type:expr,)*) => {
+        [$(Asset { name: $name, media_type: $media_type, content: include_bytes!(concat!("../../console/", $name)) },)*]
+    };
+}
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// The first asset is the page itself.
+static ASSETS: [Asset; 15] = assets! {
+    "index.html": "text/html; charset=utf-8",
+    "style.css": "text/css; charset=utf-8",
+    "icon.svg": "image/svg+xml",
+    "access.js": SCRIPT,
+    "api.js": SCRIPT,
+    "app.js": SCRIPT,
+    "chart.js": SCRIPT,
+    "cluster.js": SCRIPT,
+    "dom.js": SCRIPT,
+    "format.js": SCRIPT,
+    "object.js": SCRIPT,
+    "objects.js": SCRIPT,
+    "replication.js": SCRIPT,
+    "sign.js": SCRIPT,
+    "upload.js": SCRIPT,
+};
+
+pub(crate) fn routes() -> Router {
+    Router::new()
+        .route("/ui", get(|| async { ASSETS[0].response() }))
+        .route("/ui/", get(|| async { ASSETS[0].response() }))
+        .route("/ui/{file}", get(file))
+}
+
+async fn file(Path(file): Path<String>) -> Response {
+    match ASSETS.iter().find(|asset| asset.name == file) {
+        Some(asset) => asset.response(),
+        None => refuse(StatusCode::NOT_FOUND, "the console has no such file; its start page is /ui"),
+    }
+}
+
+impl Asset {
+    fn response(&self) -> Response {
+        let headers = [
+            (header::CONTENT_TYPE, self.media_type),
+            // Make browsers revalidate the pages, so that they match the node's API after an upgrade.
+            (header::CACHE_CONTROL, "no-cache"),
+            (header::CONTENT_SECURITY_POLICY, PAGE_POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "no-referrer"),
+            (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+        ];
+        (headers, self.content).into_response()
+    }
+}
+
+pub(crate) async fn respond_to_s3(s3: &S3Handler, request: Request<RequestBody>, peer: Peer) -> Response {
+    match s3(request, peer).await {
+        Some(response) => response.map(Body::new),
+        None => refuse(StatusCode::SERVICE_UNAVAILABLE, "the node is starting; retry in a few seconds"),
+    }
+}
+
+/// Removes `S3_PREFIX` from a URI, which gives the URI for the S3 gateway. Returns `None` if the prefix is missing.
+pub(crate) fn uri_for_s3(uri: &Uri) -> Option<Uri> {
+    let rest = uri.path_and_query()?.as_str().strip_prefix(S3_PREFIX).filter(|rest| rest.starts_with('/'))?;
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(rest.parse().ok()?);
+    Uri::from_parts(parts).ok()
+}
+
+/// If the media type of a response can run scripts, puts the response into a sandbox that has a separate origin. The
+/// console keeps credentials in the browser's memory. Without the sandbox, a stored object such as an HTML file could
+/// use these credentials.
+pub(crate) fn isolate(response: &mut Response) {
+    let media_type = response.headers().get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
+    let is_passive = PASSIVE_TYPES.iter().any(|passive| {
+        media_type.get(..passive.len()).is_some_and(|start| start.eq_ignore_ascii_case(passive.as_bytes()))
+    });
+    let is_drawing = || media_type.get(..9).is_some_and(|start| start.eq_ignore_ascii_case(b"image/svg"));
+    // Browsers use the last type of a list, such as `text/plain, text/html`.
+    let is_list = media_type.contains(&b',');
+    if (is_passive && !is_drawing() && !is_list) || !response.status().is_success() {
+        return;
+    }
+    let headers = response.headers_mut();
+    headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(DOCUMENT_POLICY));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_file_of_the_console_is_in_the_binary() {
+        let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../console");
+        let names =
+            std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let sources: BTreeSet<String> = names.filter(|name| name != "jsconfig.json").collect();
+        assert_eq!(sources, ASSETS.iter().map(|asset| asset.name.to_owned()).collect());
+        assert_eq!(ASSETS[0].name, "index.html");
+    }
+
+    #[test]
+    fn pages_load_nothing_from_elsewhere() {
+        for asset in &ASSETS {
+            let text = std::str::from_utf8(asset.content).unwrap();
+            let addresses = text.split("://").skip(1).map(|rest| rest.split(['"', '\'', ' ']).next().unwrap());
+            let foreign: Vec<&str> = addresses.filter(|address| !address.starts_with("www.w3.org/")).collect();
+            assert!(foreign.is_empty(), "{}: {foreign:?}", asset.name);
+        }
+    }
+
+    #[test]
+    fn the_unsigned_prefix_is_removed_from_s3_requests() {
+        let rewritten = |uri: &str| uri_for_s3(&uri.parse().unwrap()).map(|uri| uri.to_string());
+        assert_eq!(
+            rewritten("/ui/s3/photos/a%20b?versions&prefix=x%2F").unwrap(),
+            "/photos/a%20b?versions&prefix=x%2F"
+        );
+        assert_eq!(rewritten("/ui/s3/").unwrap(), "/");
+        assert_eq!(rewritten("https://store:9001/ui/s3/b/ui/s3/k").unwrap(), "https://store:9001/b/ui/s3/k");
+        for other in ["/ui/s3", "/ui/s3x/a", "/ui/app.js", "/buckets/ui/s3/a", "/"] {
+            assert_eq!(rewritten(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn stored_documents_with_scripts_get_an_origin_of_their_own() {
+        let policy = |media_type: Option<&str>| {
+            let mut response = Response::new(Body::empty());
+            if let Some(media_type) = media_type {
+                response.headers_mut().insert(header::CONTENT_TYPE, media_type.parse().unwrap());
+            }
+            isolate(&mut response);
+            response.headers().get(header::CONTENT_SECURITY_POLICY).map(|value| value.to_str().unwrap().to_owned())
+        };
+        for active in [None, Some("text/html"), Some("Image/SVG+xml"), Some("application/xhtml+xml"), Some("text/xml")]
+        {
+            let policy = policy(active).unwrap();
+            assert!(policy.starts_with("sandbox") && !policy.contains("allow-same-origin"), "{active:?}: {policy}");
+        }
+        assert!(policy(Some("text/plain, text/html")).is_some());
+        for passive in ["image/jpeg", "application/octet-stream", "text/plain; charset=utf-8", "Video/mp4"] {
+            assert_eq!(policy(Some(passive)), None, "{passive}");
+        }
+        let mut page = ASSETS[0].response();
+        isolate(&mut page);
+        assert_eq!(page.headers()[header::CONTENT_SECURITY_POLICY], PAGE_POLICY);
+    }
+}

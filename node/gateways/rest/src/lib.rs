@@ -1,0 +1,75 @@
+//! The REST gateway of a node: health checks, metrics, blobs, files, and the admin interface that the `meridian`
+//! commands use.
+//!
+//! ```text
+//! GET  /healthz                        200 while the process runs
+//! GET  /readyz                         200 if leaders are known and volumes writable, else 503 with the reason
+//! GET  /metrics                        Prometheus text
+//! GET  /openapi.json                   all paths, as OpenAPI 3
+//! GET  /admin/v1/status                nodes, partitions, volumes of this datacenter       signed (service `meridian`)
+//! .../admin/v1/datacenters             what `meridian dc` does                              signed
+//! GET  /admin/v1/replication/status    how far each datacenter is behind                   signed
+//! GET  /admin/v1/replication/conflicts concurrent writes that lost                         signed
+//! POST /admin/v1/replication/restore   restores a write that lost a conflict               signed
+//! GET  /admin/v1/replication/parked    mirrors that are stalled                            signed
+//! GET  /admin/v1/replication/comparison  what differs between datacenters; POST compares now  signed
+//! GET  /admin/v1/replication/backlog?to=DC
+//!                                      writes that datacenter DC has not received yet      signed
+//! GET  /admin/v1/replication/explain?bucket=B&key=K
+//!                                      each datacenter's version of object K in bucket B   signed
+//! POST /admin/v1/replication/wait      waits until other datacenters have caught up        signed
+//! GET  /admin/v1/events                what webhooks have not received yet              signed
+//! .../admin/v1/users, /groups, /buckets  what `meridian user`, `group` and `bucket` do     signed
+//! GET  /admin/v1/replication/history   the last hour and week of each link                  signed
+//! .../admin/v1/imports                 what `meridian import` does                          signed
+//! GET  /ui                             the web console: see `console`
+//! /dir, /vol, /col, /cluster, /FID     the blob API: see `blob`
+//! /buckets/B/PATH                      the file API: see `files`                          signed
+//! /dav/BUCKET/PATH                      WebDAV: see `webdav`                              Basic
+//! ```
+//!
+//! The gateway makes no decisions. It reports figures from `meridian-replication`, `meridian-partitions` and
+//! `meridian-control`. It gets the figures of the last two crates through a `NodeView`, which the `meridian` binary
+//! provides. An error response is JSON of the form `{"error": "..."}`, and its message says what to do next.
+
+mod admin;
+mod blob;
+mod buckets;
+mod caller;
+mod comparison;
+mod conditions;
+mod console;
+mod datacenters;
+mod departures;
+mod drill;
+mod events;
+mod files;
+mod history;
+mod imports;
+mod kms;
+mod metrics;
+mod openapi;
+mod operations;
+mod secrets;
+mod server;
+mod unread;
+mod usage;
+mod users;
+mod volume_summary;
+mod webdav;
+
+pub use admin::{AdminKeys, DrainRequest, NodeView, Readiness, Removal, RemoveRequest, RepairRequest};
+pub use blob::BlobAuth;
+pub use buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo};
+pub use console::{S3Body, S3Handler};
+pub use kms::{KmsKeyAction, KmsKeyRequest};
+pub use metrics::{NodeMetrics, RequestKind};
+pub use operations::{BlobOperation, FileOperation};
+pub use secrets::{
+    NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
+    StepReport, VersionListing,
+};
+pub use server::{RestConfig, serve};
+pub use usage::{QuotaInfo, UsageInfo};
+pub use users::{Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest};
+pub use webdav::DavMethod;

@@ -1,0 +1,141 @@
+//! LIST: merges the ordered pages of the partitions into one.
+//!
+//! Invariants: for every page, each partition is read at a raft read index that is taken after the request arrived. If
+//! any partition can't be read, the whole page fails (listing-complete-or-error). Each partition is read through a view
+//! that does not change while the page is merged.
+
+use futures::FutureExt;
+use futures::future::try_join_all;
+use meridian_index::{ListPage as PartitionPage, ListQuery, ListedObject, queries};
+use meridian_types::limits::LIST_PAGE_MAX;
+use meridian_types::{BucketId, BucketName, ObjectKey, PartitionId};
+
+use crate::merge::{Fetched, Item, Lane, merge, share_of};
+use crate::objects::Inner;
+use crate::read_row::index_error;
+use crate::{ObjectError, Objects};
+use meridian_partitions::ReadView;
+
+#[derive(Debug, Clone)]
+pub struct ListRequest {
+    pub bucket: BucketName,
+    pub prefix: String,
+    /// An empty delimiter counts as none.
+    pub delimiter: Option<String>,
+    /// Only keys and common prefixes that sort after this value are listed.
+    pub after: Option<String>,
+    /// The maximum number of entries and common prefixes together. It is capped at `LIST_PAGE_MAX`. A limit of 0 gives
+    /// an empty page that is not truncated.
+    pub limit: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListPage {
+    /// In byte order of the keys.
+    pub entries: Vec<Box<ListedObject>>,
+    pub common_prefixes: Vec<String>,
+    pub truncated: bool,
+    /// The last key or common prefix of a truncated page. Pass it as `after` to get the next page.
+    pub next: Option<String>,
+}
+
+impl Objects {
+    /// Returns one page of a bucket's objects. Every partition is read at a raft read index that is taken after the
+    /// request arrived (listing-complete-or-error).
+    ///
+    /// # Errors
+    /// `NoSuchBucket`; `Unavailable` when one partition can't be read. A partial page is never returned.
+    pub async fn list(&self, request: ListRequest) -> Result<ListPage, ObjectError> {
+        let bucket = self.inner.bucket_row(&request.bucket).await?;
+        let limit = request.limit.min(LIST_PAGE_MAX);
+        if limit == 0 {
+            return Ok(ListPage { entries: Vec::new(), common_prefixes: Vec::new(), truncated: false, next: None });
+        }
+        let request = ListRequest { limit, ..request };
+        match self.inner.old_store_of(&bucket) {
+            None => self.inner.list_here(bucket.id, request).await,
+            Some(old_store) => self.inner.list_with_old(&*old_store, &bucket, request).boxed().await,
+        }
+    }
+}
+
+impl Inner {
+    /// A page from this datacenter's index only. During an import, it omits objects that are not copied yet.
+    pub(crate) async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
+        let limit = request.limit;
+        let views = self.read_all().await?;
+        let query = ListQuery {
+            prefix: request.prefix,
+            delimiter: request.delimiter,
+            after: request.after,
+            limit: share_of(limit, views.len()),
+        };
+        on_blocking_thread(move || merge_views(views, bucket, &query, limit)).await
+    }
+
+    /// A linearizable view of every partition, without the catalog.
+    pub(crate) async fn read_all(&self) -> Result<Vec<ReadView>, ObjectError> {
+        let views =
+            try_join_all((0..self.config.partitions).map(|partition| self.read(PartitionId(partition)))).await?;
+        let partitions = (0..self.config.partitions).map(PartitionId);
+        partitions.zip(&views).for_each(|(at, view)| self.trace.note_view(at, view, self.config.datacenter));
+        Ok(views)
+    }
+}
+
+/// Runs a scan on a blocking thread, so that it does not delay connections. A scan takes milliseconds, or longer if it
+/// waits for the disk.
+pub(crate) async fn on_blocking_thread<T: Send + 'static>(
+    scan: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
+) -> Result<T, ObjectError> {
+    match tokio::task::spawn_blocking(scan).await {
+        Ok(result) => result,
+        Err(error) => Err(ObjectError::Storage(format!("a scan ended early: {error}"))),
+    }
+}
+
+fn merge_views(
+    views: Vec<ReadView>,
+    bucket: BucketId,
+    query: &ListQuery,
+    limit: usize,
+) -> Result<ListPage, ObjectError> {
+    let mut lanes: Vec<_> = views
+        .into_iter()
+        .map(|view| {
+            let mut query = query.clone();
+            Lane::new(move || {
+                let page = queries::list(&view, bucket, &query).map_err(index_error)?;
+                let (items, more) = items_of(page)?;
+                if let Some(last) = items.last() {
+                    query.after = Some(last.at.as_str().to_owned());
+                }
+                Ok((items, more))
+            })
+        })
+        .collect();
+    let (items, truncated) = merge(&mut lanes, limit)?;
+    let next = if truncated { items.last().map(|item| item.at.as_str().to_owned()) } else { None };
+    let mut page = ListPage { entries: Vec::with_capacity(items.len()), common_prefixes: Vec::new(), truncated, next };
+    for item in items {
+        match item.value {
+            Some(info) => page.entries.push(info),
+            None => page.common_prefixes.push(item.at.as_str().to_owned()),
+        }
+    }
+    Ok(page)
+}
+
+/// A partition's entries and common prefixes in one ordered list.
+fn items_of(page: PartitionPage) -> Result<Fetched<ObjectKey, Box<ListedObject>>, ObjectError> {
+    let objects = page.entries.into_iter().map(|object| Item { at: object.key.clone(), value: Some(object) });
+    let mut items: Vec<_> = objects.collect();
+    if !page.common_prefixes.is_empty() {
+        for prefix in page.common_prefixes {
+            // A prefix of a key is a valid key as well.
+            items.push(Item { at: prefix.parse().map_err(index_error)?, value: None });
+        }
+        items.sort_by(|a, b| a.at.cmp(&b.at));
+    }
+    Ok((items, page.truncated))
+}

@@ -1,0 +1,524 @@
+//! Quotas: the most that a bucket, or all buckets of an account, may store. An account is a user that can own buckets.
+//!
+//! A quota covers the size and the number of all object versions. The parts of unfinished uploads in this datacenter
+//! count towards the size too. The partitions count this usage (`meridian_index::Usage`). A write is checked before it
+//! is committed. If its size is known in advance, it is also checked before its body is received.
+//!
+//! A partition knows only its own share of the usage, so it can't check quotas when it applies a write (`apply`).
+//! Concurrent writes therefore can exceed a quota: writes on other nodes may go unnoticed for up to `USAGE_AGE_MAX`.
+//! For writes in other datacenters, the replication lag adds to this time.
+//!
+//! Invariants: the refusal of a write is based on usage that was read after the write arrived. The exception is when a
+//! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Deletes are
+//! not checked at all.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::try_join_all;
+use meridian_index::{
+    BucketRow, DocumentKind, MemberKind, Profile, SettingChange, Stored, Usage, UserChange, UserRow, VersionId,
+    VersionMode, queries,
+};
+use meridian_partitions::ReadView;
+use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, PartitionId, UploadId, short_bytes};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::list::on_blocking_thread;
+use crate::objects::Inner;
+use crate::propose::meta_error;
+use crate::read_row::index_error;
+use crate::user::ADMINISTRATOR;
+use crate::{ObjectError, Objects};
+
+/// The feature level (version of the data formats) that all datacenters must support before a bucket can have a quota.
+const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
+/// A write is allowed only on the basis of a usage reading that is at most this old.
+const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long a write waits for a new usage reading. After this timeout, the last known usage decides.
+const USAGE_WAIT: Duration = Duration::from_secs(2);
+/// The minimum interval between exact (linearizable) readings of the same usage. Without this interval, a client above
+/// its quota would cause a read of all partitions with each write. Writes that need an exact reading within the
+/// interval wait until the interval ends, and then share one reading.
+const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
+/// The maximum number of buckets and accounts whose usage is cached. When it would be exceeded, the whole cache is
+/// cleared.
+const SUBJECTS_MAX: usize = 1024;
+
+/// The most that a bucket or an account may store. A field that is `None` sets no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Quota {
+    pub bytes: Option<u64>,
+    /// The maximum number of objects. Every version counts.
+    pub objects: Option<u64>,
+}
+
+impl Quota {
+    pub fn of_bucket(row: &BucketRow) -> Self {
+        row.settings.document(DocumentKind::Quota).and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
+    pub fn of_user(row: &UserRow) -> Self {
+        let text = row.profile.document.as_deref().filter(|_| is_account(&row.profile));
+        text.and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
+    /// The text that the catalog stores, or `None` if no limit is set.
+    fn text(self) -> Option<String> {
+        (self != Self::default()).then(|| self.to_string())
+    }
+
+    /// Whether `added` may be stored in addition to `used`.
+    fn allows(self, used: Stored, added: Stored) -> bool {
+        let fits = |used: u64, added: u64, limit: Option<u64>| {
+            added == 0 || limit.is_none_or(|limit| used.saturating_add(added) <= limit)
+        };
+        fits(used.bytes, added.bytes, self.bytes) && fits(used.count, added.count, self.objects)
+    }
+}
+
+/// The form in which the catalog stores a quota: `bytes=1073741824 objects=1000`. Both limits are optional.
+impl fmt::Display for Quota {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let limits = [("bytes", self.bytes), ("objects", self.objects)];
+        let set = limits.iter().filter_map(|(name, limit)| Some(format!("{name}={}", (*limit)?)));
+        f.write_str(&set.collect::<Vec<_>>().join(" "))
+    }
+}
+
+impl FromStr for Quota {
+    type Err = std::num::ParseIntError;
+
+    /// Ignores unknown limits, because a newer release may have written them.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut quota = Self::default();
+        for (name, limit) in text.split(' ').filter_map(|word| word.split_once('=')) {
+            match name {
+                "bytes" => quota.bytes = Some(limit.parse()?),
+                "objects" => quota.objects = Some(limit.parse()?),
+                _ => {}
+            }
+        }
+        Ok(quota)
+    }
+}
+
+fn is_account(profile: &Profile) -> bool {
+    profile.account.is_none() && profile.kind == MemberKind::User
+}
+
+/// The usage of the buckets in this datacenter.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UsageReport {
+    /// Buckets that store nothing are omitted.
+    pub buckets: BTreeMap<BucketId, Usage>,
+    /// False after an upgrade, until everything that the earlier release wrote is counted. Until then the reported
+    /// usage is too low.
+    pub is_complete: bool,
+}
+
+/// The usage that a write adds to its bucket.
+pub(crate) enum Addition {
+    Object {
+        size: u64,
+    },
+    Part {
+        upload: UploadId,
+        number: u16,
+        size: u64,
+    },
+    /// Completing an upload adds one object and no bytes, because the bytes were counted when the parts were stored.
+    Complete,
+}
+
+impl Addition {
+    fn stored(&self) -> Stored {
+        match self {
+            Addition::Object { size } => Stored { count: 1, bytes: *size },
+            Addition::Part { size, .. } => Stored { count: 0, bytes: *size },
+            Addition::Complete => Stored { count: 1, bytes: 0 },
+        }
+    }
+}
+
+/// The bucket or account that a quota applies to.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Subject {
+    Bucket(BucketId),
+    /// All buckets that this canonical id owns.
+    Account(String),
+}
+
+struct Limit {
+    subject: Subject,
+    /// For messages.
+    name: String,
+    quota: Quota,
+}
+
+impl Limit {
+    fn exceeded(&self, used: Stored, added: Stored) -> ObjectError {
+        let too_many = self.quota.objects.filter(|_| !Quota { bytes: None, ..self.quota }.allows(used, added));
+        let (stored, more) = match too_many {
+            Some(limit) => {
+                let more = if added.count == 1 { "one more".to_owned() } else { format!("{} more", added.count) };
+                (format!("{} of at most {limit} objects", used.count), more)
+            }
+            None => {
+                let limit = short_bytes(self.quota.bytes.unwrap_or_default());
+                (format!("{} of at most {limit}", short_bytes(used.bytes)), short_bytes(added.bytes))
+            }
+        };
+        ObjectError::QuotaExceeded(format!(
+            "{} stores {stored}, old versions included, and this request adds {more}: delete something, or request a \
+             larger quota from an administrator",
+            self.name
+        ))
+    }
+}
+
+/// The usage of a subject, as last read.
+#[derive(Default)]
+struct Known {
+    read_at: Option<Instant>,
+    /// The start time of the last exact reading. An exact reading includes all writes that were acknowledged before it
+    /// began.
+    exact_at: Option<Instant>,
+    /// The usage at the last reading, plus the writes that were allowed since. A write may be counted twice. That is
+    /// harmless: it only triggers the next exact reading earlier.
+    used: Stored,
+}
+
+/// The decision on a write, or the next step that is needed to reach one.
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    Allowed,
+    /// The write would exceed the quota. Contains the current usage.
+    Exceeded(Stored),
+    /// Read the usage and decide again. If `is_exact` is true, the reading is linearizable. Otherwise it uses the state
+    /// that this node has applied.
+    Read {
+        is_exact: bool,
+    },
+    /// Decide again at this time, at which the next exact reading may begin.
+    Wait(Instant),
+}
+
+impl Known {
+    /// Decides on a write that adds `added`. Only an exact reading that began at `exact_since` or later may refuse the
+    /// write. If `exact_since` is `None`, any recent reading may refuse it.
+    fn decide(&mut self, quota: Quota, added: Stored, exact_since: Option<Instant>, now: Instant) -> Decision {
+        // This node's applied state is recent enough to allow a write. A refusal needs an exact reading, because this
+        // node may not have applied a delete that another node has already acknowledged.
+        if self.read_at.is_none_or(|at| now.saturating_duration_since(at) > USAGE_AGE_MAX) {
+            return Decision::Read { is_exact: false };
+        }
+        if quota.allows(self.used, added) {
+            self.used = self.used + added;
+            return Decision::Allowed;
+        }
+        if exact_since.is_none() || self.exact_at >= exact_since {
+            return Decision::Exceeded(self.used);
+        }
+        match self.exact_at.map(|at| at + EXACT_INTERVAL_MIN).filter(|next| *next > now) {
+            Some(next) => Decision::Wait(next),
+            None => Decision::Read { is_exact: true },
+        }
+    }
+}
+
+/// The usage of buckets and accounts that have a quota. The entry of a bucket or account is locked while its usage is
+/// read, so that concurrent writes share one reading.
+#[derive(Default)]
+pub(crate) struct KnownUsage(Mutex<HashMap<Subject, Arc<tokio::sync::Mutex<Known>>>>);
+
+impl KnownUsage {
+    fn of(&self, subject: &Subject) -> Arc<tokio::sync::Mutex<Known>> {
+        let mut subjects = self.0.lock();
+        if subjects.len() >= SUBJECTS_MAX && !subjects.contains_key(subject) {
+            subjects.clear();
+        }
+        Arc::clone(subjects.entry(subject.clone()).or_default())
+    }
+}
+
+impl Objects {
+    /// The usage of each bucket in this datacenter, including everything that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// `Unavailable` when a partition can't be read.
+    pub async fn usage(&self) -> Result<UsageReport, ObjectError> {
+        let views = self.inner.read_all().await?;
+        on_blocking_thread(move || {
+            let mut report = UsageReport { buckets: BTreeMap::new(), is_complete: true };
+            for view in views {
+                report.is_complete &= queries::is_usage_counted(&view).map_err(index_error)?;
+                for (bucket, usage) in queries::usage(&view).map_err(index_error)? {
+                    let sum = report.buckets.entry(bucket).or_default();
+                    *sum = *sum + usage;
+                }
+            }
+            Ok(report)
+        })
+        .await
+    }
+
+    /// # Errors
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
+        self.inner.require_level(QUOTA_LEVEL, "support quotas of buckets").await?;
+        self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
+        self.inner.bucket_row_linearizable(name).await
+    }
+
+    /// Checks that the quotas of a bucket and of its owner have room for `added`. A request that makes many writes
+    /// calls this before the first one. Nothing is reserved.
+    ///
+    /// # Errors
+    /// `QuotaExceeded`, `Storage`, `Unavailable`.
+    pub async fn check_room(&self, bucket: &BucketRow, added: Stored) -> Result<(), ObjectError> {
+        let arrived = Instant::now();
+        for limit in self.inner.limits(bucket)? {
+            if let Some(used) = self.inner.exceeds(&limit, added, Some(arrived)).await {
+                return Err(limit.exceeded(used, added));
+            }
+        }
+        Ok(())
+    }
+
+    /// Limits the total usage of all buckets of a user.
+    ///
+    /// # Errors
+    /// `UserRefused` with `NotFound`; `InvalidArgument` for a user that belongs to another account, and so can't own
+    /// buckets; `Busy`, `Unavailable`.
+    pub async fn set_user_quota(&self, name: &str, quota: Quota) -> Result<UserRow, ObjectError> {
+        let profile = self.existing_user(name).await?.profile;
+        if !is_account(&profile) {
+            let account = profile.account.unwrap_or_default();
+            let reason =
+                format!("{name} belongs to the account {account}, which owns its buckets: set the quota there");
+            return Err(ObjectError::InvalidArgument { argument: "quota", reason });
+        }
+        self.change_user(name, UserChange::Profile(Profile { document: quota.text(), ..profile })).await?;
+        self.existing_user(name).await
+    }
+}
+
+impl Inner {
+    /// Refuses a write that would exceed the quota of its bucket or of the bucket's owner.
+    pub(crate) async fn check_quota(
+        &self,
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        addition: Addition,
+    ) -> Result<(), ObjectError> {
+        let limits = self.limits(bucket)?;
+        if limits.is_empty() {
+            return Ok(());
+        }
+        // Boxed, so that the many writes without a quota do not carry this large future.
+        self.check_limits(&limits, bucket, key, addition).boxed().await
+    }
+
+    fn limits(&self, bucket: &BucketRow) -> Result<Vec<Limit>, ObjectError> {
+        let mut limits = Vec::new();
+        let quota = Quota::of_bucket(bucket);
+        if quota != Quota::default() {
+            limits.push(Limit { subject: Subject::Bucket(bucket.id), name: format!("bucket {}", bucket.name), quota });
+        }
+        if bucket.owner != ADMINISTRATOR
+            && let Some((user, quota)) = self.quota_of_account(&bucket.owner)?
+        {
+            let subject = Subject::Account(bucket.owner.clone());
+            limits.push(Limit { subject, name: format!("user {user}"), quota });
+        }
+        Ok(limits)
+    }
+
+    async fn check_limits(
+        &self,
+        limits: &[Limit],
+        bucket: &BucketRow,
+        key: &ObjectKey,
+        addition: Addition,
+    ) -> Result<(), ObjectError> {
+        let arrived = Instant::now();
+        for limit in limits {
+            if self.exceeds(limit, addition.stored(), None).await.is_none() {
+                continue;
+            }
+            // The write may fit once the data that it replaces is subtracted. Look up the replaced data first, because
+            // this costs less than an exact reading of all partitions.
+            let added = addition.stored() - self.replaced(bucket, key, &addition).await?;
+            if let Some(used) = self.exceeds(limit, added, Some(arrived)).await {
+                return Err(limit.exceeded(used, added));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the current usage if a write would exceed the limit. For `exact_since` see `Known::decide`.
+    async fn exceeds(&self, limit: &Limit, added: Stored, exact_since: Option<Instant>) -> Option<Stored> {
+        let subject = self.known_usage.of(&limit.subject);
+        loop {
+            let mut known = subject.lock().await;
+            match known.decide(limit.quota, added, exact_since, Instant::now()) {
+                Decision::Allowed => return None,
+                Decision::Exceeded(used) => return Some(used),
+                Decision::Read { is_exact } => self.read_usage(&limit.subject, &mut known, is_exact).await,
+                Decision::Wait(next) => {
+                    // Release the lock, so that writes within the quota can proceed during the wait.
+                    drop(known);
+                    tokio::time::sleep_until(next).await;
+                }
+            }
+        }
+    }
+
+    /// Reads the usage again. If that fails, the last known usage is kept, so that writes to other partitions continue.
+    async fn read_usage(&self, subject: &Subject, known: &mut Known, is_exact: bool) {
+        if is_exact {
+            known.exact_at = Some(Instant::now());
+        }
+        match tokio::time::timeout(USAGE_WAIT, self.used(subject, is_exact)).await {
+            Ok(Ok(used)) => known.used = used,
+            Ok(Err(error)) => tracing::info!(?subject, %error, "the usage can't be read; the last known value is used"),
+            Err(_) => tracing::info!(?subject, "the usage can't be read in time; the last known value is used"),
+        }
+        known.read_at = Some(Instant::now());
+    }
+
+    /// The usage of a subject in all partitions.
+    async fn used(&self, subject: &Subject, is_exact: bool) -> Result<Stored, ObjectError> {
+        let views = (0..self.config.partitions).map(PartitionId).map(|partition| async move {
+            match self.meta.local_view(partition) {
+                Ok(view) if !is_exact => Ok(ReadView::Here(view)),
+                _ => self.read(partition).await,
+            }
+        });
+        let views = try_join_all(views).await?;
+        let catalog = self.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+        let subject = subject.clone();
+        on_blocking_thread(move || {
+            let buckets = match subject {
+                Subject::Bucket(bucket) => vec![bucket],
+                Subject::Account(owner) => {
+                    let rows = queries::buckets(&catalog).map_err(index_error)?;
+                    rows.iter().filter(|row| row.owner == owner).map(|row| row.id).collect()
+                }
+            };
+            let mut used = Stored::default();
+            for view in &views {
+                for bucket in &buckets {
+                    used = used + queries::bucket_usage(view, *bucket).map_err(index_error)?.stored();
+                }
+            }
+            Ok(used)
+        })
+        .await
+    }
+
+    /// The usage that a write frees by replacing stored data.
+    async fn replaced(&self, bucket: &BucketRow, key: &ObjectKey, addition: &Addition) -> Result<Stored, ObjectError> {
+        let view = self.read(self.partition(bucket.id, key)).await?;
+        if let Addition::Part { upload, number, .. } = addition {
+            let parts = queries::parts(&view, bucket.id, key, *upload, number - 1, 1).map_err(index_error)?;
+            let replaced = parts.iter().find(|(found, _)| found == number);
+            return Ok(Stored { count: 0, bytes: replaced.map_or(0, |(_, part)| part.size) });
+        }
+        if bucket.settings.version_mode() == VersionMode::Versioned {
+            return Ok(Stored::default());
+        }
+        let row = queries::object_version(&view, bucket.id, key, VersionId::Null).map_err(index_error)?;
+        let body = row.as_ref().and_then(|row| row.body());
+        Ok(body.map_or(Stored::default(), |body| Stored { count: 1, bytes: body.size }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quotas_round_trip_through_their_text_form() {
+        for (bytes, objects) in [(None, None), (Some(0), None), (None, Some(7)), (Some(1 << 40), Some(9))] {
+            let quota = Quota { bytes, objects };
+            assert_eq!(quota.to_string().parse(), Ok(quota));
+        }
+        assert_eq!("bytes=5 later=x".parse(), Ok(Quota { bytes: Some(5), objects: None }));
+        assert!("bytes=x".parse::<Quota>().is_err());
+    }
+
+    #[test]
+    fn a_write_that_adds_nothing_is_allowed_above_the_quota() {
+        let quota = Quota { bytes: Some(10), objects: Some(2) };
+        let stored = |count, bytes| Stored { count, bytes };
+        assert!(quota.allows(stored(1, 5), stored(1, 5)) && !quota.allows(stored(1, 5), stored(1, 6)));
+        assert!(!quota.allows(stored(2, 5), stored(1, 0)));
+        assert!(quota.allows(stored(9, 99), stored(0, 0)));
+    }
+
+    /// A client sends one write after the other, although its bucket is full.
+    #[test]
+    fn a_client_above_its_quota_causes_few_exact_readings() {
+        let quota = Quota { bytes: Some(10), objects: None };
+        let (full, one) = (Stored { count: 1, bytes: 10 }, Stored { count: 1, bytes: 1 });
+        let (began, mut now, mut known) = (Instant::now(), Instant::now(), Known::default());
+        let (mut refused, mut exact) = (0, 0);
+        while now < began + Duration::from_secs(2) {
+            let arrived = now;
+            loop {
+                now += Duration::from_millis(1);
+                match known.decide(quota, one, Some(arrived), now) {
+                    Decision::Allowed => panic!("the bucket is full"),
+                    Decision::Exceeded(used) => break assert_eq!(used, full),
+                    Decision::Wait(next) => now = next,
+                    Decision::Read { is_exact } => {
+                        (known.used, known.read_at) = (full, Some(now));
+                        if is_exact {
+                            known.exact_at = Some(now);
+                            exact += 1;
+                        }
+                    }
+                }
+            }
+            refused += 1;
+        }
+        assert!(refused >= 9 && exact <= 11, "{exact} exact readings for {refused} writes");
+    }
+
+    #[test]
+    fn simultaneous_writes_share_a_reading_and_a_later_write_needs_a_new_reading() {
+        let quota = Quota { bytes: Some(10), objects: None };
+        let (full, one) = (Stored { count: 1, bytes: 10 }, Stored { count: 1, bytes: 1 });
+        let now = Instant::now();
+        let mut known = Known { read_at: Some(now), exact_at: Some(now), used: full };
+        for _ in 0..100 {
+            assert_eq!(known.decide(quota, one, Some(now), now), Decision::Exceeded(full));
+        }
+        // An object may have been deleted since the last reading, so that reading must not be used to refuse a later
+        // write.
+        let later = now + Duration::from_millis(1);
+        assert_eq!(known.decide(quota, one, Some(later), later), Decision::Wait(now + EXACT_INTERVAL_MIN));
+        let next = now + EXACT_INTERVAL_MIN;
+        assert_eq!(known.decide(quota, one, Some(later), next), Decision::Read { is_exact: true });
+        known = Known { read_at: Some(next), exact_at: Some(next), used: Stored::default() };
+        assert_eq!(known.decide(quota, one, Some(later), next), Decision::Allowed);
+        assert_eq!(known.used, one);
+    }
+
+    #[test]
+    fn a_refusal_says_what_is_used_and_allowed() {
+        let quota = Quota { bytes: Some(10 << 20), objects: Some(2) };
+        let limit = Limit { subject: Subject::Account("id".to_owned()), name: "user carol".to_owned(), quota };
+        let by_bytes = limit.exceeded(Stored { count: 1, bytes: 9 << 20 }, Stored { count: 1, bytes: 2 << 20 });
+        assert!(by_bytes.to_string().contains("user carol stores 9.0 MiB of at most 10.0 MiB"), "{by_bytes}");
+        let by_number = limit.exceeded(Stored { count: 2, bytes: 5 }, Stored { count: 1, bytes: 1 });
+        assert!(by_number.to_string().contains("user carol stores 2 of at most 2 objects"), "{by_number}");
+    }
+}

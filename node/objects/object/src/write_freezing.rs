@@ -1,0 +1,287 @@
+//! Freezes a bucket in all datacenters of the cluster (the members). A write freeze blocks all writes to the bucket
+//! (freeze-bucket-everywhere). Deleting a bucket and moving its home (home-takes-all-writes) both build on this.
+//!
+//! Every datacenter commits a write freeze in each of its partitions. The datacenter then reports three things: whether
+//! the bucket is empty there, the positions of its own logs, and how far it has applied the logs of the other
+//! datacenters. One datacenter coordinates the protocol. Its catalog (the partition that stores buckets and users) is
+//! frozen first, and decides the outcome. Each run of this protocol is an attempt, and each freeze belongs to one
+//! attempt. The agreed change (the deletion or the move) commits only while the catalog is still frozen by the same
+//! attempt. The log entry that commits the change also lifts that freeze. If the coordinator fails or does not reach
+//! all members, each partition that is still frozen queries the coordinator's catalog for the outcome, and lifts its
+//! freeze itself (`left_write_freezes`).
+//!
+//! Invariants: an attempt raises (sets) the catalog's freeze only once. The catalog's freeze is raised before the
+//! freezes of the partitions, and is also lifted before them. A freeze is lifted only when its attempt can no longer
+//! commit. Only the coordinator's catalog can confirm this, so the freeze stays while that catalog is unreachable. The
+//! entry that lifts a partition's freeze also records the bucket's current home, which is read from the catalog.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use meridian_env::{entropy, stop_point};
+use meridian_index::{BucketHome, Operation, WriteFreezeAttempt, WriteFreezeOutcome, queries};
+use meridian_partitions::Meta;
+use meridian_replicator::OriginCursor;
+use meridian_types::{BucketId, DatacenterId, NodeId, PartitionId, RequestId, Timestamp};
+use tokio::time::Instant;
+
+use crate::objects::Inner;
+use crate::propose::{Proposed, meta_error};
+use crate::read_row::index_error;
+use crate::{ObjectError, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep};
+
+/// How long the other datacenters may take to raise or lift a write freeze.
+const WRITE_FREEZE_WAIT: Duration = Duration::from_secs(15);
+/// How long the coordinator waits for replication after the members are frozen. Within this time, each datacenter that
+/// needs the members' logs must apply them up to the write freezes.
+pub(crate) const LOGS_WAIT: Duration = Duration::from_secs(5);
+/// The pause between two requests to members that are behind.
+pub(crate) const LAGGING_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long a catalog may take to report the outcome of an attempt.
+const OUTCOME_WAIT: Duration = Duration::from_secs(10);
+
+/// Raises or lifts an attempt's write freeze of `bucket` in all local partitions, and reports the state of this
+/// datacenter. The coordinator calls it in its own datacenter, and the other members call it at the coordinator's
+/// request (freeze-bucket-everywhere).
+///
+/// # Errors
+/// `Busy`, `Unavailable`. Partitions that were frozen before the failure stay frozen until their freeze is lifted.
+pub async fn freeze_bucket(
+    meta: &Meta,
+    datacenter: DatacenterId,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+    step: WriteFreezeStep,
+) -> Result<WriteFreezeReport, ObjectError> {
+    let objects = meta.partitions().filter(|partition| !partition.is_catalog());
+    let steps = try_join_all(objects.map(|partition| take_step(meta, partition, bucket, attempt, step)));
+    within(WRITE_FREEZE_WAIT, "the partitions here took too long to freeze the bucket", steps)
+        .await?
+        .map_err(meta_error)?;
+    let empty = is_empty(meta, bucket).await?;
+    let (mut positions, mut applied) = (Vec::new(), Vec::new());
+    // No mutation of the bucket can follow the write freeze. So the log positions that are read now cover all mutations
+    // of the bucket.
+    for partition in meta.partitions() {
+        let view = meta.read(partition).await.map_err(meta_error)?;
+        let head = queries::log_head(&view, datacenter).map_err(index_error)?.position;
+        positions.push(WriteFreezePosition::new(partition, head));
+        for (origin, _) in queries::state(&view).map_err(index_error)?.cursors.iter() {
+            let position = queries::cursor(&view, origin).map_err(index_error)?.position;
+            applied.push((origin, WriteFreezePosition::new(partition, position)));
+        }
+    }
+    Ok(WriteFreezeReport { datacenter, empty, positions, applied })
+}
+
+pub(crate) async fn take_step(
+    meta: &Meta,
+    partition: PartitionId,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+    step: WriteFreezeStep,
+) -> Result<(), meridian_partitions::MetaError> {
+    match step {
+        WriteFreezeStep::Raise => meta.write_freeze(partition, bucket, attempt, true).await,
+        WriteFreezeStep::Lift => meta.write_freeze(partition, bucket, attempt, false).await,
+        WriteFreezeStep::Settle(home) => meta.settle(partition, bucket, attempt, home).await,
+    }
+}
+
+/// Whether no object of a bucket is visible here.
+pub(crate) async fn is_empty(meta: &Meta, bucket: BucketId) -> Result<bool, ObjectError> {
+    let partitions = meta.partitions().filter(|partition| !partition.is_catalog());
+    for view in try_join_all(partitions.map(|partition| meta.read(partition))).await.map_err(meta_error)? {
+        if !queries::bucket_is_empty(&view, bucket).map_err(index_error)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn within<T>(wait: Duration, slow: &str, work: impl Future<Output = T>) -> Result<T, ObjectError> {
+    tokio::time::timeout(wait, work).await.map_err(|_| ObjectError::unavailable(slow))
+}
+
+/// Returns the outcome of an attempt that this datacenter coordinated. The result reflects everything that the local
+/// catalog has committed.
+///
+/// # Errors
+/// `Unavailable`: the outcome is unknown, so the write freezes of the attempt must stay.
+pub async fn write_freeze_outcome(
+    meta: &Meta,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+) -> Result<WriteFreezeOutcome, ObjectError> {
+    let reading = meta.read(PartitionId::CATALOG);
+    let catalog = within(OUTCOME_WAIT, "the catalog does not respond to reads", reading).await?.map_err(meta_error)?;
+    queries::write_freeze_outcome(&catalog, bucket, attempt).map_err(index_error)
+}
+
+/// Coordinates one attempt to get all members to agree on a change of a bucket. A node runs at most one attempt per
+/// bucket.
+pub(crate) struct WriteFreezeCoordinator {
+    inner: Inner,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+}
+
+impl Drop for WriteFreezeCoordinator {
+    fn drop(&mut self) {
+        self.inner.write_freezing.lock().remove(&self.bucket);
+    }
+}
+
+impl WriteFreezeCoordinator {
+    /// Starts an attempt. Returns `None` while another attempt for the bucket is in progress on this node.
+    pub(crate) fn start(inner: &Inner, bucket: BucketId) -> Option<Self> {
+        let attempt =
+            WriteFreezeAttempt { datacenter: inner.config.datacenter, attempt: name_of(inner.control.node()) };
+        let mut under_way = inner.write_freezing.lock();
+        if under_way.contains_key(&bucket) {
+            return None;
+        }
+        under_way.insert(bucket, attempt);
+        Some(Self { inner: inner.clone(), bucket, attempt })
+    }
+
+    /// Freezes the bucket in the local catalog. Call it only once, and before any other member is contacted.
+    pub(crate) async fn hold(&self) -> Result<(), ObjectError> {
+        let catalog = self.inner.meta.write_freeze(PartitionId::CATALOG, self.bucket, self.attempt, true);
+        within(WRITE_FREEZE_WAIT, "the catalog here took too long to freeze the bucket", catalog)
+            .await?
+            .map_err(meta_error)
+    }
+
+    pub(crate) async fn raise_here(&self) -> Result<WriteFreezeReport, ObjectError> {
+        step_here(&self.inner, self.bucket, self.attempt, WriteFreezeStep::Raise).await
+    }
+
+    pub(crate) async fn raise_elsewhere(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
+        step_elsewhere(&self.inner, self.bucket, self.attempt, WriteFreezeStep::Raise).await
+    }
+
+    /// Freezes the bucket in all members, and returns their reports, including the report of this datacenter.
+    pub(crate) async fn raise(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
+        let here = self.raise_here().await?;
+        let mut reports = self.raise_elsewhere().await?;
+        reports.push(here);
+        Ok(reports)
+    }
+
+    /// Commits the agreed change in the catalog, if this attempt still holds its write freeze.
+    pub(crate) async fn commit(&self, operation: Operation) -> Proposed {
+        let (bucket, attempt, operation) = (self.bucket, self.attempt, Box::new(operation));
+        let operation = Operation::UnderWriteFreeze { bucket, attempt, operation };
+        // Tests can stop the node here: all members are frozen, and nothing is decided yet.
+        stop_point("bucket-agreed").await;
+        let proposed = self.inner.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
+        // Tests can stop the node here: the outcome is decided, but not reported yet.
+        stop_point("bucket-decided").await;
+        proposed
+    }
+
+    /// Waits until this datacenter has applied the logs of the other members up to their write freezes. Only the
+    /// partitions that `needed` selects are awaited.
+    pub(crate) async fn await_logs(
+        &self,
+        reports: &[WriteFreezeReport],
+        needed: impl Fn(PartitionId) -> bool,
+        deadline: Instant,
+    ) -> Result<(), ObjectError> {
+        let mut advanced = self.inner.meta.advanced();
+        let others = reports.iter().filter(|report| report.datacenter != self.inner.config.datacenter);
+        let ends = others.flat_map(|report| report.positions.iter().map(|position| (report.datacenter, *position)));
+        let ends: Vec<_> = ends.filter(|(_, position)| needed(position.partition)).collect();
+        for (datacenter, position) in ends {
+            loop {
+                advanced.mark_unchanged();
+                let view = self.inner.read(position.partition).await?;
+                let applied = queries::cursor(&view, datacenter).map_err(index_error)?.position;
+                if OriginCursor::from(applied) >= position.cursor() {
+                    break;
+                }
+                if !matches!(tokio::time::timeout_at(deadline, advanced.changed()).await, Ok(Ok(()))) {
+                    let reason =
+                        format!("the log of datacenter {datacenter} up to its write freeze has not arrived here yet");
+                    return Err(ObjectError::unavailable(reason));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the attempt, whatever its outcome. After this call the attempt can't commit. Lifts the attempt's write
+    /// freezes everywhere, and copies the bucket's home from the catalog to every partition. The write freezes of a
+    /// deleted bucket stay.
+    ///
+    /// # Errors
+    /// `Unavailable`: an unreachable member stays frozen until it has queried the outcome itself.
+    pub(crate) async fn end(&self) -> Result<WriteFreezeOutcome, ObjectError> {
+        let Self { inner, bucket, attempt } = self;
+        inner.meta.write_freeze(PartitionId::CATALOG, *bucket, *attempt, false).await.map_err(meta_error)?;
+        let catalog = inner.read(PartitionId::CATALOG).await?;
+        let outcome = queries::write_freeze_outcome(&catalog, *bucket, *attempt).map_err(index_error)?;
+        // The outcome may reveal a commit whose response was lost, so add the catalog's state to the causal token,
+        // which records what the client has seen.
+        inner.trace.note_view(PartitionId::CATALOG, &catalog, inner.config.datacenter);
+        drop(catalog);
+        if let WriteFreezeOutcome::Over { home } = outcome {
+            let step = lifting(home);
+            let here = step_here(inner, *bucket, *attempt, step).await;
+            step_elsewhere(inner, *bucket, *attempt, step).await?;
+            here?;
+        }
+        Ok(outcome)
+    }
+
+    /// Calls `end` after a failed agreement. If `end` fails, the error is only logged, because unreachable members
+    /// later query the outcome themselves. Returns the outcome, or `None` if `end` failed.
+    pub(crate) async fn give_up(&self) -> Option<WriteFreezeOutcome> {
+        match self.end().await {
+            Ok(outcome) => Some(outcome),
+            Err(error) => {
+                tracing::info!(bucket = %self.bucket, %error, "a write freeze could not be lifted everywhere yet");
+                None
+            }
+        }
+    }
+}
+
+/// Creates a name for an attempt. The name begins with the id of the coordinating node, so that this node recognises
+/// its abandoned attempts after a restart.
+fn name_of(node: NodeId) -> RequestId {
+    let RequestId(mut name) = entropy::request_id();
+    name[..4].copy_from_slice(&node.0.to_be_bytes());
+    RequestId(name)
+}
+
+/// Whether an attempt was led by this node.
+pub(crate) fn is_led_by(attempt: &WriteFreezeAttempt, node: NodeId) -> bool {
+    attempt.attempt.0[..4] == node.0.to_be_bytes()
+}
+
+/// The step that lifts the write freeze of an attempt that is over.
+pub(crate) fn lifting(home: Option<BucketHome>) -> WriteFreezeStep {
+    home.map_or(WriteFreezeStep::Lift, WriteFreezeStep::Settle)
+}
+
+async fn step_here(
+    inner: &Inner,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+    step: WriteFreezeStep,
+) -> Result<WriteFreezeReport, ObjectError> {
+    freeze_bucket(&inner.meta, inner.config.datacenter, bucket, attempt, step).await
+}
+
+async fn step_elsewhere(
+    inner: &Inner,
+    bucket: BucketId,
+    attempt: WriteFreezeAttempt,
+    step: WriteFreezeStep,
+) -> Result<Vec<WriteFreezeReport>, ObjectError> {
+    let others = inner.buckets.write_freeze(bucket, attempt, step);
+    let others = within(WRITE_FREEZE_WAIT, "the other datacenters took too long to freeze the bucket", others).await?;
+    others.map_err(|error| ObjectError::unavailable(error.to_string()))
+}
