@@ -9,6 +9,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "this crate is where the others reach the machine")]
 
+mod backoff;
 mod bound;
 mod clock;
 pub mod disk;
@@ -16,8 +17,10 @@ mod disk_room;
 pub mod entropy;
 mod free_space;
 mod hybrid;
+mod random;
 mod stop_point;
 
+pub use backoff::Backoff;
 pub use bound::BoundError;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use disk::{Disk, DiskError, DiskFile, OnDemandDisk, RealDisk};
@@ -25,4 +28,5 @@ pub use disk_room::{BALLAST_BYTES, DiskRoom, Room};
 pub use free_space::{free_bytes, says_no_space, size_bytes};
 pub use hybrid::HybridClock;
 pub use meridian_replicator::{ClockConfig, ClockError};
+pub use random::Random;
 pub use stop_point::stop_point;

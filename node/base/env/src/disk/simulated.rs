@@ -18,6 +18,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{Disk, DiskError, DiskFile, HOLE_ALIGNMENT};
+use crate::Random;
 
 /// The unit that a device writes atomically.
 const SECTOR_SIZE: usize = 512;
@@ -81,14 +82,14 @@ impl SimulatedDisk {
     /// Cuts the power (if it is still on), decides by `seed` which unsynced data survives, and switches the power on
     /// again.
     pub fn restore(&self, seed: u64) {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let mut device = self.device.lock();
-        let kept_of_16 = [0, 4, 8, 14, 16][random.below(5)];
+        let kept_of_16 = [0, 4, 8, 14, 16][random.index(5)];
         let device = &mut *device;
         for content in device.files.values_mut() {
             content.crash(&mut random, kept_of_16);
         }
-        let kept = random.below(device.unsynced.len() + 1);
+        let kept = random.index(device.unsynced.len() + 1);
         for change in std::mem::take(&mut device.unsynced).into_iter().take(kept) {
             apply_name(&mut device.durable, change);
         }
@@ -164,13 +165,13 @@ impl Content {
                     let mut start = 0;
                     while start < bytes.len() {
                         let end = bytes.len().min(start + SECTOR_SIZE - (offset + start) % SECTOR_SIZE);
-                        if random.below(16) < kept_of_16 {
+                        if random.index(16) < kept_of_16 {
                             write_into(&mut self.durable, offset + start, &bytes[start..end]);
                         }
                         start = end;
                     }
                 }
-                Change::Truncate { length } if random.below(16) < kept_of_16 => self.durable.resize(length, 0),
+                Change::Truncate { length } if random.index(16) < kept_of_16 => self.durable.resize(length, 0),
                 Change::Truncate { .. } => {}
             }
         }
@@ -349,20 +350,6 @@ impl DiskFile for SimulatedFile {
             content.seen.chunks(HOLE_ALIGNMENT as usize).filter(|block| !is_empty(block)).count() as u64
                 * HOLE_ALIGNMENT
         })
-    }
-}
-
-/// SplitMix64: sufficient for choosing what survives a crash, and deterministic on every machine.
-#[derive(Debug)]
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % bound as u64) as usize
     }
 }
 

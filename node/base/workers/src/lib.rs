@@ -1,0 +1,15 @@
+//! All background work of a node runs under one supervisor, [`Workers`]. It paces each [`Worker`], pauses after its
+//! failures, remembers its last error, lists it for the operator and stops it.
+//!
+//! Invariants: a panic in anything that was started here reaches the supervisor's panic handler, which ends the process
+//! of a node. A worker is listed from its start until its future is dropped.
+
+mod report;
+mod supervisor;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+pub use report::{Health, WorkerReport, WorkerState};
+pub use supervisor::{Workers, end_process};
+pub use worker::{Next, WorkError, Worker};
