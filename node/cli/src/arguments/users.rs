@@ -1,0 +1,220 @@
+//! The commands for users, groups and buckets.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use meridian_types::ReplicaCode;
+
+use crate::arguments::{EventsCommand, parse_duration, parse_size};
+
+#[derive(Debug, Subcommand)]
+pub enum UserCommand {
+    /// Create a user and print its keys. Without --account, the user is a separate account and can create buckets.
+    Create(UserCreateArgs),
+    /// List all users.
+    List,
+    /// Show a user with its keys, policies and groups.
+    Show { name: String },
+    /// Set a quota for a user. The quota applies to the total of all the user's buckets.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    Set {
+        name: String,
+        /// Maximum bytes that the user's buckets may store, such as 100GiB, or `none`. Old versions and unfinished
+        /// uploads count too.
+        #[arg(long, value_name = "SIZE|none", group = "change", value_parser = parse_size_limit)]
+        quota: Option<Limit>,
+        /// Maximum number of objects that the user's buckets may store, or `none`. Old versions count too.
+        #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
+        quota_objects: Option<Limit>,
+    },
+    /// Delete a user. Its keys stop working in all datacenters. Its buckets stay.
+    Delete { name: String },
+    /// Show whether a user may perform an action, and which policy statements apply. The exit code is 1 if the action
+    /// is denied.
+    May {
+        /// The user, or `anonymous` for requests without a signature.
+        name: String,
+        /// The action, as in policies, such as s3:GetObject.
+        action: String,
+        /// BUCKET, or BUCKET/KEY for actions on objects. It is ignored for s3:ListAllMyBuckets.
+        resource: String,
+    },
+    /// Manage the access keys of a user.
+    Key {
+        #[command(subcommand)]
+        command: KeyCommand,
+    },
+    /// Manage the policies of a user.
+    Policy {
+        #[command(subcommand)]
+        command: PolicyCommand,
+    },
+}
+
+/// The value of a limit option: a number, or `None` for the word `none`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limit(pub Option<u64>);
+
+fn parse_size_limit(text: &str) -> Result<Limit, String> {
+    if text == "none" { Ok(Limit(None)) } else { parse_size(text).map(|size| Limit(Some(size))) }
+}
+
+/// Parses a duration or the word `none`. The limit is in milliseconds.
+fn parse_age_limit(text: &str) -> Result<Limit, String> {
+    let age = || parse_duration(text).map(|age| Limit(Some(age.as_millis() as u64)));
+    if text == "none" { Ok(Limit(None)) } else { age() }
+}
+
+fn parse_number_limit(text: &str) -> Result<Limit, String> {
+    let number = || text.parse().map_err(|_| format!("{text:?}: expected a number or none"));
+    if text == "none" { Ok(Limit(None)) } else { number().map(|number| Limit(Some(number))) }
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct UserCreateArgs {
+    /// The name of the user.
+    pub name: String,
+    /// The access key. Default: generated.
+    #[arg(long, requires = "secret_key")]
+    pub access_key: Option<String>,
+    /// The secret key. Default: generated.
+    #[arg(long, requires = "access_key")]
+    pub secret_key: Option<String>,
+    /// The canonical id, which S3 shows as the owner. Default: generated.
+    #[arg(long)]
+    pub id: Option<String>,
+    /// The name that S3 shows with the id. Default: the name of the user.
+    #[arg(long)]
+    pub display_name: Option<String>,
+    /// The e-mail address, for ACL grants by e-mail.
+    #[arg(long)]
+    pub email: Option<String>,
+    /// A label for your own use.
+    #[arg(long)]
+    pub tenant: Option<String>,
+    /// The account that the new user belongs to. Specify the name or id of the account's owner. The new user can do
+    /// only what policies allow.
+    #[arg(long, value_name = "ID")]
+    pub account: Option<String>,
+    /// Make the user an administrator, with access to all buckets and commands.
+    #[arg(long)]
+    pub admin: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Create another access key for a user and print it.
+    Create {
+        user: String,
+        /// The access key. Default: generated.
+        #[arg(long, requires = "secret_key")]
+        access_key: Option<String>,
+        /// The secret key. Default: generated.
+        #[arg(long, requires = "access_key")]
+        secret_key: Option<String>,
+    },
+    /// List the access keys of a user.
+    List { user: String },
+    /// Disable an access key.
+    Disable { user: String, access_key: String },
+    /// Enable a disabled access key.
+    Enable { user: String, access_key: String },
+    /// Delete an access key.
+    Delete { user: String, access_key: String },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum PolicyCommand {
+    /// Add a policy, or replace the one with the same name.
+    Put {
+        /// The user or group.
+        name: String,
+        /// The name of the policy.
+        policy: String,
+        /// The file with the policy document, in JSON.
+        #[arg(long)]
+        file: PathBuf,
+    },
+    /// Remove a policy.
+    Delete {
+        /// The user or group.
+        name: String,
+        /// The name of the policy.
+        policy: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    /// Create a group.
+    Create { name: String },
+    /// List all groups with their policies.
+    List,
+    /// Delete a group. Its members stay.
+    Delete { name: String },
+    /// Add a user to a group.
+    Add { name: String, user: String },
+    /// Remove a user from a group.
+    Remove { name: String, user: String },
+    /// Manage the policies of a group. They apply to all members.
+    Policy {
+        #[command(subcommand)]
+        command: PolicyCommand,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum BucketCommand {
+    /// Create a bucket.
+    Create {
+        name: String,
+        /// The user who owns it. Default: the administrator.
+        #[arg(long, value_name = "USER")]
+        owner: Option<String>,
+        /// The replica code for new objects, such as 110.
+        #[arg(long, value_name = "XYZ")]
+        replication: Option<ReplicaCode>,
+        /// The home: the datacenter that accepts all writes, so that conditional writes hold across the whole cluster.
+        #[arg(long, value_name = "DATACENTER")]
+        home: Option<String>,
+    },
+    /// List all buckets.
+    List,
+    /// Show a bucket.
+    Show { name: String },
+    /// Send changes of objects to webhooks.
+    Events {
+        #[command(subcommand)]
+        command: EventsCommand,
+    },
+    /// Change a bucket. Existing objects are not changed.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+    Set {
+        name: String,
+        /// The replica code for new objects, such as 110.
+        #[arg(long, value_name = "XYZ", group = "change")]
+        replication: Option<ReplicaCode>,
+        /// Use the default replica code of the cluster.
+        #[arg(long, conflicts_with = "replication", group = "change")]
+        default_replication: bool,
+        /// The home: the datacenter that accepts all writes, or `none` to let every datacenter accept writes. To change
+        /// the home, all datacenters must be reachable.
+        #[arg(long, value_name = "DATACENTER|none", group = "change")]
+        home: Option<String>,
+        /// Maximum bytes that the bucket may store, such as 100GiB, or `none`. Old versions and unfinished uploads
+        /// count too.
+        #[arg(long, value_name = "SIZE|none", group = "change", value_parser = parse_size_limit)]
+        quota: Option<Limit>,
+        /// Maximum number of objects that the bucket may store, or `none`. Old versions count too.
+        #[arg(long, value_name = "N|none", group = "change", value_parser = parse_number_limit)]
+        quota_objects: Option<Limit>,
+        /// Limit the data loss if a datacenter is destroyed. For example, 30s means that at most the last 30 seconds of
+        /// writes may be lost. `none` removes the limit. While all other datacenters are further behind than the limit,
+        /// each write waits until another datacenter has a copy.
+        #[arg(long, value_name = "AGE|none", group = "change", value_parser = parse_age_limit)]
+        max_loss: Option<Limit>,
+        /// What happens to writes while --max-loss is exceeded and no other datacenter can be reached. Default: refuse.
+        #[arg(long, value_name = "refuse|accept", requires = "max_loss", value_parser = ["refuse", "accept"])]
+        when_unreachable: Option<String>,
+    },
+}

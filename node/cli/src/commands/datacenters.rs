@@ -1,0 +1,178 @@
+//! `meridian dc list` and `dc add`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use meridian_replication::{
+    AddedDatacenter, DatacenterEntry, DatacenterListing, FullCopyProgress, short_count, short_duration,
+};
+use meridian_server::UsageError;
+use meridian_server::setup::new_datacenter::{ClusterFiles, DatacenterPlan};
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{leaving_datacenters, short_bytes};
+use crate::arguments::datacenters::AddDatacenterArgs;
+use crate::arguments::{ConnectionArgs, DatacenterCommand};
+use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::output::{remark, say, say_json, table};
+
+/// `AGREED_POLL` is how often the command checks whether all datacenters know the new datacenter. `REMARK_INTERVAL` is
+/// how often the command prints what it is still waiting for.
+const AGREED_POLL: Duration = Duration::from_millis(500);
+const REMARK_INTERVAL: Duration = Duration::from_secs(10);
+
+pub async fn datacenter(connection: &ConnectionArgs, command: &DatacenterCommand) -> Result<ExitCode> {
+    match command {
+        DatacenterCommand::List => list(connection).await,
+        DatacenterCommand::Add(args) => add(connection, args).await,
+        DatacenterCommand::Remove(args) => leaving_datacenters::remove(connection, args).await,
+        DatacenterCommand::Forget(args) => leaving_datacenters::forget(connection, args).await,
+        DatacenterCommand::LostWrites { name } => super::lost_writes::lost_writes(connection, name).await,
+    }
+}
+
+async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
+    let client = AdminClient::connect(connection)?;
+    let datacenters: Vec<DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+    if connection.json {
+        say_json(&datacenters)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = table(&["DATACENTER", "ID", "STATE", "NODES", "PROGRESS"]);
+    for datacenter in &datacenters {
+        let (name, id, state) = (datacenter.name.clone(), datacenter.id.to_string(), datacenter.state.clone());
+        rows.add_row(vec![name, id, state, datacenter.nodes.len().to_string(), progress(datacenter)]);
+    }
+    say(rows.fitted())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The text of the PROGRESS column: what the datacenter is waiting for, or how much it has copied.
+fn progress(datacenter: &DatacenterListing) -> String {
+    if !datacenter.waits_for.is_empty() {
+        return datacenter.waits_for.join("; ");
+    }
+    match &datacenter.copy {
+        Some(copy) => copied(copy),
+        None if datacenter.state == "joining" => "waiting for its nodes: start them".to_owned(),
+        None => String::new(),
+    }
+}
+
+fn copied(copy: &FullCopyProgress) -> String {
+    let (rows, bytes) = (short_count(copy.rows), short_bytes(copy.bytes));
+    let left = match copy.seconds_left {
+        Some(seconds) => format!(", about {} left", short_duration(seconds.saturating_mul(1000))),
+        None => String::new(),
+    };
+    let waits = if copy.waits_for.is_empty() { String::new() } else { format!("; waits for {}", copy.waits_for) };
+    let FullCopyProgress { partitions_done, partitions, .. } = copy;
+    format!("{partitions_done} of {partitions} partitions copied, {rows} rows, {bytes}{left}{waits}")
+}
+
+/// The `--json` output for a datacenter that was or would be added.
+#[derive(Serialize)]
+struct Addition {
+    name: String,
+    /// None for a dry run.
+    id: Option<u8>,
+    nodes: Vec<String>,
+    /// The `node.toml` of each node.
+    configs: Vec<PathBuf>,
+}
+
+async fn add(connection: &ConnectionArgs, args: &AddDatacenterArgs) -> Result<ExitCode> {
+    let beside = connection.ready_file.as_deref().and_then(|file| file.parent());
+    let path = args.dir.as_deref().or(beside).map_or_else(|| PathBuf::from("."), PathBuf::from);
+    let files = ClusterFiles::open(&path)?;
+    let ready_file = connection.ready_file.clone().or_else(|| Some(files.ready_file()));
+    let client = AdminClient::connect(&ConnectionArgs { ready_file, ..connection.clone() })?;
+    let entry = files.entry(&plan(args))?;
+    let mut addition = Addition {
+        name: args.name.clone(),
+        id: None,
+        nodes: entry.nodes.iter().map(|node| node.name.clone()).collect(),
+        configs: Vec::new(),
+    };
+    if !args.dry_run {
+        let added: AddedDatacenter = client.post("/admin/v1/datacenters/add", &entry, CALL_DEADLINE).await?;
+        wait_until_known(&client, &entry, &added, args.wait).await?;
+        addition.id = Some(added.id);
+        addition.configs = files.write(&added, &entry, args.public_address.as_ref())?;
+    }
+    report(connection, &addition)
+}
+
+fn plan(args: &AddDatacenterArgs) -> DatacenterPlan {
+    DatacenterPlan {
+        name: args.name.clone(),
+        nodes: args.nodes,
+        racks: args.racks,
+        address: args.address.clone(),
+        wan_address: args.wan_address.clone(),
+        port_base: args.port_base,
+    }
+}
+
+/// Returns when all existing datacenters have committed the new datacenter with the id `added.id`. If two datacenters
+/// can't reach each other and `dc add` runs in both, the two commands may choose the same id. Each command writes a
+/// catalog row for that id, and the later row wins everywhere. Only the command that wrote the winning row continues
+/// (ids-issued-once).
+async fn wait_until_known(
+    client: &AdminClient,
+    entry: &DatacenterEntry,
+    added: &AddedDatacenter,
+    wait: Duration,
+) -> Result<()> {
+    let (until, mut remarked) = (Instant::now() + wait, Instant::now());
+    loop {
+        let datacenters: Vec<DatacenterListing> = client.get("/admin/v1/datacenters").await?;
+        let row = datacenters.iter().find(|datacenter| datacenter.id == added.id);
+        let Some(row) = row.filter(|row| row.name == entry.name) else {
+            let name = &entry.name;
+            return Err(UsageError(format!("another datacenter was added at the same time; add {name} again")).into());
+        };
+        if row.waits_for.is_empty() {
+            return Ok(());
+        }
+        let waits_for = row.waits_for.join("; ");
+        if Instant::now() >= until {
+            return Err(UsageError(format!(
+                "{waits_for}. {} can join only when every other datacenter knows it. Run the command again \
+                 later. If a datacenter will not return, remove it with `meridian dc forget`",
+                entry.name
+            ))
+            .into());
+        }
+        if remarked.elapsed() >= REMARK_INTERVAL {
+            remarked = Instant::now();
+            remark(format!("waiting: {waits_for}"));
+        }
+        tokio::time::sleep(AGREED_POLL).await;
+    }
+}
+
+fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> {
+    if connection.json {
+        say_json(addition)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let Addition { name, nodes, configs, .. } = addition;
+    if configs.is_empty() {
+        let nodes = nodes.join(", ");
+        say(format!("{name} would join with the nodes {nodes}, and copy the metadata of all objects"))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let commands: Vec<String> =
+        configs.iter().map(|config| format!("  meridian node --config {}", config.display())).collect();
+    say(format!(
+        "Start the nodes of {name}. Copy each node's directory to its machine, and run the node there:\n\n{}\n\n\
+         The nodes first copy the metadata, and then serve clients. After that, replica codes can use one more\n\
+         datacenter. Follow the progress with: meridian dc list",
+        commands.join("\n")
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,182 @@
+//! `meridian replication explain`, `conflicts`, `restore`, `parked list` and `parked retry`.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use meridian_env::{Clock, SystemClock};
+use meridian_replication::{
+    CONFLICTS_PAGE_MAX, Conflict, ConflictPage, Explanation, ParkedVolume, RestoreRequest, RetryRequest,
+};
+use meridian_server::UsageError;
+use serde_json::Value;
+
+use super::short_bytes;
+use super::user::show;
+use crate::arguments::{ConflictsArgs, ConnectionArgs};
+use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::output::{remark, say, say_json, table};
+
+/// The deadline is long because a restore copies the bytes of an object.
+const RESTORE_DEADLINE: Duration = Duration::from_secs(6 * 3600);
+
+fn bucket_and_key(object: &str) -> Result<(&str, &str), UsageError> {
+    let names = object.split_once('/').filter(|(bucket, key)| !bucket.is_empty() && !key.is_empty());
+    names.ok_or_else(|| UsageError(format!("{object:?} is not BUCKET/KEY")))
+}
+
+/// Prints the version of BUCKET/KEY that each datacenter has.
+pub async fn replication_explain(connection: &ConnectionArgs, object: &str) -> Result<ExitCode> {
+    let (bucket, key) = bucket_and_key(object)?;
+    let path = format!("/admin/v1/replication/explain?bucket={}&key={}", encode(bucket), encode(key));
+    let explanation: Explanation = AdminClient::connect(connection)?.get(&path).await?;
+    if connection.json {
+        say_json(&explanation)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    say(format!(
+        "{}/{}   partition {}   {}\n",
+        explanation.bucket, explanation.key, explanation.partition, explanation.verdict
+    ))?;
+    let mut rows = table(&["DC", "STATE", "WRITTEN IN", "AT", "SIZE", "ETAG", "BYTES HERE", "WINS", "REASON"]);
+    for version in explanation.versions {
+        let bytes_here = match version.state.as_str() {
+            "object" => format!("{}/{} chunks", version.chunks_here, version.chunks),
+            "unreachable" => "?".to_owned(),
+            _ => String::new(),
+        };
+        rows.add_row(vec![
+            version.datacenter,
+            version.state,
+            version.written_in.unwrap_or_default(),
+            version.written_ms.map_or_else(String::new, time_of),
+            version.size.map_or_else(String::new, short_bytes),
+            version.etag.unwrap_or_default(),
+            bytes_here,
+            if version.wins { "*" } else { "" }.to_owned(),
+            version.reason,
+        ]);
+    }
+    say(rows)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Lists the writes that lost a conflict, up to the limit. If there are more, a note goes to standard error.
+pub async fn replication_conflicts(connection: &ConnectionArgs, args: &ConflictsArgs) -> Result<ExitCode> {
+    let client = AdminClient::connect(connection)?;
+    let mut filter = String::new();
+    if let Some(bucket) = &args.bucket {
+        filter.push_str(&format!("&bucket={}", encode(bucket)));
+    }
+    if let Some(age) = args.since {
+        let now_ms = SystemClock::new().wall().unix_ms();
+        filter.push_str(&format!("&since_ms={}", now_ms.saturating_sub(age.as_millis() as u64)));
+    }
+    let mut after = args.after.clone();
+    let (mut conflicts, mut not_asked): (Vec<Conflict>, BTreeSet<String>) = (Vec::new(), BTreeSet::new());
+    loop {
+        let wanted = (args.limit - conflicts.len()).min(CONFLICTS_PAGE_MAX);
+        let from = after.as_ref().map_or(String::new(), |after| format!("&after={}", encode(after)));
+        let path = format!("/admin/v1/replication/conflicts?limit={wanted}{filter}{from}");
+        let page: ConflictPage = client.get(&path).await?;
+        conflicts.extend(page.conflicts);
+        not_asked.extend(page.not_asked);
+        after = page.next;
+        if after.is_none() || conflicts.len() >= args.limit {
+            break;
+        }
+    }
+    for datacenter in not_asked {
+        remark(format!("{datacenter} could not be reached: conflicts recorded only there are not shown"));
+    }
+    if let Some(next) = &after {
+        remark(format!("{} conflicts are shown; continue with --after {next}", conflicts.len()));
+    }
+    if connection.json {
+        say_json(&conflicts)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut rows = table(&["BUCKET", "KEY", "LOST", "LOSER", "AT", "WINNER", "AT", "RESTORE ID"]);
+    for conflict in conflicts {
+        rows.add_row(vec![
+            conflict.bucket,
+            conflict.key,
+            conflict.lost,
+            conflict.loser.datacenter,
+            time_of(conflict.loser.at_ms),
+            conflict.winner.datacenter,
+            time_of(conflict.winner.at_ms),
+            conflict.restore_id.unwrap_or_default(),
+        ]);
+    }
+    say(rows)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Makes the losing write of a conflict the current object of BUCKET/KEY.
+pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: String) -> Result<ExitCode> {
+    let (bucket, key) = bucket_and_key(object)?;
+    let request = RestoreRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };
+    let client = AdminClient::connect(connection)?;
+    let restored: Value = client.post("/admin/v1/replication/restore", &request, RESTORE_DEADLINE).await?;
+    let size = short_bytes(restored["size"].as_u64().unwrap_or(0));
+    show(connection, &restored, || format!("Restored {object}, {size}."))
+}
+
+/// Lists the parked mirrors. A mirror is parked when its replication has stalled because some bytes of the volume could
+/// not be fetched. The exit code is 1 if any mirror is parked.
+pub async fn replication_parked(connection: &ConnectionArgs) -> Result<ExitCode> {
+    let parked: Vec<ParkedVolume> = AdminClient::connect(connection)?.get("/admin/v1/replication/parked").await?;
+    let code = ExitCode::from(u8::from(!parked.is_empty()));
+    show_parked(connection, parked)?;
+    Ok(code)
+}
+
+/// Lets the parked mirrors retry at once, and lists them.
+pub async fn replication_retry(connection: &ConnectionArgs, source: Option<&str>) -> Result<ExitCode> {
+    let request = RetryRequest { source: source.map(str::to_owned) };
+    let client = AdminClient::connect(connection)?;
+    let retried: Vec<ParkedVolume> = client.post("/admin/v1/replication/parked/retry", &request, CALL_DEADLINE).await?;
+    if !connection.json {
+        let text = match retried.len() {
+            0 => "No mirror is parked.".to_owned(),
+            1 => "1 parked mirror is being retried.".to_owned(),
+            count => format!("{count} parked mirrors are being retried."),
+        };
+        say(text)?;
+        if retried.is_empty() {
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    show_parked(connection, retried)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show_parked(connection: &ConnectionArgs, parked: Vec<ParkedVolume>) -> Result<()> {
+    if connection.json {
+        say_json(&parked)?;
+        return Ok(());
+    }
+    let mut rows = table(&["SOURCE", "VOLUME", "OFFSET", "REASON"]);
+    for volume in parked {
+        rows.add_row(vec![volume.source, volume.volume.to_string(), volume.offset.to_string(), volume.reason]);
+    }
+    say(rows)?;
+    Ok(())
+}
+
+pub(super) fn time_of(unix_ms: u64) -> String {
+    let at = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.map_or_else(String::new, |at| at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string())
+}
+
+/// Percent-encodes all but the unreserved characters of RFC 3986.
+pub(super) fn encode(text: &str) -> String {
+    text.bytes()
+        .map(|byte| match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
+            _ => format!("%{byte:02X}"),
+        })
+        .collect()
+}

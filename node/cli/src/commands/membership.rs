@@ -1,0 +1,267 @@
+//! `meridian node add`, `node remove` and `node replace`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use meridian_replication::{AddedNode, NodeEntry, NodeListing, RemovedNode, short_duration};
+use meridian_rest::{Removal, RemoveRequest};
+use meridian_server::UsageError;
+use meridian_server::setup::new_node::{ClusterDirectory, Place};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::secrets::advise_rotation;
+use super::short_bytes;
+use crate::arguments::{ConnectionArgs, NewNodeArgs, RemoveNodeArgs, ReplaceNodeArgs};
+use crate::client::{AdminClient, CALL_DEADLINE};
+use crate::output::{remark, say, say_json};
+
+/// How often the state of a leaving node is polled.
+const LEAVING_POLL: Duration = Duration::from_secs(1);
+/// How often the progress is printed.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// After `replace` has removed a lost node, it retries adding the new node for this long. The datacenter may need this
+/// time to commit its first cluster map (the list of its nodes and of the members of its raft groups).
+const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The lowest feature level (the version of the formats that all nodes understand) at which a datacenter has a cluster
+/// map.
+const MAP_LEVEL: u64 = 2;
+
+/// The `--json` output for a node that was or would be added.
+#[derive(Serialize)]
+struct Addition {
+    name: String,
+    datacenter: String,
+    /// None for a dry run.
+    id: Option<u32>,
+    config: Option<PathBuf>,
+    /// An estimate of the bytes that will move to the new node. For a replacement, this is the data of the old node.
+    /// Otherwise it is an equal share of the datacenter's data.
+    bytes: u64,
+    /// The old node, if the new node is a replacement.
+    replaces: Option<RemovedNode>,
+}
+
+pub async fn add(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<ExitCode> {
+    let directory = open(connection, args)?;
+    let client = client(connection, &directory)?;
+    let nodes: Vec<NodeListing> = client.get("/admin/v1/nodes").await?;
+    join(connection, args, (directory, &client), (&nodes[..], None)).await
+}
+
+/// Adds a node. If a previously removed node is given, the new node takes its place.
+async fn join(
+    connection: &ConnectionArgs,
+    args: &NewNodeArgs,
+    (directory, client): (ClusterDirectory, &AdminClient),
+    (nodes, removed): (&[NodeListing], Option<&str>),
+) -> Result<ExitCode> {
+    let present: Vec<&NodeListing> = nodes.iter().filter(|node| node.state != "removed").collect();
+    let bytes = present.iter().map(|node| node.bytes).sum::<u64>() / (present.len() as u64 + 1);
+    let entry = directory.entry(&args.name, &rack(args, &present), &place(args))?;
+    let (name, datacenter) = (args.name.clone(), directory.datacenter().to_owned());
+    let (mut id, mut config) = (None, None);
+    if !args.dry_run {
+        check_free(&directory, &name)?;
+        let added = register(client, &entry, Duration::ZERO).await?;
+        (id, config) = (Some(added.id), Some(directory.write(&added, &place(args), removed)?));
+    }
+    report(connection, &Addition { name, datacenter, id, config, bytes, replaces: None })
+}
+
+/// Replaces a node with a new one. If the old node is not live, it is treated as lost and is removed immediately.
+/// Otherwise it is removed once its data has moved to other nodes.
+pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Result<ExitCode> {
+    let directory = open(connection, &args.new)?;
+    let client = client(connection, &directory)?;
+    let nodes: Vec<NodeListing> = client.get("/admin/v1/nodes").await?;
+    let is_removed = |node: &NodeListing| node.state == "removed";
+    if nodes.iter().find(|node| node.name == args.old).map_or_else(|| directory.names(&args.old), is_removed) {
+        return join(connection, &args.new, (directory, &client), (&nodes[..], Some(args.old.as_str()))).await;
+    }
+    let old = nodes.iter().find(|node| node.name == args.old).ok_or_else(|| {
+        let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+        UsageError(format!("there is no node {} here; the nodes are {}", args.old, names.join(", ")))
+    })?;
+    let place = place(&args.new);
+    let entry = directory.entry(&args.new.name, args.new.rack.as_deref().unwrap_or(&old.rack), &place)?;
+    let is_lost = old.gossip != "live";
+    let removal = if is_lost { Removal::Lost } else { Removal::Leave };
+    let remove = async |dry_run| -> Result<RemovedNode> {
+        let request = RemoveRequest { node: args.old.clone(), removal, dry_run };
+        client.post("/admin/v1/nodes/remove", &request, CALL_DEADLINE).await
+    };
+    let (name, datacenter, bytes) = (args.new.name.clone(), directory.datacenter().to_owned(), old.bytes);
+    if args.new.dry_run {
+        let replaces = Some(remove(true).await?);
+        return report(connection, &Addition { name, datacenter, id: None, config: None, bytes, replaces });
+    }
+    check_free(&directory, &name)?;
+    // As long as a lost node is a member, it blocks every change that all nodes must agree to, such as the creation of
+    // the first cluster map. So if the datacenter has no cluster map yet, remove the lost node before adding the new
+    // one.
+    let status: Value = client.get("/admin/v1/status").await?;
+    let has_map = status["feature_level"].as_u64() >= Some(MAP_LEVEL);
+    let removed = if is_lost && !has_map { Some(remove(false).await?) } else { None };
+    let wait = if removed.is_some() { MAP_WAIT_MAX } else { Duration::ZERO };
+    // In all other cases, add the new node before removing the old one. The old node's data is then copied directly to
+    // the new node, and not to another node first.
+    let added = register(&client, &entry, wait).await?;
+    let replaces = match removed {
+        Some(removed) => Some(removed),
+        None => Some(remove(false).await?),
+    };
+    let is_gone = Some(args.old.as_str()).filter(|_| is_lost);
+    let (id, config) = (Some(added.id), Some(directory.write(&added, &place, is_gone)?));
+    advise_rotation(&args.old);
+    report(connection, &Addition { name, datacenter, id, config, bytes, replaces })
+}
+
+fn check_free(directory: &ClusterDirectory, name: &str) -> Result<()> {
+    let home = directory.home(name);
+    if home.join("node.toml").exists() {
+        return Err(UsageError(format!("{} exists already; choose another name", home.display())).into());
+    }
+    Ok(())
+}
+
+/// Adds the node to the cluster. A failed request is retried for up to `wait`.
+async fn register(client: &AdminClient, entry: &NodeEntry, wait: Duration) -> Result<AddedNode> {
+    let until = Instant::now() + wait;
+    loop {
+        match client.post("/admin/v1/nodes/add", entry, CALL_DEADLINE).await {
+            Err(_) if Instant::now() < until => tokio::time::sleep(LEAVING_POLL).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+fn report(connection: &ConnectionArgs, addition: &Addition) -> Result<ExitCode> {
+    if connection.json {
+        say_json(addition)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let Addition { name, datacenter, config, bytes, replaces, .. } = addition;
+    let moved = short_bytes(*bytes);
+    match (config, replaces) {
+        (None, None) => say(format!("{name} would join {datacenter}; about {moved} would move to it"))?,
+        (None, Some(old)) => say(format!("{name} would replace {}; {}", old.name, amount(old)))?,
+        (Some(config), _) => {
+            if let Some(old) = replaces {
+                say(format!("{name} replaces {}; {}", old.name, amount(old)))?;
+            }
+            say(format!(
+                "Start the new node. To run it on another machine, first copy the node's directory there:\n\n  \
+                 meridian node --config {}\n\nThen: meridian repair status",
+                config.display()
+            ))?
+        }
+    };
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Describes the amount of data that moves.
+fn amount(node: &RemovedNode) -> String {
+    let bytes = short_bytes(node.bytes + node.mirror_bytes);
+    let time = short_duration(node.seconds.max(1) * 1000);
+    let lost = node.unreadable_bytes.filter(|bytes| *bytes > 0).map_or_else(String::new, |bytes| {
+        format!("; up to {} of them are on no other node that can be reached, and may be LOST", short_bytes(bytes))
+    });
+    format!("{} replicas and {} mirrors ({bytes}) need to be copied: about {time}{lost}", node.replicas, node.mirrors)
+}
+
+/// Removes a node. A lost node is removed immediately. Any other node is removed when its data has moved to other
+/// nodes.
+pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Result<ExitCode> {
+    let client = AdminClient::connect_beside(connection, &args.node)?;
+    let removal = match (args.lost, args.cancel) {
+        (true, _) => Removal::Lost,
+        (false, true) => Removal::Cancel,
+        (false, false) => Removal::Leave,
+    };
+    let request = RemoveRequest { node: args.node.clone(), removal, dry_run: args.dry_run };
+    let removed: RemovedNode = client.post("/admin/v1/nodes/remove", &request, CALL_DEADLINE).await?;
+    let waits = removal == Removal::Leave && !args.dry_run;
+    if waits {
+        if !connection.json {
+            remark(format!("{} is leaving; {}", removed.name, amount(&removed)));
+        }
+        wait_until_gone(&client, &removed.name).await?;
+    }
+    if removal != Removal::Cancel && !args.dry_run {
+        advise_rotation(&removed.name);
+    }
+    if connection.json {
+        say_json(&removed)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let RemovedNode { name, .. } = &removed;
+    say(match removal {
+        _ if args.dry_run => format!("{name} would be removed; {}", amount(&removed)),
+        Removal::Lost => format!("{name} is removed; {}: see `meridian repair status`", amount(&removed)),
+        Removal::Cancel => format!("{name} stays"),
+        Removal::Leave => format!("{name} is removed, and nothing is left on it; stop it and delete its directory"),
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Waits until the node is removed, and periodically prints how much data is left on it. The move continues if the
+/// command is interrupted.
+async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
+    let mut printed = Instant::now();
+    loop {
+        // Retry on errors, because the node that is called may be unreachable for a moment.
+        let nodes: Vec<NodeListing> = match client.get("/admin/v1/nodes").await {
+            Ok(nodes) => nodes,
+            Err(error) => {
+                remark(format!("{error:#}; trying again"));
+                tokio::time::sleep(LEAVING_POLL).await;
+                continue;
+            }
+        };
+        let Some(node) = nodes.iter().find(|node| node.name == name && node.state != "removed") else { return Ok(()) };
+        if node.state == "member" {
+            return Err(UsageError(format!("{name} stays: its removal was cancelled")).into());
+        }
+        if printed.elapsed() >= PROGRESS_INTERVAL {
+            printed = Instant::now();
+            let (replicas, mirrors, bytes) = (node.replicas, node.mirrors, short_bytes(node.bytes));
+            remark(format!("{replicas} replicas and {mirrors} mirrors ({bytes}) are left on {name}"));
+        }
+        tokio::time::sleep(LEAVING_POLL).await;
+    }
+}
+
+fn open(connection: &ConnectionArgs, args: &NewNodeArgs) -> Result<ClusterDirectory> {
+    let beside = connection.ready_file.as_deref().and_then(|file| file.parent());
+    let path = args.dir.as_deref().or(beside).map_or_else(|| PathBuf::from("."), PathBuf::from);
+    ClusterDirectory::open(&path, &args.name, args.datacenter.as_deref())
+}
+
+/// A client for the datacenter of the new node.
+fn client(connection: &ConnectionArgs, directory: &ClusterDirectory) -> Result<AdminClient> {
+    let ready_file = connection.ready_file.clone().or_else(|| Some(directory.ready_file()));
+    AdminClient::connect_to(&ConnectionArgs { ready_file, ..connection.clone() }, directory.datacenter())
+}
+
+fn place(args: &NewNodeArgs) -> Place {
+    Place {
+        address: args.address.clone(),
+        wan_address: args.wan_address.clone(),
+        public_address: args.public_address.clone(),
+        port: args.port,
+    }
+}
+
+/// Returns the rack given with `--rack`, or else the rack with the fewest nodes.
+fn rack(args: &NewNodeArgs, nodes: &[&NodeListing]) -> String {
+    let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
+    nodes.iter().for_each(|node| *racks.entry(&node.rack).or_default() += 1);
+    let emptiest = racks.iter().min_by_key(|(rack, count)| (**count, **rack)).map(|(rack, _)| (*rack).to_owned());
+    args.rack.clone().or(emptiest).unwrap_or_else(|| "rack-1".to_owned())
+}

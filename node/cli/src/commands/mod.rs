@@ -1,0 +1,44 @@
+//! The implementation of the `meridian` commands. Commands that act on a running cluster reach it only through its REST
+//! or S3 endpoints.
+
+mod bucket;
+mod cluster;
+mod comparison;
+mod datacenters;
+mod drill;
+mod events;
+mod import;
+mod inspect;
+mod inventory;
+mod kms;
+mod leaving_datacenters;
+mod lost_writes;
+mod membership;
+mod mount;
+mod repair;
+mod replication;
+mod screen;
+mod secrets;
+mod usage;
+mod user;
+mod verify;
+
+pub use bucket::bucket;
+pub use cluster::{init, node, ready, status};
+pub use comparison::{replication_backlog, replication_verify};
+pub use datacenters::datacenter;
+pub use drill::drill;
+pub use import::import;
+pub use inspect::{
+    replication_conflicts, replication_explain, replication_parked, replication_restore, replication_retry,
+};
+pub use inventory::{node_command, volumes};
+pub use kms::kms;
+pub use mount::mount;
+pub use repair::repair;
+pub use replication::{replication_status, replication_wait};
+pub use secrets::secrets;
+pub use user::{group, user};
+pub use verify::verify;
+
+use meridian_replication::short_bytes;

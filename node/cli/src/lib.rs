@@ -1,0 +1,145 @@
+//! The command line of `meridian`: a node, a development cluster, and the commands that operators use.
+//!
+//! The exit code is 0 on success. It is 1 if an operation failed or a status command reports a warning. It is 2 for
+//! invalid input, an invalid configuration, or a timeout.
+
+mod arguments;
+mod bench;
+mod client;
+mod commands;
+mod dev;
+mod output;
+mod restart;
+mod signals;
+mod tls_client;
+
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser};
+use meridian_server::{UsageError, config, identity, private_files};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::arguments::{Cli, Command, NodeArgs, ParkedCommand, ReplicationCommand, VolumeCommand};
+
+/// Runs the command that `words` name. The first word is the name of the program. This function sets up the whole
+/// process, so call it once, before any thread starts.
+pub fn main(words: Vec<OsString>) -> ExitCode {
+    private_files::restrict_new_files();
+    without_huge_pages();
+    with_all_descriptors();
+    let cli = Cli::parse_from(arguments::mount::words_of_helper(&words).unwrap_or(words));
+    init_logging(matches!(cli.command, Command::Node(_)));
+    rustls::crypto::aws_lc_rs::default_provider().install_default().expect("the first provider of this process");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .thread_name("meridian")
+        .build()
+        .expect("a tokio runtime");
+    let code = match runtime.block_on(run(cli)) {
+        Ok(code) => code,
+        Err(error) => {
+            output::remark(format!("error: {}", output::in_words(&error)));
+            exit_code_of(&error)
+        }
+    };
+    runtime.shutdown_timeout(std::time::Duration::from_secs(5));
+    code
+}
+
+/// Disables transparent huge pages. With huge pages, each allocator arena occupies megabytes, even if it needs only a
+/// few normal pages (ADR 0079). A failure is ignored.
+fn without_huge_pages() {
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
+/// Raises the limit of open files to the hard limit. Each connection needs a descriptor, and the usual soft limit is
+/// only 1024.
+fn with_all_descriptors() {
+    let allowed = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed });
+}
+
+fn exit_code_of(error: &anyhow::Error) -> ExitCode {
+    let bad_input = error.chain().any(|cause| {
+        cause.is::<config::ConfigError>() || cause.is::<identity::IdentityError>() || cause.is::<UsageError>()
+    });
+    ExitCode::from(if bad_input { 2 } else { 1 })
+}
+
+async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
+    match cli.command {
+        Command::Init(args) => commands::init(&args, cli.connection.json),
+        Command::Node(NodeArgs { command: Some(command), .. }) => {
+            commands::node_command(&cli.connection, &command).await
+        }
+        Command::Node(args) => commands::node(&args).await,
+        Command::Dc(command) => commands::datacenter(&cli.connection, &command).await,
+        Command::Repair(command) => commands::repair(&cli.connection, &command).await,
+        Command::Volume(VolumeCommand::List) => commands::volumes(&cli.connection, None).await,
+        Command::Volume(VolumeCommand::Show { volume }) => commands::volumes(&cli.connection, Some(volume)).await,
+        Command::Volume(VolumeCommand::Verify(args)) => commands::verify(&cli.connection, &args).await,
+        Command::Dev(args) => dev::run(&args, cli.connection.ready_file.as_deref()).await,
+        Command::Ready => commands::ready(&cli.connection).await,
+        Command::Status => commands::status(&cli.connection).await,
+        Command::Replication(ReplicationCommand::Status { watch }) => {
+            commands::replication_status(&cli.connection, watch).await
+        }
+        Command::Replication(ReplicationCommand::Wait(args)) => {
+            commands::replication_wait(&cli.connection, &args).await
+        }
+        Command::Replication(ReplicationCommand::Verify(args)) => {
+            commands::replication_verify(&cli.connection, &args).await
+        }
+        Command::Replication(ReplicationCommand::Backlog(args)) => {
+            commands::replication_backlog(&cli.connection, &args).await
+        }
+        Command::Replication(ReplicationCommand::Explain { object }) => {
+            commands::replication_explain(&cli.connection, &object).await
+        }
+        Command::Replication(ReplicationCommand::Conflicts(args)) => {
+            commands::replication_conflicts(&cli.connection, &args).await
+        }
+        Command::Replication(ReplicationCommand::Restore { object, id }) => {
+            commands::replication_restore(&cli.connection, &object, id).await
+        }
+        Command::Replication(ReplicationCommand::Parked { command: ParkedCommand::List }) => {
+            commands::replication_parked(&cli.connection).await
+        }
+        Command::Replication(ReplicationCommand::Parked { command: ParkedCommand::Retry { from } }) => {
+            commands::replication_retry(&cli.connection, from.as_deref()).await
+        }
+        Command::Drill(args) => commands::drill(&cli.connection, &args).await,
+        Command::User(command) => commands::user(&cli.connection, command).await,
+        Command::Group(command) => commands::group(&cli.connection, command).await,
+        Command::Bucket(command) => commands::bucket(&cli.connection, command).await,
+        Command::Kms(command) => commands::kms(&cli.connection, command).await,
+        Command::Secrets(command) => commands::secrets(&cli.connection, command).await,
+        Command::Import(command) => commands::import(&cli.connection, command).await,
+        Command::Mount(args) => commands::mount(&cli.connection, &args).await,
+        Command::Bench(args) => bench::bench(&cli.connection, &args).await,
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "meridian", &mut script);
+            output::say(String::from_utf8_lossy(&script).trim_end())?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// Sends structured logs to standard error. `meridian node` logs JSON, and all other commands log text. `MERIDIAN_LOG`
+/// sets the levels.
+fn init_logging(json: bool) {
+    let filter = tracing_subscriber::EnvFilter::try_from_env("MERIDIAN_LOG")
+        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,meridian=info,openraft=error,chitchat=error"))
+        // s3s logs whole requests, including their secrets, so its logging is turned off at every level.
+        .add_directive("s3s=off".parse().expect("a valid directive"));
+    let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
+    if json {
+        builder.json().init();
+    } else {
+        builder.init();
+    }
+}

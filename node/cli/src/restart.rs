@@ -1,0 +1,169 @@
+//! Restarts the program within the same process, after a full disk has stopped a part of a node, or to repair a damaged
+//! metadata store.
+//!
+//! RocksDB, raft and the node's clock (which saves its state in a file) can't continue after a write has failed because
+//! the disk was full. Reopening them would require dropping everything that refers to them. `exec` is simpler: it ends
+//! every thread and closes every file at once. The process id, arguments and environment stay the same, so a supervisor
+//! notices nothing (ADR 0160).
+//!
+//! Invariants: only a full disk or a damaged table causes a restart, because after any other disk error the disk must
+//! be checked first (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at
+//! least `INTERVAL_MIN` apart. A signal to stop ends the process even during a restart.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use meridian_env::{BALLAST_BYTES, DiskRoom, Room, free_bytes, says_no_space};
+use meridian_server::identity::METADATA;
+use meridian_server::node::RunningNode;
+use meridian_store::is_marked_damaged;
+use meridian_volume::DISK_RESERVE_BYTES;
+
+use crate::signals::StopSignals;
+
+/// The free space that a node needs to start. The ballast, a file that only reserves space, is larger than this amount.
+/// So deleting the ballast frees enough space.
+const FREE_BYTES_MIN: u64 = BALLAST_BYTES * 3 / 4;
+/// The shortest time between two restarts.
+const INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// How long a node runs on a damaged store before it tries the repair again.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
+/// How often the disk is checked.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time limit for stopping the remaining parts of a node before a restart.
+const STOP_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the metadata store is damaged; the next start repairs it")]
+struct StoreDamaged;
+
+/// The disks of this process's nodes.
+pub struct Restart {
+    began: Instant,
+    /// For each node: its data directory, and a monitor of the free space on its metadata disk.
+    disks: Vec<(PathBuf, DiskRoom)>,
+    /// Whether a store was marked as damaged at the last check.
+    was_damaged: AtomicBool,
+}
+
+impl Restart {
+    /// Call when the process starts. `directories` are the data directories of its nodes.
+    pub fn new(directories: Vec<PathBuf>) -> Self {
+        let disk = |data: PathBuf| {
+            let metadata = data.join(METADATA);
+            (data, DiskRoom::new(metadata, DISK_RESERVE_BYTES))
+        };
+        let disks = directories.into_iter().map(disk).collect();
+        let restart = Self { began: Instant::now(), disks, was_damaged: AtomicBool::new(false) };
+        // The start that follows repairs the damage that is known now.
+        restart.is_newly_damaged();
+        restart
+    }
+
+    /// Whether a store has been marked as damaged since the last call.
+    fn is_newly_damaged(&self) -> bool {
+        let is_damaged = self.disks.iter().any(|(data, _)| is_marked_damaged(&data.join(METADATA)));
+        !self.was_damaged.swap(is_damaged, Ordering::Relaxed) && is_damaged
+    }
+
+    /// Awaits a node's start. Fails if a damaged store is found meanwhile, because the start may then never end.
+    pub async fn unless_damaged<T>(&self, start: impl Future<Output = Result<T>>) -> Result<T> {
+        let damaged = async {
+            while !self.is_newly_damaged() {
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            started = start => match started {
+                Err(error) if self.is_newly_damaged() => Err(error.context(StoreDamaged)),
+                started => started,
+            },
+            () = damaged => Err(anyhow::Error::msg(StoreDamaged)),
+        }
+    }
+
+    /// Whether there is room for a start on every disk. Deletes the ballast file of a disk that is almost full.
+    fn has_room(&self) -> bool {
+        self.disks.iter().all(|(data, room)| {
+            // Check each directory, because metadata and volumes may be on different disks.
+            let parts = [data.clone(), data.join(METADATA), data.join("volumes")];
+            let has_room = |part: &PathBuf| !part.exists() || free_bytes(part).is_ok_and(|free| free >= FREE_BYTES_MIN);
+            room.look() > Room::Nothing && parts.iter().all(has_room)
+        })
+    }
+
+    /// Whether a start failed because the disk was full, or because it found a damaged store.
+    pub fn is_worth_repeating(&self, error: &anyhow::Error) -> bool {
+        error.is::<StoreDamaged>() || says_no_space(&format!("{error:#}")) || !self.has_room()
+    }
+
+    /// Returns once there is room for a start.
+    pub async fn room(&self) {
+        while self.began.elapsed() < INTERVAL_MIN || !self.has_room() {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Returns once one of `nodes` has to start again, and there is room for that.
+    pub async fn needed(&self, nodes: &[RunningNode]) {
+        let mut reason = None;
+        while reason.is_none() {
+            tokio::time::sleep(LOOK_INTERVAL).await;
+            if nodes.iter().any(|node| node.needs_repair(self.began.elapsed() >= REPAIR_INTERVAL)) {
+                tracing::error!("the metadata store is damaged; the node starts again to repair it");
+                return self.room().await;
+            }
+            reason = nodes.iter().find_map(RunningNode::stopped_by_full_disk);
+        }
+        tracing::error!(reason, "a full disk has stopped a part of this node; it starts again when there is room");
+        self.room().await;
+    }
+}
+
+/// Stops the nodes and starts the program again. Returns only if that fails, or if the process has received a signal to
+/// stop. `exec` would lose such a signal, so the restart is then cancelled.
+///
+/// # Errors
+/// When the program can't be started.
+pub async fn again(nodes: Vec<RunningNode>, stop: &mut StopSignals) -> Result<ExitCode> {
+    tracing::warn!("starting again in place");
+    let stopped = futures::future::join_all(nodes.into_iter().map(RunningNode::stop));
+    if tokio::time::timeout(STOP_MAX, stopped).await.is_err() {
+        tracing::warn!("a part of the node did not stop in time; the restart will recover as after a crash");
+    }
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_else(|| OsString::from("meridian"));
+    let arguments: Vec<OsString> = arguments.collect();
+    // An upgrade may have replaced the program file. The running program is then still available below /proc.
+    let programs = [std::env::current_exe().ok(), Some(PathBuf::from("/proc/self/exe"))];
+    if stop.was_received().await {
+        tracing::info!("stopped by a signal; the restart is cancelled");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut failed = None;
+    for program in programs.into_iter().flatten().filter(|program| program.exists()) {
+        failed = Some(Command::new(program).arg0(&name).args(&arguments).exec());
+    }
+    let failed = failed.unwrap_or_else(|| std::io::ErrorKind::NotFound.into());
+    Err(anyhow::Error::from(failed).context("the program can't start itself again; start the node"))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{Signal, getpid, kill_process};
+
+    use super::*;
+
+    /// If the signal were missed, `again` would restart the test binary in an endless loop.
+    #[tokio::test]
+    async fn a_signal_to_stop_during_a_restart_stops_the_process() {
+        let mut stop = StopSignals::listen().unwrap();
+        kill_process(getpid(), Signal::TERM).unwrap();
+        again(Vec::new(), &mut stop).await.unwrap();
+    }
+}

@@ -1,0 +1,724 @@
+//! The operations of a mounted bucket. They identify files by inode numbers and handles. The module `file_system`
+//! translates the kernel's requests into these operations.
+//!
+//! All handles of a file share one `FileContent`, so that they see each other's writes. A file is committed (its
+//! changes are uploaded to the store) when a handle is closed, and is read again from the store when it is opened. This
+//! gives close-to-open consistency between the mounts of a datacenter: once one mount has closed a file, a process that
+//! opens the file in another mount sees the writes. Handles that were open before keep their version (`opening`).
+//!
+//! Invariants: if an open file is deleted, it is moved to a reserved key (a key that begins with `DELETED_PREFIX`). It
+//! stays there until its last handle is closed. If `flush` or `fsync` returns `Ok`, all earlier writes are durable.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use hex::encode;
+use meridian_env::entropy;
+use meridian_files::{
+    ContentConfig, Entry, FileAttributes, FileContent, FileError, FileKind, FileTree, Found, HeldFile, HeldLock,
+    LockKind, LockRange, Locks, Owner,
+};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::inodes::{Inodes, path_below};
+use crate::renames::{Renames, is_within};
+
+mod opening;
+
+pub use opening::Access;
+
+/// The key prefix for files that were deleted while they were open.
+const DELETED_PREFIX: &str = ".meridian/deleted/";
+/// Capacity that is shown for a bucket without a quota.
+const UNLIMITED_BYTES: u64 = 1 << 50;
+/// Maximum length of a file name, in bytes.
+pub const NAME_LENGTH_MAX: usize = 255;
+/// How often `relieve` checks for idle files while writers wait for buffer memory.
+const RELIEVE_EVERY: Duration = Duration::from_millis(100);
+/// If a directory has this permission bit, new entries inherit the group of the directory.
+const SETGID: u32 = 0o2000;
+/// When a rename replaces an open file, that file is first copied to a reserved key. A file above this size is moved to
+/// the reserved key instead. Other mounts then briefly find no file with that name.
+const COPIED_SIZE_MAX: u64 = 1 << 30;
+
+/// A file that has at least one open handle.
+struct OpenFile {
+    content: Arc<FileContent>,
+    handles: u32,
+    /// Set once a handle may read or write at offsets. Such a handle depends on the version.
+    has_offsets: bool,
+    /// Set once a program has locked the file. Such programs expect to see the writes of other holders.
+    is_locked: bool,
+    /// The reserved key, once the file is deleted.
+    deleted: Option<String>,
+}
+
+/// The attributes of a file that are reported to the kernel.
+#[derive(Debug, Clone)]
+pub struct Node {
+    pub number: u64,
+    pub attributes: FileAttributes,
+    /// Bytes.
+    pub size: u64,
+    /// The file is still open, and has no name.
+    pub is_deleted: bool,
+}
+
+/// Changes of attributes; `None` keeps the present value.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NewAttributes {
+    pub permissions: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    pub modified_ns: Option<i128>,
+    pub accessed_ns: Option<i128>,
+}
+
+impl NewAttributes {
+    fn is_empty(&self) -> bool {
+        let numbers = [self.permissions, self.uid, self.gid];
+        numbers.iter().all(Option::is_none) && self.modified_ns.or(self.accessed_ns).is_none()
+    }
+
+    fn apply(&self, attributes: &mut FileAttributes, now_ns: i128) {
+        attributes.permissions = self.permissions.unwrap_or(attributes.permissions);
+        attributes.uid = self.uid.unwrap_or(attributes.uid);
+        attributes.gid = self.gid.unwrap_or(attributes.gid);
+        attributes.modified_ns = self.modified_ns.unwrap_or(attributes.modified_ns);
+        attributes.accessed_ns = self.accessed_ns.or(attributes.accessed_ns);
+        attributes.changed_ns = now_ns;
+    }
+}
+
+/// An open directory.
+struct OpenDirectory {
+    number: u64,
+    /// Read when the kernel requests the first entry.
+    listing: Option<Arc<Listing>>,
+}
+
+/// A snapshot of the entries of a directory.
+pub struct Listing {
+    pub path: String,
+    pub entries: Vec<Entry>,
+    /// The value of this mount's change counter just before the listing was read. The listing includes all changes up
+    /// to this value.
+    changes: u64,
+}
+
+pub struct Mounted {
+    pub tree: FileTree,
+    pub locks: Locks,
+    content: ContentConfig,
+    inodes: Mutex<Inodes>,
+    open: Mutex<BTreeMap<u64, OpenFile>>,
+    directories: Mutex<BTreeMap<u64, OpenDirectory>>,
+    renames: Renames,
+    next_handle: AtomicU64,
+}
+
+impl Mounted {
+    pub fn new(tree: FileTree, content: ContentConfig) -> Self {
+        Self {
+            locks: Locks::new(tree.client().clone(), Arc::clone(tree.bucket())),
+            tree,
+            content,
+            inodes: Mutex::new(Inodes::new()),
+            open: Mutex::default(),
+            directories: Mutex::default(),
+            renames: Renames::default(),
+            next_handle: AtomicU64::new(1),
+        }
+    }
+
+    fn path(&self, number: u64) -> Result<String, FileError> {
+        self.inodes.lock().path(number).ok_or(FileError::NotFound)
+    }
+
+    fn path_in(&self, parent: u64, name: &str) -> Result<String, FileError> {
+        Ok(path_below(&self.path(parent)?, name))
+    }
+
+    /// The object key under which the locks of a file are held. For a deleted file, this is its reserved key.
+    fn key(&self, number: u64) -> Result<String, FileError> {
+        let deleted = self.open.lock().get(&number).and_then(|file| file.deleted.clone());
+        deleted.map_or_else(|| self.tree.key(&self.path(number)?), Ok)
+    }
+
+    fn opened(&self, number: u64) -> Option<Arc<FileContent>> {
+        self.open.lock().get(&number).map(|file| Arc::clone(&file.content))
+    }
+
+    /// Builds the attributes that are reported to the kernel for an inode, including times that only this mount knows.
+    fn node(&self, number: u64, mut attributes: FileAttributes, size: u64) -> Node {
+        let mut inodes = self.inodes.lock();
+        inodes.note_size(number, size);
+        if let Some(entries_ns) = inodes.entries_ns(number) {
+            attributes.note_write(entries_ns);
+        }
+        attributes.changed_ns = attributes.changed_ns.max(inodes.renamed_ns(number).unwrap_or(i128::MIN));
+        inodes.note_group(number, (attributes.permissions & SETGID != 0).then_some(attributes.gid));
+        Node { number, attributes, size, is_deleted: inodes.path(number).is_none() }
+    }
+
+    /// Returns the attributes for a new entry of `parent`. If `parent` has the `SETGID` bit, the entry inherits the
+    /// group of `parent`, and a subdirectory also inherits the bit.
+    fn inherited(&self, parent: u64, mut attributes: FileAttributes) -> FileAttributes {
+        if let Some(group) = self.inodes.lock().group(parent) {
+            attributes.gid = group;
+            attributes.permissions |= if attributes.kind == FileKind::Directory { SETGID } else { 0 };
+        }
+        attributes
+    }
+
+    /// Records that an entry of a directory was created, removed or renamed. The new modification time of the directory
+    /// is kept only in the memory of this mount, because storing the time would cost a request for each change.
+    fn note_entries(&self, directory: u64) {
+        let now_ns = self.tree.client().now_ns();
+        self.inodes.lock().note_entries(directory, Some(now_ns));
+    }
+
+    /// # Errors
+    /// `LongName` if the name exceeds `NAME_LENGTH_MAX`. An existing object with a longer name can be used,
+    /// but the mount does not create one.
+    fn check_new(name: &str) -> Result<(), FileError> {
+        if name.len() > NAME_LENGTH_MAX { Err(FileError::LongName) } else { Ok(()) }
+    }
+
+    fn node_of(&self, number: u64, content: &FileContent) -> Node {
+        self.node(number, content.attributes(), content.size())
+    }
+
+    /// Looks up a name in a directory, and gives the kernel a reference to its inode.
+    pub async fn look_up(&self, parent: u64, name: &str) -> Result<Node, FileError> {
+        let path = self.path_in(parent, name)?;
+        let number = self.inodes.lock().number(&path);
+        if let Some((number, content)) = number.and_then(|number| Some((number, self.opened(number)?))) {
+            self.inodes.lock().look_up(&path);
+            return Ok(self.node_of(number, &content));
+        }
+        match self.tree.find(&path).await {
+            Ok(found) => Ok(self.known(&path, found)),
+            Err(FileError::NotFound) => Self::check_new(name).and(Err(FileError::NotFound)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Assigns an inode number to a path, and adds one to the count of the kernel's references to that inode.
+    fn known(&self, path: &str, found: Found) -> Node {
+        let number = self.inodes.lock().look_up(path);
+        self.node(number, found.attributes, found.size)
+    }
+
+    pub fn forget(&self, number: u64, count: u64) {
+        self.inodes.lock().forget(number, count);
+    }
+
+    pub async fn attributes(&self, number: u64) -> Result<Node, FileError> {
+        if let Some(content) = self.opened(number) {
+            return Ok(self.node_of(number, &content));
+        }
+        let found = self.tree.find(&self.path(number)?).await?;
+        Ok(self.node(number, found.attributes, found.size))
+    }
+
+    /// Changes size and attributes. If the file has uncommitted writes, the new attributes are stored later, when those
+    /// writes are committed.
+    pub async fn change(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
+        self.change_version(number, size, new).await.inspect_err(|error| self.note_failure(number, error))
+    }
+
+    async fn change_version(&self, number: u64, size: Option<u64>, new: NewAttributes) -> Result<Node, FileError> {
+        let (opened, now_ns) = (self.opened(number), self.tree.client().now_ns());
+        if opened.is_none() && size.is_none() {
+            let path = self.path(number)?;
+            let mut found = self.tree.find(&path).await?;
+            if !new.is_empty() {
+                found.attributes = self.node(number, found.attributes, found.size).attributes;
+                new.apply(&mut found.attributes, now_ns);
+                self.tree.set_attributes(&path, &found).await?;
+                let mut inodes = self.inodes.lock();
+                inodes.note_change(number);
+                // Drop the modification time that `note_entries` keeps in memory, so that the stored time applies.
+                inodes.note_entries(number, None);
+            }
+            return Ok(self.node(number, found.attributes, found.size));
+        }
+        let content = match &opened {
+            Some(content) => Arc::clone(content),
+            None => Arc::new(self.stored_content(&self.path(number)?).await?),
+        };
+        let is_written = opened.is_some() && content.is_dirty().await;
+        if let Some(size) = size {
+            content.truncate(size).await?;
+        }
+        if !new.is_empty() {
+            content.change_attributes(|attributes| new.apply(attributes, now_ns)).await;
+        }
+        if !is_written && (opened.is_none() || size.is_none()) {
+            content.commit().await?;
+        }
+        self.inodes.lock().note_change(number);
+        Ok(self.node_of(number, &content))
+    }
+
+    /// Changes the extended attributes of a file or directory.
+    pub async fn change_extended(
+        &self,
+        number: u64,
+        change: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> Result<(), FileError>,
+    ) -> Result<(), FileError> {
+        let Some(content) = self.opened(number) else {
+            let path = self.path(number)?;
+            let mut found = self.tree.find(&path).await?;
+            found.attributes = self.node(number, found.attributes, found.size).attributes;
+            change(&mut found.attributes.extended)?;
+            return self.tree.set_attributes(&path, &found).await;
+        };
+        let mut attributes = content.attributes();
+        change(&mut attributes.extended)?;
+        // Fail now if the attributes do not fit into the object's metadata.
+        attributes.metadata()?;
+        let is_written = content.is_dirty().await;
+        content.change_attributes(|known| known.extended = attributes.extended).await;
+        if is_written { Ok(()) } else { content.commit().await.inspect_err(|error| self.note_failure(number, error)) }
+    }
+
+    async fn stored_content(&self, path: &str) -> Result<FileContent, FileError> {
+        let Found { attributes, size, etag } = self.tree.find(path).await?;
+        if attributes.kind == FileKind::Directory {
+            return Err(FileError::IsDirectory);
+        }
+        Ok(FileContent::open(self.content.clone(), self.tree.key(path)?, etag, size, attributes))
+    }
+
+    /// Creates a file and opens it. With `is_new` (`O_EXCL`) the file must not exist. With `is_cut` (`O_TRUNC`) an
+    /// existing file is truncated.
+    pub async fn create(
+        &self,
+        (parent, name): (u64, &str),
+        permissions: u32,
+        owner: Owner,
+        (is_new, is_cut): (bool, bool),
+        access: Access,
+    ) -> Result<(Node, u64), FileError> {
+        Self::check_new(name)?;
+        let (path, opening) = self.renames.opening(|| self.path_in(parent, name)).await?;
+        let attributes = FileAttributes::new(FileKind::File, permissions, owner, self.tree.client().now_ns());
+        let attributes = self.inherited(parent, attributes);
+        // The object is stored at once, so that other clients see it. If several mounts create the same file
+        // concurrently, only one of them succeeds.
+        match self.tree.make_file(&path, &attributes, Bytes::new()).await {
+            Ok(etag) => {
+                let (config, key) = (self.content.clone(), self.tree.key(&path)?);
+                let content = FileContent::open(config, key, etag.clone(), 0, attributes.clone());
+                // An older file with this name may still be open here, although another mount has deleted it.
+                let older = self.inodes.lock().number(&path);
+                if let Some(older) = older.filter(|older| self.opened(*older).is_some()) {
+                    self.inodes.lock().supersede(older);
+                }
+                let node = self.known(&path, Found { attributes, size: 0, etag });
+                self.inodes.lock().note_change(node.number);
+                self.note_entries(parent);
+                self.add_handle(node.number, Some(Arc::new(content)));
+                drop(opening);
+                let handle = self.new_handle(node.number, access);
+                Ok((node, handle))
+            }
+            Err(FileError::Exists) if !is_new => {
+                drop(opening);
+                let mut number = self.look_up(parent, name).await?.number;
+                let handle = match self.open(number, access).await {
+                    // The inode or its cached size is outdated. Retry as the kernel would.
+                    Err(FileError::Changed) => {
+                        let outdated = number;
+                        number = self.look_up(parent, name).await?.number;
+                        self.forget(outdated, 1);
+                        self.open(number, access).await?
+                    }
+                    opened => opened?,
+                };
+                if is_cut {
+                    self.change(number, Some(0), NewAttributes::default()).await?;
+                }
+                Ok((self.attributes(number).await?, handle))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a file without opening it. `content` may be empty. For a symbolic link, `content` is the link's target.
+    pub async fn make_file(
+        &self,
+        (parent, name): (u64, &str),
+        attributes: FileAttributes,
+        content: Bytes,
+    ) -> Result<Node, FileError> {
+        let (path, size) = (self.path_in(parent, name)?, content.len() as u64);
+        Self::check_new(name)?;
+        let attributes = self.inherited(parent, attributes);
+        let etag = self.tree.make_file(&path, &attributes, content).await?;
+        let node = self.known(&path, Found { attributes, size, etag });
+        self.inodes.lock().note_change(node.number);
+        self.note_entries(parent);
+        Ok(node)
+    }
+
+    pub async fn make_directory(
+        &self,
+        parent: u64,
+        name: &str,
+        permissions: u32,
+        owner: Owner,
+    ) -> Result<Node, FileError> {
+        let path = self.path_in(parent, name)?;
+        let attributes = FileAttributes::new(FileKind::Directory, permissions, owner, self.tree.client().now_ns());
+        Self::check_new(name)?;
+        let attributes = self.inherited(parent, attributes);
+        self.tree.make_directory(&path, &attributes).await?;
+        self.note_entries(parent);
+        Ok(self.known(&path, Found { attributes, size: 0, etag: String::new() }))
+    }
+
+    pub async fn link_target(&self, number: u64) -> Result<Bytes, FileError> {
+        let key = self.tree.key(&self.path(number)?)?;
+        Ok(self.tree.client().read_whole(self.tree.bucket(), &key).await?.1)
+    }
+
+    pub async fn read(&self, number: u64, offset: u64, length: u32) -> Result<Bytes, FileError> {
+        self.opened(number).ok_or(FileError::NotFound)?.read(offset, length.into()).await
+    }
+
+    /// Writes to an open file. With `is_append`, the data is written at the end of the file and not at `offset`,
+    /// because the size that the kernel has cached may be outdated.
+    pub async fn write(&self, number: u64, offset: u64, data: &[u8], is_append: bool) -> Result<(), FileError> {
+        let content = self.opened(number).ok_or(FileError::NotFound)?;
+        if is_append {
+            content.append(data).await?
+        } else {
+            content.write(offset, data).await?
+        }
+        self.inodes.lock().note_write(number, offset + data.len() as u64);
+        Ok(())
+    }
+
+    /// Returns a lock of another process that conflicts with the requested lock, if there is one.
+    pub async fn test_lock(
+        &self,
+        number: u64,
+        owner: u64,
+        range: LockRange,
+        kind: LockKind,
+    ) -> Result<Option<HeldLock>, FileError> {
+        self.locks.test(&self.key(number)?, owner, range, kind).await
+    }
+
+    /// Acquires a lock, or releases it if `kind` is `None`. `owner` is the lock owner and its process id. As on NFS,
+    /// the next holder of the lock sees what the previous holder has written, even in another mount.
+    pub async fn set_lock(
+        &self,
+        number: u64,
+        owner: (u64, u32),
+        range: LockRange,
+        kind: Option<LockKind>,
+    ) -> Result<(), FileError> {
+        let key = self.key(number)?;
+        let committed = self.commit(number).await;
+        let Some(kind) = kind else { return self.locks.unlock(&key, owner.0, range).await.and(committed) };
+        committed?;
+        self.locks.lock(&key, owner, range, kind).await?;
+        let Some(content) = self.opened(number) else { return Ok(()) };
+        if let Some(file) = self.open.lock().get_mut(&number) {
+            file.is_locked = true;
+        }
+        match self.refresh(number, &content, true).await {
+            // Another mount has deleted the file. The lock is still granted.
+            Err(FileError::NotFound) => Ok(()),
+            refreshed => refreshed,
+        }
+    }
+
+    /// Makes a file durable. Does nothing for a deleted file, because its content is discarded when it is closed.
+    pub async fn commit(&self, number: u64) -> Result<(), FileError> {
+        let content =
+            self.open.lock().get(&number).filter(|file| file.deleted.is_none()).map(|f| Arc::clone(&f.content));
+        match content {
+            Some(content) => content.commit().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Called when a file descriptor is closed. Commits the file, and releases the locks of `lock_owner`, as POSIX
+    /// requires.
+    pub async fn flush(&self, number: u64, lock_owner: u64) -> Result<(), FileError> {
+        let committed = self.commit(number).await;
+        let range = LockRange { start: 0, end: u64::MAX };
+        let unlocked = match self.key(number) {
+            Ok(key) => self.locks.unlock(&key, lock_owner, range).await,
+            Err(_) => Ok(()),
+        };
+        if let Err(error) = unlocked {
+            tracing::warn!(%error, "locks of a closed file could not be released; they will expire");
+        }
+        committed
+    }
+
+    /// Releases a handle.
+    pub async fn release(&self, number: u64) -> Result<(), FileError> {
+        let committed = self.commit(number).await;
+        let Some(file) = self.remove_handle(number) else { return committed };
+        self.inodes.lock().note_change(number);
+        let Some(key) = file.deleted else { return committed };
+        file.content.discard().await;
+        self.tree.client().delete(self.tree.bucket(), &key).await
+    }
+
+    pub async fn remove_file(&self, parent: u64, name: &str) -> Result<(), FileError> {
+        let path = self.path_in(parent, name)?;
+        let number = self.inodes.lock().number(&path);
+        let Some((number, content)) = number.and_then(|number| Some((number, self.opened(number)?))) else {
+            self.tree.remove_file(&path).await?;
+            self.inodes.lock().remove(&path);
+            self.note_entries(parent);
+            return Ok(());
+        };
+        // Programs may continue to use a deleted file that is open, so the file is moved to a reserved key. `hold`
+        // commits the file and locks it for the move. If that commit fails, the file must still be deleted. A second
+        // call of `hold` skips the failed commit and only locks the file.
+        let mut file = match content.hold().await {
+            Ok(file) => file,
+            Err(_) => content.hold().await?,
+        };
+        let (from, to) = (file.key().to_owned(), deleted_key(file.key()));
+        let renamed = match self.tree.client().rename(self.tree.bucket(), &from, &to, false).await {
+            Ok(()) => {
+                self.moved(&mut file, to.clone()).await;
+                self.set_deleted(number, to).await;
+                Ok(())
+            }
+            // A delete needs neither space nor a permission for the reserved keys. The handles become stale.
+            Err(FileError::Denied(_) | FileError::NoSpace(_)) => {
+                self.tree.client().delete(self.tree.bucket(), &from).await
+            }
+            Err(error) => Err(error),
+        };
+        if matches!(renamed, Ok(()) | Err(FileError::NotFound)) {
+            self.tree.keep_parent(&path).await;
+            self.inodes.lock().remove(&path);
+            self.note_entries(parent);
+        }
+        renamed
+    }
+
+    /// Moves an open file and its locks to another key.
+    async fn moved(&self, file: &mut HeldFile<'_>, key: String) {
+        if let Err(error) = self.locks.rename(file.key(), &key).await {
+            tracing::warn!(%error, key, "the locks of a renamed file were lost");
+        }
+        file.set_key(key).await;
+    }
+
+    /// Records the reserved key of a deleted file, so that the object is deleted when the last handle is closed. If the
+    /// file has been closed already, deletes the object now.
+    async fn set_deleted(&self, number: u64, key: String) {
+        let is_open = match self.open.lock().get_mut(&number) {
+            Some(file) => {
+                file.deleted = Some(key.clone());
+                true
+            }
+            None => false,
+        };
+        if !is_open && let Err(error) = self.tree.client().delete(self.tree.bucket(), &key).await {
+            tracing::warn!(%error, key, "a deleted file is still stored");
+        }
+    }
+
+    pub async fn remove_directory(&self, parent: u64, name: &str) -> Result<(), FileError> {
+        let path = self.path_in(parent, name)?;
+        self.tree.remove_directory(&path).await?;
+        self.inodes.lock().remove(&path);
+        self.note_entries(parent);
+        Ok(())
+    }
+
+    /// Renames a file or directory. Open files remain usable under their new keys. If the rename replaces an open file,
+    /// that file remains usable under a reserved key.
+    pub async fn rename(&self, from: (u64, &str), to: (u64, &str), is_new: bool) -> Result<(), FileError> {
+        let (old, new) = (self.path_in(from.0, from.1)?, self.path_in(to.0, to.1)?);
+        if old == new {
+            return Ok(());
+        }
+        Self::check_new(to.1)?;
+        let _renaming = self.renames.begin([&old, &new]).await;
+        let concerned: Vec<(u64, String, Arc<FileContent>)> = {
+            let (inodes, open) = (self.inodes.lock(), self.open.lock());
+            let files = open.iter().filter_map(|(number, file)| Some((*number, inodes.path(*number)?, file)));
+            let files = files
+                .filter(|(number, path, _)| is_within(path, &old) || (*path == new && !inodes.is_superseded(*number)));
+            files.map(|(number, path, file)| (number, path, Arc::clone(&file.content))).collect()
+        };
+        // Lock the files in the order of their inode numbers, so that two renames can't deadlock.
+        let mut held = Vec::with_capacity(concerned.len());
+        for (number, path, content) in &concerned {
+            held.push((*number, path, content.hold().await?));
+        }
+        let replaced = held.iter().find(|(_, path, _)| **path == new && !is_new);
+        let mut kept = None;
+        let (client, bucket) = (self.tree.client(), self.tree.bucket());
+        let is_large = concerned.iter().any(|(_, path, content)| *path == new && content.size() > COPIED_SIZE_MAX);
+        if let Some((_, _, file)) = replaced {
+            // Copy the replaced file instead of moving it, so that the name always refers to the old or the new file.
+            // Only a file above `COPIED_SIZE_MAX` is moved.
+            let key = deleted_key(file.key());
+            let saved = match is_large {
+                true => client.rename(bucket, file.key(), &key, false).await,
+                false => client.copy(bucket, file.key(), &key).await,
+            };
+            match saved {
+                Ok(()) => kept = Some(key),
+                // The rename does not depend on the copy. Without it, the handles of the replaced file become stale.
+                Err(FileError::NotFound | FileError::Changed | FileError::Denied(_) | FileError::NoSpace(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if let Err(error) = self.tree.rename(&old, &new, is_new).await {
+            match kept {
+                Some(key) if is_large => client.rename(bucket, &key, &self.tree.key(&new)?, true).await?,
+                Some(key) => client.delete(bucket, &key).await?,
+                None => {}
+            }
+            // The rename of a directory may have failed halfway. Some open files may then already be under their new
+            // keys, so update the keys that this mount uses for those files.
+            for (_, path, file) in held.iter_mut().filter(|(_, path, _)| **path != new) {
+                if client.head(bucket, file.key()).await == Err(FileError::NotFound) {
+                    self.moved(file, self.tree.key(&format!("{new}{}", &path[old.len()..]))?).await;
+                }
+            }
+            return Err(error);
+        }
+        for (number, path, file) in &mut held {
+            if **path != new {
+                let key = self.tree.key(&format!("{new}{}", &path[old.len()..]))?;
+                self.moved(file, key).await;
+            } else if let Some(key) = &kept {
+                self.moved(file, key.clone()).await;
+                self.set_deleted(*number, key.clone()).await;
+            }
+        }
+        self.inodes.lock().rename(&old, &new);
+        self.inodes.lock().note_rename(&new, client.now_ns());
+        self.note_entries(from.0);
+        self.note_entries(to.0);
+        Ok(())
+    }
+
+    pub fn open_directory(&self, number: u64) -> u64 {
+        let handle = self.next_handle.fetch_add(1, Ordering::Relaxed);
+        self.directories.lock().insert(handle, OpenDirectory { number, listing: None });
+        handle
+    }
+
+    /// The entries of an open directory. With `is_start` the caller reads from the first entry, so the directory is
+    /// listed again.
+    pub async fn listing(&self, handle: u64, is_start: bool) -> Result<Arc<Listing>, FileError> {
+        let (number, known) = {
+            let directories = self.directories.lock();
+            let directory = directories.get(&handle).ok_or(FileError::NotFound)?;
+            (directory.number, directory.listing.clone())
+        };
+        if let Some(known) = known.filter(|_| !is_start) {
+            return Ok(known);
+        }
+        let (path, changes) = (self.path(number)?, self.inodes.lock().changes());
+        let entries = self.tree.list(&path).await?;
+        let listing = Arc::new(Listing { path, entries, changes });
+        if let Some(directory) = self.directories.lock().get_mut(&handle) {
+            directory.listing = Some(Arc::clone(&listing));
+        }
+        Ok(listing)
+    }
+
+    /// Gives the kernel a reference to the inode of a listed entry. If this mount has changed the entry since the
+    /// directory was listed, the entry's attributes are read again from the store. Returns `None` if the entry was
+    /// deleted.
+    ///
+    /// # Errors
+    /// The errors of that read. The entry must not be left out then, because it would look like a deleted file.
+    pub async fn entry(&self, listing: &Listing, entry: &Entry) -> Result<Option<Node>, FileError> {
+        let path = path_below(&listing.path, &entry.name);
+        let number = self.inodes.lock().number(&path);
+        if let Some((number, content)) = number.and_then(|number| Some((number, self.opened(number)?))) {
+            self.inodes.lock().look_up(&path);
+            return Ok(Some(self.node_of(number, &content)));
+        }
+        let is_changed = number.is_some_and(|number| self.inodes.lock().has_changed(number, listing.changes));
+        match if is_changed { self.tree.find(&path).await } else { Ok(entry.found.clone()) } {
+            Ok(found) => Ok(Some(self.known(&path, found))),
+            Err(FileError::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The inode number of an entry, if the kernel knows it.
+    pub fn number_in(&self, listing: &Listing, name: &str) -> Option<u64> {
+        self.inodes.lock().number(&path_below(&listing.path, name))
+    }
+
+    pub fn release_directory(&self, handle: u64) {
+        self.directories.lock().remove(&handle);
+    }
+
+    /// Total and free bytes, as far as the store reports them.
+    pub async fn space(&self) -> Result<(u64, u64), FileError> {
+        let (used, quota) = match self.tree.client().usage(self.tree.bucket()).await {
+            Err(FileError::Denied(_)) => (None, None), // the user may list only a part of the bucket
+            usage => usage?,
+        };
+        let used = used.unwrap_or_default();
+        let total = quota.unwrap_or(UNLIMITED_BYTES).max(used);
+        Ok((total, total - used))
+    }
+
+    /// While writers wait for buffer memory, commits idle files to free their buffers. Never returns.
+    pub async fn relieve(&self, pressure: &Notify) {
+        loop {
+            pressure.notified().await;
+            while self.content.buffer.is_contended() {
+                let files: Vec<_> = self.open.lock().values().map(|file| Arc::clone(&file.content)).collect();
+                for content in files.into_iter().filter(|content| content.is_idle_with_parts()) {
+                    // Each commit runs in its own task, because one commit may wait for memory that other commits hold.
+                    tokio::spawn(async move {
+                        if let Err(error) = content.commit_if_idle().await {
+                            tracing::warn!(%error, "an idle file could not be stored");
+                        }
+                    });
+                }
+                tokio::time::sleep(RELIEVE_EVERY).await;
+            }
+        }
+    }
+
+    /// Commits all open files before an unmount. Returns the files that could not be stored.
+    pub async fn commit_all(&self) -> Vec<(String, FileError)> {
+        let numbers: Vec<u64> = self.open.lock().keys().copied().collect();
+        let commits = numbers.into_iter().map(|number| async move {
+            let path = self.path(number).unwrap_or_default();
+            self.commit(number).await.err().map(|error| (path, error))
+        });
+        join_all(commits).await.into_iter().flatten().collect()
+    }
+}
+
+/// The reserved key for a deleted file. It ends with the file's key, whose policies the store then applies.
+fn deleted_key(key: &str) -> String {
+    let mut id = [0; 16];
+    entropy::fill(&mut id);
+    let mut deleted = format!("{DELETED_PREFIX}{}/{key}", encode(id));
+    deleted.truncate(deleted.floor_char_boundary(meridian_types::limits::OBJECT_KEY_LENGTH_MAX));
+    deleted
+}

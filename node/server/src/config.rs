@@ -1,0 +1,744 @@
+//! A node's configuration: `node.toml` and the secrets file beside it. The node reads `node.toml` once, when it starts.
+//!
+//! Invariants: unknown keys are refused; every id, name and code is parsed into its type here, so that the rest of the
+//! node only sees valid values; a secrets file that other users can read is refused. Each error is one line that names
+//! the field and what to change, and the process exits with status 2.
+
+pub mod address;
+mod traces;
+mod webhooks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use meridian_events::WebhookConfig;
+use meridian_sigv4::ClusterKey;
+use meridian_types::{ClusterId, DatacenterId, DatacenterName, FeatureLevel, NodeId, NodeName, ReplicaCode, limits};
+use serde::{Deserialize, Serialize};
+
+use crate::config::address::Address;
+
+pub use traces::TracesSection;
+pub use webhooks::WebhookSection;
+
+pub const CONFIG_VERSION: u32 = 1;
+/// A marker file beside `node.toml`. It shows that the node belongs to a new datacenter. `init` writes the file, and
+/// the node deletes the file after starting (`founders-bootstrap`).
+pub const FOUNDING_MARK: &str = "new-datacenter";
+/// The length of a calendar day. Tests configure shorter days.
+const DAY_SECONDS: u64 = 24 * 3600;
+const BUCKET_LOGS_SECONDS: u64 = 300;
+const LOG_RETAIN_BYTES: u64 = 64 << 30;
+const VERIFY_DAYS: u64 = 30;
+/// The default of `s3.keep_alive_ms`. It is well below the 30 s or more that clients and proxies wait for response
+/// headers.
+const KEEP_ALIVE_MS: u64 = 5000;
+const KEEP_ALIVE_MS_MAX: u64 = 60_000;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    #[error("read {}: {source}", path.display())]
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("{}: {message}", path.display())]
+    Parse { path: PathBuf, message: String },
+    #[error("{field}: {problem}; {advice}")]
+    Field { field: String, problem: String, advice: String },
+}
+
+pub(crate) fn field(field: impl Into<String>, problem: impl Into<String>, advice: impl Into<String>) -> ConfigError {
+    ConfigError::Field { field: field.into(), problem: problem.into(), advice: advice.into() }
+}
+
+/// `node.toml` as it is written in the file.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeFile {
+    /// The format version of this file.
+    pub version: u32,
+    pub cluster: ClusterSection,
+    pub node: NodeSection,
+    #[serde(default)]
+    pub limits: LimitsSection,
+    #[serde(default)]
+    pub timing: TimingSection,
+    #[serde(default)]
+    pub replication: ReplicationSection,
+    #[serde(default, skip_serializing_if = "LogSection::is_default")]
+    pub log: LogSection,
+    #[serde(default)]
+    pub lifecycle: LifecycleSection,
+    #[serde(default)]
+    pub rest: RestSection,
+    #[serde(default)]
+    pub encryption: EncryptionSection,
+    #[serde(default)]
+    pub s3: S3Section,
+    /// TLS at the ports for clients (S3 and REST); without it they use plain HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_tls: Option<ClientTlsSection>,
+    /// The access log, with one line per client request. Disabled if this section is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_log: Option<AccessLogSection>,
+    /// Where request traces are sent. Tracing is disabled if this section is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traces: Option<TracesSection>,
+    /// Addresses that receive events of buckets.
+    #[serde(rename = "webhook", default, skip_serializing_if = "Vec::is_empty")]
+    pub webhooks: Vec<WebhookSection>,
+    /// All datacenters with their nodes, including the local datacenter. For a node in another datacenter, the
+    /// addresses may point to a proxy.
+    #[serde(rename = "datacenter")]
+    pub datacenters: Vec<DatacenterSection>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClusterSection {
+    pub name: String,
+    pub id: String,
+    /// The number of partitions. It is fixed for the life of the cluster, and the same in every datacenter.
+    pub partitions: u16,
+    /// The default replica code of volumes. It applies to buckets that have no replica code of their own.
+    pub replication: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeSection {
+    pub name: String,
+    /// The directory of the volumes and the metadata store. The path is relative to `node.toml`.
+    pub data: PathBuf,
+    /// A directory with `ca.pem`, `node.pem` and `node.key`. The path is relative to `node.toml`.
+    pub tls: PathBuf,
+    /// The file with the administrator's keys, the gossip key and the cluster key. It must be readable by its owner
+    /// only. The path is relative to `node.toml`.
+    pub secrets: PathBuf,
+    /// The highest feature level that the node announces. A feature level is a number that says which data formats a
+    /// release understands. Set this field to the current level before an upgrade, so that the datacenter can still be
+    /// rolled back to the older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level_max: Option<u16>,
+    /// The node was added to a running datacenter (`meridian node add`). It never creates the raft groups of a new
+    /// datacenter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub joins: bool,
+    /// The node's datacenter was added to a running cluster (`meridian dc add`): it copies the other datacenters' data
+    /// before it serves clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub datacenter_joins: bool,
+}
+
+/// Limits of one node, in MiB or as counts.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LimitsSection {
+    /// Block cache of the metadata store; shared by all nodes of one process.
+    pub cache_mib: usize,
+    /// Write buffers of the metadata store; shared by all nodes of one process.
+    pub write_buffers_mib: usize,
+    /// Memory for buffering the object data of fast clients.
+    pub chunk_budget_mib: usize,
+    /// Maximum number of connections at the S3 port.
+    pub s3_connections_max: usize,
+    /// Maximum number of concurrent TLS handshakes at each client port.
+    pub handshakes_max: usize,
+    /// Maximum number of concurrent requests of one access key, at both client ports together. 0 means no limit.
+    pub requests_per_key_max: usize,
+    /// Size at which a volume is sealed (closed for appends) and another one is used.
+    pub volume_size_mib: u64,
+}
+
+impl Default for LimitsSection {
+    fn default() -> Self {
+        Self {
+            cache_mib: 48,
+            write_buffers_mib: 48,
+            chunk_budget_mib: 96,
+            s3_connections_max: 4096,
+            handshakes_max: 256,
+            requests_per_key_max: 3072,
+            volume_size_mib: limits::VOLUME_SIZE_MAX >> 20,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TimingSection {
+    /// Maximum clock skew. A change from another datacenter is not applied while its timestamp is more than this far in
+    /// the future. A node refuses writes if the error of its own clock exceeds this limit.
+    pub clock_skew_ms_max: u64,
+    pub raft_heartbeat_ms: u64,
+    pub raft_election_ms_min: u64,
+    pub raft_election_ms_max: u64,
+    pub gossip_interval_ms: u64,
+    /// A datacenter that lags more than this is shown with a warning. Beyond `lag_critical_ms`, it is shown as
+    /// critical.
+    pub lag_warn_ms: u64,
+    pub lag_critical_ms: u64,
+    /// If a node does not respond for this long, the open volumes with a replica on it are sealed, and volumes that
+    /// have only one copy left are copied.
+    pub silent_after_ms: u64,
+    /// If a node does not respond for this long, its data is copied to other nodes.
+    pub repair_after_ms: u64,
+    /// A write that takes longer fails. Data that failed writes leave on the disks is deleted after this time.
+    pub write_ms_max: u64,
+    /// Each node reads all of its volumes again within this many days, to find damage.
+    #[serde(skip_serializing_if = "is_verify_days_default")]
+    pub verify_days: u64,
+    /// How long a request with `x-meridian-after` waits. That header identifies writes that the client has already seen
+    /// in another datacenter, and the request waits until they have arrived here.
+    pub session_wait_ms: u64,
+    /// How long a request with `x-meridian-ack: remote` waits for the confirmation of other datacenters.
+    pub remote_ack_wait_ms: u64,
+    /// For how long a stopping node reports "not ready" while it still serves, so that load balancers stop sending
+    /// requests.
+    pub stop_notice_ms: u64,
+    /// Added to this node's wall clock; for tests of skewed clocks.
+    pub clock_offset_ms: i64,
+}
+
+impl Default for TimingSection {
+    fn default() -> Self {
+        Self {
+            clock_skew_ms_max: limits::CLOCK_SKEW_MS_MAX_DEFAULT,
+            // With these values, a failed leader is detected after at most two election timeouts (1100 + 1100 ms), so
+            // writes resume within 3 s.
+            raft_heartbeat_ms: 300,
+            raft_election_ms_min: 700,
+            raft_election_ms_max: 1100,
+            gossip_interval_ms: 1000,
+            lag_warn_ms: 10_000,
+            lag_critical_ms: 60_000,
+            silent_after_ms: 60_000,
+            repair_after_ms: 900_000,
+            write_ms_max: 24 * 3600 * 1000,
+            verify_days: VERIFY_DAYS,
+            session_wait_ms: 5_000,
+            remote_ack_wait_ms: 10_000,
+            stop_notice_ms: 5_000,
+            clock_offset_ms: 0,
+        }
+    }
+}
+
+/// The default is not written to the file, because older releases would reject the unknown key.
+fn is_verify_days_default(days: &u64) -> bool {
+    *days == VERIFY_DAYS
+}
+
+/// Limits on the data that this node receives from each other datacenter.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ReplicationSection {
+    /// Maximum bytes per second from each other datacenter, for metadata and object data together. `None` means no
+    /// limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate_bytes_per_second_max: Option<u64>,
+}
+
+/// The replication log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LogSection {
+    /// Maximum size of the log that is kept while another datacenter is unreachable. Beyond this size the log is
+    /// trimmed.
+    pub retain_bytes: u64,
+}
+
+impl Default for LogSection {
+    fn default() -> Self {
+        Self { retain_bytes: LOG_RETAIN_BYTES }
+    }
+}
+
+impl LogSection {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// How lifecycle rules are carried out.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LifecycleSection {
+    /// The length of a day in lifecycle rules. Tests use shorter days.
+    pub day_seconds: u64,
+}
+
+impl Default for LifecycleSection {
+    fn default() -> Self {
+        Self { day_seconds: DAY_SECONDS }
+    }
+}
+
+/// The S3 port.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct S3Section {
+    /// Domains whose subdomains are bucket names (virtual-host style), without ports.
+    pub domains: Vec<String>,
+    /// How long the lines of a bucket's access log are buffered. They are then written to the target bucket of the
+    /// logging configuration.
+    pub bucket_logs_seconds: u64,
+    /// Accepts requests, presigned URLs and forms that are signed with Signature Version 2.
+    pub signature_v2: bool,
+    /// How long a copy request or a CompleteMultipartUpload may run before the node starts the response. After that,
+    /// the node sends a space at this interval to keep the connection open.
+    pub keep_alive_ms: u64,
+}
+
+impl Default for S3Section {
+    fn default() -> Self {
+        Self {
+            domains: Vec::new(),
+            bucket_logs_seconds: BUCKET_LOGS_SECONDS,
+            signature_v2: true,
+            keep_alive_ms: KEEP_ALIVE_MS,
+        }
+    }
+}
+
+/// The REST port.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RestSection {
+    /// Who may write blobs.
+    pub blob_auth: BlobAuthSetting,
+    /// Whether `/metrics` names buckets and their owners. Every client that reaches the port can read `/metrics`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub bucket_metrics: bool,
+    /// Whether WebDAV is served. It is served unless this is `false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webdav: Option<bool>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BlobAuthSetting {
+    /// Clients that sign the request, or send the token that `/dir/assign` returned.
+    #[default]
+    Token,
+    /// Every client that reaches the port.
+    Open,
+}
+
+/// TLS at the ports for clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClientTlsSection {
+    /// The server's certificate and the intermediate certificates, in PEM form. The path is relative to `node.toml`.
+    pub certificate: PathBuf,
+    /// The certificate's private key, in PEM form. The file must be readable by its owner only. The path is relative to
+    /// `node.toml`.
+    pub key: PathBuf,
+    /// Additional certificates. A client that requests a host name (SNI) gets the first of these certificates that is
+    /// valid for that name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub further: Vec<ClientIdentitySection>,
+}
+
+/// An additional certificate, for other host names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClientIdentitySection {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+}
+
+impl ClientTlsSection {
+    /// Resolves all paths against `base`.
+    fn below(self, base: &Path) -> Self {
+        let further = self
+            .further
+            .into_iter()
+            .map(|one| ClientIdentitySection { certificate: base.join(one.certificate), key: base.join(one.key) });
+        let further = further.collect();
+        Self { certificate: base.join(self.certificate), key: base.join(self.key), further }
+    }
+}
+
+/// The access log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AccessLogSection {
+    /// The log file. The path is relative to `node.toml`. The node appends to the file, and creates it again if it was
+    /// renamed.
+    pub file: PathBuf,
+}
+
+/// Server-side encryption of objects.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct EncryptionSection {
+    /// A list of named keys that the node adds to the catalog. The path is relative to `node.toml`. The file need not
+    /// exist.
+    pub keys: PathBuf,
+    /// Accept customer keys (SSE-C) over plain HTTP. Use only if traffic between clients and this node can't be
+    /// intercepted.
+    pub customer_keys_over_http: bool,
+    /// If a client names a key that is not in the list, create the key and add it to the list. `meridian dev` sets
+    /// this.
+    #[serde(skip)]
+    pub make_keys: bool,
+}
+
+impl Default for EncryptionSection {
+    fn default() -> Self {
+        Self { keys: "kms.toml".into(), customer_keys_over_http: false, make_keys: false }
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DatacenterSection {
+    pub id: u8,
+    pub name: String,
+    #[serde(rename = "node")]
+    pub nodes: Vec<MemberSection>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MemberSection {
+    pub id: u32,
+    pub name: String,
+    pub rack: String,
+    pub s3: Address,
+    pub rest: Address,
+    pub grpc: Address,
+    pub bulk: Address,
+    pub gossip: Address,
+}
+
+/// The validated configuration of one node of the cluster.
+#[derive(Debug, Clone)]
+pub struct Member {
+    pub id: NodeId,
+    pub name: NodeName,
+    pub rack: String,
+    pub s3: Address,
+    pub rest: Address,
+    pub grpc: Address,
+    pub bulk: Address,
+    pub gossip: Address,
+}
+
+/// The validated configuration of one datacenter.
+#[derive(Debug, Clone)]
+pub struct Datacenter {
+    pub id: DatacenterId,
+    pub name: DatacenterName,
+    pub nodes: Vec<Member>,
+}
+
+impl Datacenter {
+    /// The datacenter's nodes with their racks, as input for replica placement.
+    pub fn members(&self) -> Vec<meridian_topology::Member> {
+        let member = |node: &Member| meridian_topology::Member { node: node.id, rack: node.rack.clone() };
+        self.nodes.iter().map(member).collect()
+    }
+}
+
+/// A checked configuration.
+#[derive(Debug, Clone)]
+pub struct NodeConfig {
+    pub cluster: ClusterId,
+    pub cluster_name: String,
+    pub partitions: u16,
+    pub code: ReplicaCode,
+    pub datacenter: Datacenter,
+    pub member: Member,
+    pub others: Vec<Datacenter>,
+    pub data: PathBuf,
+    /// See `FOUNDING_MARK`.
+    pub founding_mark: PathBuf,
+    pub tls: PathBuf,
+    pub feature_level: FeatureLevel,
+    pub joins: bool,
+    pub datacenter_joins: bool,
+    pub limits: LimitsSection,
+    pub timing: TimingSection,
+    pub replication: ReplicationSection,
+    pub log: LogSection,
+    pub lifecycle: LifecycleSection,
+    pub rest: RestSection,
+    pub encryption: EncryptionSection,
+    pub s3: S3Section,
+    pub client_tls: Option<ClientTlsSection>,
+    pub access_log: Option<AccessLogSection>,
+    pub traces: Option<TracesSection>,
+    pub webhooks: Vec<WebhookConfig>,
+    pub secrets: Secrets,
+}
+
+/// `secrets.toml`.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Secrets {
+    pub access_key: String,
+    pub secret_key: String,
+    /// The key that encrypts gossip datagrams, as 64 hex digits.
+    pub gossip_key: String,
+    /// The key that encrypts the users' secret keys and session tokens, as 64 hex digits. It is the same in every
+    /// datacenter.
+    pub cluster_key: String,
+}
+
+impl std::fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secrets(..)")
+    }
+}
+
+impl Secrets {
+    pub fn gossip_key_bytes(&self) -> Result<[u8; 32], ConfigError> {
+        let mut key = [0; 32];
+        hex::decode_to_slice(self.gossip_key.as_bytes(), &mut key)
+            .map_err(|_| field("gossip_key", "is not 64 hex digits", "take it from another node of the cluster"))?;
+        Ok(key)
+    }
+
+    /// The key that encrypts secret keys and session tokens.
+    ///
+    /// # Errors
+    /// If `cluster_key` is not a valid key.
+    pub fn cluster_key_sealer(&self) -> Result<ClusterKey, ConfigError> {
+        ClusterKey::from_hex(&self.cluster_key)
+            .map_err(|_| field("cluster_key", "is not 64 hex digits", "take it from another node of the cluster"))
+    }
+}
+
+impl NodeConfig {
+    /// Reads and checks `node.toml` and its secrets.
+    ///
+    /// # Errors
+    /// One line that names the field and what to change.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let text = read(path)?;
+        let file: NodeFile = parse(path, &text)?;
+        let base = path.parent().unwrap_or(Path::new("."));
+        let secrets_path = base.join(&file.node.secrets);
+        check_private("node.secrets", &secrets_path)?;
+        let secrets: Secrets = parse(&secrets_path, &read(&secrets_path)?)?;
+        Self::check(file, base, secrets)
+    }
+
+    /// Checks a configuration whose paths are relative to `base`.
+    pub fn check(file: NodeFile, base: &Path, secrets: Secrets) -> Result<Self, ConfigError> {
+        if file.version != CONFIG_VERSION {
+            return Err(field(
+                "version",
+                format!("is {}, but this program supports {CONFIG_VERSION}", file.version),
+                "run the version of meridian that wrote it, or recreate it with `meridian init`",
+            ));
+        }
+        let cluster =
+            file.cluster.id.parse().map_err(|e| field("cluster.id", format!("{e}"), "copy it from another node"))?;
+        if file.timing.verify_days == 0 {
+            return Err(field("timing.verify_days", "is 0", "set it to at least 1"));
+        }
+        if file.replication.rate_bytes_per_second_max == Some(0) {
+            return Err(field(
+                "replication.rate_bytes_per_second_max",
+                "is 0, so nothing would be replicated",
+                "set it to at least 1, or leave it out for no limit",
+            ));
+        }
+        if file.s3.bucket_logs_seconds == 0 || file.s3.bucket_logs_seconds > DAY_SECONDS {
+            return Err(field(
+                "s3.bucket_logs_seconds",
+                format!("{} is outside 1..={DAY_SECONDS}", file.s3.bucket_logs_seconds),
+                "give a number of seconds up to a day",
+            ));
+        }
+        if file.s3.keep_alive_ms == 0 || file.s3.keep_alive_ms > KEEP_ALIVE_MS_MAX {
+            return Err(field(
+                "s3.keep_alive_ms",
+                format!("{} is outside 1..={KEEP_ALIVE_MS_MAX}", file.s3.keep_alive_ms),
+                "give a number of milliseconds up to a minute",
+            ));
+        }
+        check_limits(&file.limits)?;
+        if file.timing.raft_heartbeat_ms >= file.timing.raft_election_ms_min
+            || file.timing.raft_election_ms_min >= file.timing.raft_election_ms_max
+        {
+            return Err(field(
+                "timing.raft_heartbeat_ms",
+                "and raft_election_ms_min, raft_election_ms_max must increase in this order",
+                "leave them out, or set the election timeouts to more than two heartbeat intervals",
+            ));
+        }
+        if file.lifecycle.day_seconds == 0 || file.lifecycle.day_seconds > DAY_SECONDS {
+            return Err(field(
+                "lifecycle.day_seconds",
+                format!("{} is outside 1..={DAY_SECONDS}", file.lifecycle.day_seconds),
+                "leave it out for days of 24 hours",
+            ));
+        }
+        if file.cluster.partitions == 0 || file.cluster.partitions > limits::PARTITIONS_MAX {
+            return Err(field(
+                "cluster.partitions",
+                format!("{} is outside 1..={}", file.cluster.partitions, limits::PARTITIONS_MAX),
+                "use the number the cluster was created with",
+            ));
+        }
+        let code: ReplicaCode = file
+            .cluster
+            .replication
+            .parse()
+            .map_err(|e| field("cluster.replication", format!("{e}"), "use a code such as 000, 100 or 200"))?;
+        if file.timing.lag_warn_ms > file.timing.lag_critical_ms {
+            return Err(field(
+                "timing.lag_warn_ms",
+                format!("{} is above timing.lag_critical_ms", file.timing.lag_warn_ms),
+                "set it to at most that value",
+            ));
+        }
+        let datacenters = check_datacenters(&file.datacenters)?;
+        if usize::from(code.other_datacenters()) >= datacenters.len() {
+            return Err(field(
+                "cluster.replication",
+                format!(
+                    "{code} needs {} other datacenters; there are {}",
+                    code.other_datacenters(),
+                    datacenters.len() - 1
+                ),
+                "lower its first digit or add datacenters",
+            ));
+        }
+        let (datacenter, member) = datacenters
+            .iter()
+            .find_map(|dc| dc.nodes.iter().find(|n| n.name.as_str() == file.node.name).map(|n| (dc.clone(), n.clone())))
+            .ok_or_else(|| {
+                field(
+                    "node.name",
+                    format!("{:?} is in no [[datacenter.node]]", file.node.name),
+                    "add the node to its datacenter",
+                )
+            })?;
+        let others = datacenters.into_iter().filter(|dc| dc.id != datacenter.id).collect();
+        secrets.gossip_key_bytes()?;
+        secrets.cluster_key_sealer()?;
+        Ok(Self {
+            cluster,
+            cluster_name: file.cluster.name,
+            partitions: file.cluster.partitions,
+            code,
+            datacenter,
+            member,
+            others,
+            data: base.join(&file.node.data),
+            founding_mark: base.join(FOUNDING_MARK),
+            tls: base.join(&file.node.tls),
+            feature_level: FeatureLevel(file.node.feature_level_max.unwrap_or(u16::MAX)).min(FeatureLevel::NEWEST),
+            joins: file.node.joins,
+            datacenter_joins: file.node.datacenter_joins,
+            limits: file.limits,
+            replication: file.replication,
+            log: file.log,
+            lifecycle: file.lifecycle,
+            rest: file.rest,
+            s3: file.s3,
+            encryption: EncryptionSection { keys: base.join(&file.encryption.keys), ..file.encryption },
+            client_tls: file.client_tls.map(|tls| tls.below(base)),
+            access_log: file.access_log.map(|log| AccessLogSection { file: base.join(log.file) }),
+            traces: file.traces.map(|section| traces::check(section, base)).transpose()?,
+            webhooks: webhooks::check(&file.webhooks, base)?,
+            timing: file.timing,
+            secrets,
+        })
+    }
+}
+
+fn check_limits(limits: &LimitsSection) -> Result<(), ConfigError> {
+    let volume_mib_max = limits::VOLUME_SIZE_MAX >> 20;
+    if limits.volume_size_mib == 0 || limits.volume_size_mib > volume_mib_max {
+        let problem = format!("{} is outside 1..={volume_mib_max}", limits.volume_size_mib);
+        return Err(field("limits.volume_size_mib", problem, "leave it out for the largest size"));
+    }
+    let needed = [
+        ("limits.cache_mib", limits.cache_mib),
+        ("limits.write_buffers_mib", limits.write_buffers_mib),
+        ("limits.chunk_budget_mib", limits.chunk_budget_mib),
+        ("limits.s3_connections_max", limits.s3_connections_max),
+        ("limits.handshakes_max", limits.handshakes_max),
+    ];
+    match needed.into_iter().find(|(_, value)| *value == 0) {
+        Some((name, _)) => Err(field(name, "is 0, so nothing would ever be served", "leave it out for the default")),
+        None => Ok(()),
+    }
+}
+
+fn check_datacenters(sections: &[DatacenterSection]) -> Result<Vec<Datacenter>, ConfigError> {
+    let mut ids = BTreeSet::new();
+    let mut names = BTreeSet::new();
+    let mut sockets: BTreeMap<Address, String> = BTreeMap::new();
+    let mut datacenters = Vec::new();
+    for section in sections {
+        let at = format!("datacenter {:?}", section.name);
+        let id = DatacenterId::new(section.id).map_err(|e| field(&at, format!("{e}"), "give it an id in 1..=254"))?;
+        let name: DatacenterName = section.name.parse().map_err(|e| field(&at, format!("{e}"), "rename it"))?;
+        if !ids.insert(id) || !names.insert(section.name.clone()) {
+            return Err(field(&at, "its id or name is used twice", "give each datacenter a unique id and name"));
+        }
+        if section.nodes.is_empty() {
+            return Err(field(&at, "has no node", "add a [[datacenter.node]]"));
+        }
+        let mut node_ids = BTreeSet::new();
+        let mut nodes = Vec::new();
+        for node in &section.nodes {
+            let at = format!("node {:?}", node.name);
+            let name: NodeName = node.name.parse().map_err(|e| field(&at, format!("{e}"), "rename it"))?;
+            if node.id == 0 || !node_ids.insert(node.id) || !names.insert(node.name.clone()) {
+                return Err(field(&at, "its id or name is used twice, or its id is 0", "use a unique id and name"));
+            }
+            for address in [&node.s3, &node.rest, &node.grpc, &node.bulk] {
+                if let Some(other) = sockets.insert(address.clone(), node.name.clone()) {
+                    return Err(field(&at, format!("{address} is also used by node {other:?}"), "choose a free port"));
+                }
+            }
+            nodes.push(Member {
+                id: NodeId(node.id),
+                name,
+                rack: node.rack.clone(),
+                s3: node.s3.clone(),
+                rest: node.rest.clone(),
+                grpc: node.grpc.clone(),
+                bulk: node.bulk.clone(),
+                gossip: node.gossip.clone(),
+            });
+        }
+        datacenters.push(Datacenter { id, name, nodes });
+    }
+    Ok(datacenters)
+}
+
+fn read(path: &Path) -> Result<String, ConfigError> {
+    std::fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })
+}
+
+fn parse<T: serde::de::DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
+    toml::from_str(text).map_err(|error| {
+        let message = format!("{}; correct the file, or write a new one with `meridian init`", located(text, &error));
+        ConfigError::Parse { path: path.to_owned(), message }
+    })
+}
+
+/// What is wrong with a TOML text and where, on one line.
+pub(crate) fn located(text: &str, error: &toml::de::Error) -> String {
+    let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
+    format!("line {line}: {}", error.message().replace('\n', " "))
+}
+
+fn check_private(name: &str, path: &Path) -> Result<(), ConfigError> {
+    let metadata = std::fs::metadata(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+    if metadata.permissions().mode() & 0o077 != 0 {
+        return Err(field(name, format!("{} can be read by others", path.display()), "chmod 600 it"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

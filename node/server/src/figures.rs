@@ -1,0 +1,96 @@
+//! The metrics about replication and volumes that `/metrics` exports.
+//!
+//! Invariant: a lag or an age that is not known yet is left out.
+
+pub mod events;
+pub mod lifecycle;
+pub mod usage;
+
+use meridian_replication::Replication;
+use meridian_rest::NodeMetrics;
+use meridian_types::Timestamp;
+use meridian_volume::VolumeSet;
+use metrics::Label;
+
+/// Updates the gauges.
+pub fn show(metrics: &NodeMetrics, now: Timestamp, replication: &Replication, volumes: &VolumeSet) {
+    let gauge = |name, labels: Vec<Label>, value: f64| metrics.gauge(name, labels).set(value);
+    let age = |name, labels: Vec<Label>, now: Timestamp, at: Timestamp| {
+        if at > Timestamp::ZERO {
+            gauge(name, labels, now.ms_since(at) as f64 / 1e3);
+        }
+    };
+    let build = vec![
+        Label::new("version", env!("CARGO_PKG_VERSION")),
+        Label::new("commit", crate::version::COMMIT.unwrap_or_default()),
+    ];
+    gauge("meridian_build_info", build, 1.0);
+    let figures = replication.figures();
+    for link in figures.links {
+        let of_link = || vec![Label::new("source", link.source.clone())];
+        age("meridian_replication_visible_lag_seconds", of_link(), figures.at, link.meta);
+        age("meridian_replication_durable_lag_seconds", of_link(), figures.at, link.data);
+        gauge("meridian_replication_link_up", of_link(), f64::from(u8::from(link.is_up)));
+        gauge("meridian_replication_pending_entries", of_link(), link.pending_entries as f64);
+        gauge("meridian_replication_pending_bytes", of_link(), link.pending_bytes as f64);
+        gauge("meridian_replication_parked_ranges", of_link(), link.parked as f64);
+        if let Some(offset_ms) = link.clock_offset_ms {
+            gauge("meridian_clock_offset_seconds", of_link(), offset_ms as f64 / 1e3);
+        }
+    }
+    gauge("meridian_replication_log_bytes", Vec::new(), figures.log_bytes as f64);
+    gauge("meridian_conflicts", Vec::new(), figures.conflicts as f64);
+    gauge("meridian_reclaim_waiting", Vec::new(), figures.reclaim_rows as f64);
+    gauge("meridian_reclaim_waiting_bytes", Vec::new(), figures.reclaim_bytes as f64);
+    metrics.counter("meridian_reclaimed_total", Vec::new()).absolute(figures.reclaimed);
+    metrics.counter("meridian_unused_bytes_total", Vec::new()).absolute(figures.unused_bytes);
+    for (outcome, count) in [("ok", figures.proxied_ok), ("failed", figures.proxied_failed)] {
+        metrics.counter("meridian_proxied_reads_total", vec![Label::new("outcome", outcome)]).absolute(count);
+    }
+    for (event, count) in ["waited", "refused", "uncovered"].into_iter().zip(figures.budget_writes) {
+        metrics.counter("meridian_loss_budget_writes_total", vec![Label::new("event", event)]).absolute(count);
+    }
+    let slowed_by = replication.write_delay();
+    for (id, name) in replication.other_datacenters() {
+        let delay_ms = slowed_by.filter(|delay| delay.destination == id).map_or(0, |delay| delay.delay_ms);
+        let labels = vec![Label::new("destination", name.to_string())];
+        gauge("meridian_replication_backpressure_seconds", labels, delay_ms as f64 / 1e3);
+    }
+    let stable = replication.stable();
+    for (time, raw) in [("meta", stable.stable_meta), ("data", stable.stable_data), ("settled", stable.settled)] {
+        age("meridian_stable_age_seconds", vec![Label::new("time", time)], now, Timestamp::from_raw(raw));
+    }
+    gauge("meridian_tombstones", Vec::new(), stable.tombstones as f64);
+    gauge("meridian_volume_index_bytes", Vec::new(), volumes.index_memory() as f64);
+    let verification = replication.own_verification();
+    metrics.counter("meridian_verified_bytes_total", Vec::new()).absolute(verification.verified_bytes);
+    metrics.counter("meridian_verification_damaged_total", Vec::new()).absolute(verification.damaged);
+    metrics.counter("meridian_verification_repaired_total", Vec::new()).absolute(verification.repaired);
+    gauge("meridian_damaged_ranges", Vec::new(), verification.damaged_ranges as f64);
+    gauge("meridian_verification_oldest_seconds", Vec::new(), verification.oldest_seconds as f64);
+    let rebuild = replication.rebuild_progress();
+    gauge("meridian_rebuild", Vec::new(), f64::from(u8::from(rebuild.is_some())));
+    gauge("meridian_rebuild_missing_bytes", Vec::new(), rebuild.map_or(0.0, |rebuild| rebuild.missing_bytes as f64));
+    let comparison = replication.own_comparison();
+    metrics.counter("meridian_compared_rows_total", Vec::new()).absolute(comparison.rows);
+    metrics.counter("meridian_compared_needles_total", Vec::new()).absolute(comparison.needles);
+    metrics.counter("meridian_comparison_found_total", Vec::new()).absolute(comparison.found);
+    metrics.counter("meridian_comparison_repaired_total", Vec::new()).absolute(comparison.repaired);
+    gauge("meridian_differences", Vec::new(), comparison.left().count() as f64);
+    if let Some(ended_ms) = comparison.last_ended_ms {
+        age("meridian_comparison_age_seconds", Vec::new(), now, Timestamp::from_unix_ms(ended_ms));
+    }
+    let states = volumes.states();
+    for (role, mirror) in [("primary", false), ("mirror", true)] {
+        let of_role = || states.iter().filter(|volume| volume.mirror == mirror);
+        let labels = || vec![Label::new("role", role)];
+        gauge("meridian_volume_bytes", labels(), of_role().map(|volume| volume.committed).sum::<u64>() as f64);
+        gauge("meridian_volume_live_bytes", labels(), of_role().map(|it| it.space.live_bytes).sum::<u64>() as f64);
+        gauge(
+            "meridian_volume_occupied_bytes",
+            labels(),
+            of_role().map(|it| it.space.occupied_bytes).sum::<u64>() as f64,
+        );
+        gauge("meridian_volumes", labels(), of_role().count() as f64);
+    }
+}

@@ -1,0 +1,476 @@
+//! The identity file of a data directory: which node owns the directory, and how often that node has been started. The
+//! count shows when a disk was restored from an old copy (rollback-detected).
+//!
+//! This count is the boot counter. It is incremented and synced before the node serves requests. If the boot counter
+//! has decreased, the disk was restored from an older copy. Such a disk is said to have *gone back in time*. The
+//! control group (the raft group that records the nodes of the datacenter) refuses a node with such a disk.
+//!
+//! Invariants: a directory of another cluster, datacenter or node is refused. A configuration is refused if it would
+//! move existing object keys to other partitions, or move raft groups to other nodes. Only one process at a time uses a
+//! directory.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use meridian_control::{RememberedBoot, Renewal};
+use meridian_replication::PeerReports;
+use meridian_topology::DiskState;
+use meridian_types::{
+    ClusterId, DatacenterId, Incarnation, NodeId, RecordError, RecordKind, decode_record, encode_record,
+};
+use serde::{Deserialize, Serialize};
+
+/// The directory of the metadata store.
+pub const METADATA: &str = "meta";
+/// A marker file. After all disks of a datacenter were lost, the node may decide to recreate the datacenter's raft
+/// groups. The file is written at that moment. It is deleted when the new groups have committed that decision.
+const FOUNDS_AGAIN: &str = "founding-again";
+
+const IDENTITY_VERSION: u8 = 2;
+/// The older record version, which has no `Layout`.
+const WITHOUT_LAYOUT: u8 = 1;
+
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    #[error("node.data: {step} {}: {}", path.display(), with_advice(source))]
+    Io { step: &'static str, path: PathBuf, source: io::Error },
+    #[error(
+        "{}: {source}; restore it from this node's newest backup or start the node with an empty data directory \
+         under a new id", path.display()
+    )]
+    Damaged { path: PathBuf, source: RecordError },
+    #[error(
+        "node.data: {} belongs to {found}, but this configuration is for {wanted}; point node.data elsewhere",
+        path.display()
+    )]
+    Foreign { path: PathBuf, found: String, wanted: String },
+    #[error(
+        "node.data: {} went back in time: it is at boot {boot_counter}, others remember boot {remembered} of this \
+         node; start it with an empty data directory under a new id", directory.display()
+    )]
+    WentBack { directory: PathBuf, boot_counter: u64, remembered: u64 },
+    #[error(
+        "node.data: {} is empty, but other nodes remember boot {remembered} of this node: its disk was replaced, and \
+         the data that it had acknowledged is lost; a node can't come back without its disk", directory.display()
+    )]
+    Replaced { directory: PathBuf, remembered: u64 },
+    #[error("node.data: {} is in use by another process; stop it first", path.display())]
+    InUse { path: PathBuf },
+    #[error(
+        "cluster.partitions: is {wanted}, and the cluster was made with {found}; set it back to {found}, because \
+         existing keys are spread over that many partitions"
+    )]
+    Partitions { found: u16, wanted: u16 },
+    #[error(
+        "datacenter.node: this datacenter was created with {found}, but now lists {wanted}; restore the original nodes \
+         and racks, because their data can't be moved yet"
+    )]
+    Nodes { found: String, wanted: String },
+}
+
+fn with_advice(error: &io::Error) -> String {
+    let advice = match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "make room on that disk",
+        _ => "specify a directory that this node can write to",
+    };
+    format!("{error}; {advice}")
+}
+
+/// The configuration that determines the partition of a key and the nodes of a partition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Layout {
+    pub partitions: u16,
+    /// The nodes of this datacenter with their racks. This list is cleared as soon as it differs from the cluster map,
+    /// the list of nodes that the control group has committed (see `Identity::follow_map`).
+    pub nodes: BTreeMap<NodeId, String>,
+}
+
+impl Layout {
+    /// Refuses a layout that differs from this one.
+    fn check(&self, wanted: &Layout) -> Result<(), IdentityError> {
+        if self.partitions != wanted.partitions {
+            return Err(IdentityError::Partitions { found: self.partitions, wanted: wanted.partitions });
+        }
+        let is_mapped = self.nodes.is_empty() || wanted.nodes.is_empty();
+        if !is_mapped && self.nodes != wanted.nodes {
+            return Err(IdentityError::Nodes { found: self.nodes_in_words(), wanted: wanted.nodes_in_words() });
+        }
+        Ok(())
+    }
+
+    fn nodes_in_words(&self) -> String {
+        let nodes = self.nodes.iter().map(|(id, rack)| format!("node {id} in {rack}"));
+        nodes.collect::<Vec<_>>().join(", ")
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Stored {
+    cluster: ClusterId,
+    datacenter: DatacenterId,
+    node: NodeId,
+    boot_counter: u64,
+    /// Set while a renewal is pending. A renewal is needed if this disk went back in time, or if all disks of the
+    /// datacenter were lost (rollback-detected). In a renewal, the datacenter starts new replication logs, and the old
+    /// volumes are closed for appends. The value is the incarnation of the new logs, a counter that distinguishes them
+    /// from the old logs.
+    renewal: Option<Incarnation>,
+}
+
+/// A locked data directory. Dropping it releases the lock.
+#[derive(Debug)]
+pub struct Identity {
+    path: PathBuf,
+    stored: Stored,
+    layout: Layout,
+    /// `Unused` until other nodes have confirmed the first boot (see `confirm`). The identity file is not written
+    /// before that.
+    disk: DiskState,
+    /// All disks of the datacenter were lost, and this node is recreating the raft groups. The new groups have not
+    /// committed that decision yet.
+    founds_again: bool,
+    _lock: File,
+}
+
+impl Identity {
+    /// Claims `directory` for this node and increments the boot counter. In an unused directory, the identity file is
+    /// not written until `confirm`. So a replaced disk is still recognized as unused, no matter how often the node is
+    /// started.
+    ///
+    /// # Errors
+    /// If the directory belongs to another node, if another process is using it, or if `layout` differs from the
+    /// recorded layout.
+    pub fn take(
+        directory: &Path,
+        cluster: ClusterId,
+        datacenter: DatacenterId,
+        node: NodeId,
+        mut layout: Layout,
+    ) -> Result<Self, IdentityError> {
+        let io = |step, path: &Path| {
+            let path = path.to_owned();
+            move |source| IdentityError::Io { step, path, source }
+        };
+        std::fs::create_dir_all(directory).map_err(io("create", directory))?;
+        let lock_path = directory.join("lock");
+        let lock = File::create(&lock_path).map_err(io("create", &lock_path))?;
+        lock.try_lock().map_err(|_| IdentityError::InUse { path: directory.to_owned() })?;
+
+        let path = directory.join("identity");
+        let (boot_counter, renewal, disk) = match std::fs::read(&path) {
+            Ok(bytes) => {
+                let (stored, found) =
+                    decode(&bytes).map_err(|source| IdentityError::Damaged { path: path.clone(), source })?;
+                if (stored.cluster, stored.datacenter, stored.node) != (cluster, datacenter, node) {
+                    let show =
+                        |c: ClusterId, d: DatacenterId, n: NodeId| format!("node {n} of datacenter {d} of cluster {c}");
+                    return Err(IdentityError::Foreign {
+                        path: directory.to_owned(),
+                        found: show(stored.cluster, stored.datacenter, stored.node),
+                        wanted: show(cluster, datacenter, node),
+                    });
+                }
+                if let Some(found) = found {
+                    found.check(&layout)?;
+                    if found.nodes.is_empty() {
+                        layout.nodes.clear();
+                    }
+                }
+                // The identity file may survive while the metadata directory is lost. The disk then counts as unused.
+                let has_metadata = directory.join(METADATA).is_dir();
+                let disk = if has_metadata { DiskState::Intact } else { DiskState::Unused };
+                (stored.boot_counter + 1, stored.renewal, disk)
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => (1, None, DiskState::Unused),
+            Err(error) => return Err(io("read", &path)(error)),
+        };
+        let founds_again = renewal.is_some() && directory.join(FOUNDS_AGAIN).exists();
+        let stored = Stored { cluster, datacenter, node, boot_counter, renewal };
+        let identity = Self { path, stored, layout, disk, founds_again, _lock: lock };
+        if disk == DiskState::Intact {
+            identity.write()?;
+        }
+        Ok(identity)
+    }
+
+    pub fn disk(&self) -> DiskState {
+        self.disk
+    }
+
+    /// Call this when enough other nodes have confirmed this boot. Makes the identity durable; the node may then vote.
+    ///
+    /// # Errors
+    /// If the directory can't be written.
+    pub fn confirm(&mut self) -> Result<(), IdentityError> {
+        if self.disk == DiskState::Unused {
+            self.write()?;
+            self.disk = DiskState::Intact;
+        }
+        Ok(())
+    }
+
+    pub fn boot_counter(&self) -> u64 {
+        self.stored.boot_counter
+    }
+
+    /// Compares the boot counter with the values that other nodes have recorded for this node, to detect a disk that
+    /// went back in time. If the disk went back and this node is the only one of its datacenter, the node continues
+    /// under a new incarnation of its replication logs. This function writes the new incarnation to disk and then
+    /// returns it. After a restart, the function returns the same incarnation again, until `renewed` has been called.
+    ///
+    /// # Errors
+    /// `WentBack` or `Replaced` if the disk went back in time or was replaced, and the datacenter has several `nodes`.
+    /// The node is refused in that case because the other nodes may have relied on state that this disk has lost.
+    pub fn judge(&mut self, reports: &PeerReports, nodes: usize) -> Result<Option<Renewal>, IdentityError> {
+        let went_back = reports.went_back(self.stored.boot_counter, self.disk);
+        let is_unfinished = self.stored.renewal.is_some() && !self.founds_again;
+        if nodes > 1 && (went_back.is_some() || is_unfinished) {
+            let directory = self.path.parent().unwrap_or(&self.path).to_owned();
+            let boot_counter = self.stored.boot_counter;
+            let remembered = went_back.map_or(boot_counter, |remembered| remembered.boot_counter);
+            if self.disk == DiskState::Unused {
+                return Err(IdentityError::Replaced { directory, remembered });
+            }
+            return Err(IdentityError::WentBack { directory, boot_counter, remembered });
+        }
+        if let Some(remembered) = went_back {
+            self.went_back(remembered)?;
+        }
+        Ok(self.renewal())
+    }
+
+    fn renewal(&self) -> Option<Renewal> {
+        let renewal = if self.founds_again { Renewal::FoundedAgain } else { Renewal::WentBack };
+        self.stored.renewal.map(renewal)
+    }
+
+    /// Records that all disks of this datacenter were lost, and that its raft groups are founded again (recreated)
+    /// under a new incarnation of its logs. This function writes the marker file, and `confirm` writes the incarnation.
+    /// If the founding is interrupted after both are on disk, the node resumes it at the next start.
+    ///
+    /// # Errors
+    /// If the decision can't be written.
+    pub fn found_again(&mut self, remembered: RememberedBoot) -> Result<Option<Renewal>, IdentityError> {
+        let incarnation = Incarnation(remembered.incarnation.0 + 1);
+        tracing::error!(%incarnation, "all disks of this datacenter are empty, but other datacenters remember it: \
+            this datacenter is founded again, and recovers its data from the others");
+        let marker = self.path.with_file_name(FOUNDS_AGAIN);
+        self.written("write", &marker, crate::private_files::write_atomically(&marker, b""))?;
+        self.founds_again = true;
+        self.stored.boot_counter = self.stored.boot_counter.max(remembered.boot_counter + 1);
+        self.stored.renewal = Some(incarnation);
+        Ok(self.renewal())
+    }
+
+    /// Whether this node is recreating the raft groups of the datacenter, although other nodes remember older groups.
+    /// The decision may have been made at this start or at an earlier, interrupted one.
+    pub fn founds_again(&self) -> bool {
+        self.founds_again
+    }
+
+    /// The incarnation under which the datacenter is being founded again.
+    pub fn founding(&self) -> Option<Incarnation> {
+        self.stored.renewal.filter(|_| self.founds_again)
+    }
+
+    /// Called when the boot counter on this disk is behind the value that other nodes have recorded for this node.
+    /// Chooses a new incarnation and writes it to the identity file. The node's logs switch to that incarnation no
+    /// later than the next time the node starts.
+    ///
+    /// # Errors
+    /// If the record can't be written.
+    pub fn went_back(&mut self, remembered: RememberedBoot) -> Result<(), IdentityError> {
+        let (boot_counter, remembered_boot_counter) = (self.stored.boot_counter, remembered.boot_counter);
+        let incarnation = Incarnation(remembered.incarnation.0.max(self.stored.renewal.map_or(0, |to| to.0)) + 1);
+        tracing::error!(boot_counter, remembered_boot_counter, %incarnation, "this node's disk went back in time: \
+            later writes survive only if they were replicated; its log continues under a new incarnation, and its old \
+            volumes accept no more appends");
+        self.stored.boot_counter = boot_counter.max(remembered.boot_counter + 1);
+        self.stored.renewal = Some(incarnation);
+        self.write()
+    }
+
+    /// Clears the recorded node list once the cluster map differs from it. From then on the map defines the nodes, and
+    /// the configured list is not checked. The list is kept as long as possible, because an older release would refuse
+    /// to start with an empty list, and would report a misleading reason.
+    ///
+    /// # Errors
+    /// If the record can't be written.
+    pub fn follow_map(&mut self, nodes: &BTreeMap<NodeId, String>) -> Result<(), IdentityError> {
+        if self.layout.nodes.is_empty() || self.layout.nodes == *nodes {
+            return Ok(());
+        }
+        self.layout.nodes.clear();
+        self.write()
+    }
+
+    /// Records that volumes and logs have been renewed.
+    ///
+    /// # Errors
+    /// If the record can't be written. The node then repeats the renewal when it next starts, which is harmless.
+    pub fn renewed(&mut self) -> Result<(), IdentityError> {
+        self.stored.renewal = None;
+        self.write()?;
+        if std::mem::take(&mut self.founds_again) {
+            let marker = self.path.with_file_name(FOUNDS_AGAIN);
+            self.written("delete", &marker, std::fs::remove_file(&marker).map_err(anyhow::Error::from))?;
+        }
+        Ok(())
+    }
+
+    fn write(&self) -> Result<(), IdentityError> {
+        let bytes = encode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, &(&self.stored, &self.layout));
+        self.written("write", &self.path, crate::private_files::write_atomically(&self.path, &bytes))
+    }
+
+    fn written(&self, step: &'static str, path: &Path, outcome: anyhow::Result<()>) -> Result<(), IdentityError> {
+        outcome.map_err(|error| {
+            let kind = error.downcast_ref::<io::Error>().map_or(ErrorKind::Other, io::Error::kind);
+            let source = io::Error::new(kind, format!("{error:#}"));
+            IdentityError::Io { step, path: path.to_owned(), source }
+        })
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<(Stored, Option<Layout>), RecordError> {
+    match decode_record(RecordKind::NodeIdentity, WITHOUT_LAYOUT, bytes) {
+        Err(RecordError::Version { .. }) => decode_record(RecordKind::NodeIdentity, IDENTITY_VERSION, bytes)
+            .map(|(stored, layout)| (stored, Some(layout))),
+        stored => stored.map(|stored| (stored, None)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn layout(partitions: u16, nodes: &[u32]) -> Layout {
+        Layout { partitions, nodes: nodes.iter().map(|node| (NodeId(*node), "rack-1".to_owned())).collect() }
+    }
+
+    fn take_as(dir: &Path, cluster: u8, node: u32, layout: Layout) -> Result<Identity, IdentityError> {
+        Identity::take(dir, ClusterId([cluster; 16]), DatacenterId::new(1).unwrap(), NodeId(node), layout)
+    }
+
+    /// A confirmed boot.
+    fn take(dir: &Path, cluster: u8, node: u32) -> Result<Identity, IdentityError> {
+        let mut identity = take_as(dir, cluster, node, layout(4, &[1, 2]))?;
+        std::fs::create_dir_all(dir.join(METADATA)).unwrap();
+        identity.confirm()?;
+        Ok(identity)
+    }
+
+    fn reports(boot_counter: u64, incarnation: u32) -> PeerReports {
+        let remembered = Some(RememberedBoot { boot_counter, incarnation: Incarnation(incarnation) });
+        PeerReports { clocks: 2, remembered, ..PeerReports::default() }
+    }
+
+    #[test]
+    fn a_changed_partition_count_or_node_list_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(take(dir.path(), 1, 1).unwrap());
+        let refusal = |layout| take_as(dir.path(), 1, 1, layout).unwrap_err().to_string();
+        assert!(refusal(layout(8, &[1, 2])).starts_with("cluster.partitions: is 8, and the cluster was made with 4"));
+        assert!(refusal(layout(4, &[1, 2, 3])).contains("with node 1 in rack-1, node 2 in rack-1, but now lists"));
+        assert_eq!(take(dir.path(), 1, 1).unwrap().boot_counter(), 2, "a refused start must not count as a boot");
+    }
+
+    #[test]
+    fn the_cluster_map_takes_the_place_of_the_configured_nodes() {
+        let dir = tempfile::tempdir().unwrap();
+        take(dir.path(), 1, 1).unwrap().follow_map(&layout(4, &[1, 2]).nodes).unwrap();
+        assert!(take_as(dir.path(), 1, 1, layout(4, &[1, 2, 3])).is_err(), "an unchanged map must keep the check");
+        take(dir.path(), 1, 1).unwrap().follow_map(&layout(4, &[1, 2, 3]).nodes).unwrap();
+        assert!(take_as(dir.path(), 1, 1, layout(4, &[1, 2, 3])).is_ok());
+        assert!(take_as(dir.path(), 1, 1, layout(4, &[1])).is_ok(), "the switch to the map must survive a restart");
+        assert!(take_as(dir.path(), 1, 1, layout(8, &[1])).is_err(), "a new partition count must be refused");
+    }
+
+    #[test]
+    fn an_identity_file_without_a_layout_adopts_the_configured_layout() {
+        let dir = tempfile::tempdir().unwrap();
+        let stored = take(dir.path(), 1, 1).unwrap().stored.clone();
+        let bytes = encode_record(RecordKind::NodeIdentity, WITHOUT_LAYOUT, &stored);
+        std::fs::write(dir.path().join("identity"), bytes).unwrap();
+        assert_eq!(take_as(dir.path(), 1, 1, layout(8, &[1])).unwrap().boot_counter(), 2);
+        assert!(take(dir.path(), 1, 1).is_err());
+    }
+
+    #[test]
+    fn each_start_counts_one_boot() {
+        let dir = tempfile::tempdir().unwrap();
+        for boot in 1..=3 {
+            assert_eq!(take(dir.path(), 1, 1).unwrap().boot_counter(), boot);
+        }
+    }
+
+    #[test]
+    fn a_restored_disk_is_renewed_once_and_its_boot_counter_is_raised() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut identity = take(dir.path(), 1, 1).unwrap();
+        assert_eq!(identity.judge(&PeerReports::default(), 1).unwrap(), None);
+        let renewal = Some(Renewal::WentBack(Incarnation(3)));
+        assert_eq!(identity.judge(&reports(7, 2), 1).unwrap(), renewal);
+        assert_eq!(identity.boot_counter(), 8);
+        // Simulate a crash before the renewal has finished.
+        drop(identity);
+        let mut identity = take(dir.path(), 1, 1).unwrap();
+        assert_eq!((identity.boot_counter(), identity.judge(&reports(7, 2), 1).unwrap()), (9, renewal));
+        identity.renewed().unwrap();
+        drop(identity);
+        let mut identity = take(dir.path(), 1, 1).unwrap();
+        assert_eq!(identity.judge(&reports(9, 3), 1).unwrap(), None);
+        let refused = identity.judge(&reports(10, 3), 3).unwrap_err();
+        assert!(matches!(refused, IdentityError::WentBack { remembered: 10, .. }), "{refused}");
+        assert_eq!(identity.boot_counter(), 10, "a refused start must not raise the boot counter");
+    }
+
+    #[test]
+    fn a_node_whose_disk_was_replaced_is_refused_however_often_it_starts() {
+        let dir = tempfile::tempdir().unwrap();
+        for _ in 0..4 {
+            let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
+            let refused = identity.judge(&reports(2, 0), 3).unwrap_err();
+            assert!(matches!(refused, IdentityError::Replaced { remembered: 2, .. }), "{refused}");
+        }
+    }
+
+    #[test]
+    fn an_interrupted_founding_continues() {
+        let dir = tempfile::tempdir().unwrap();
+        let again = Some(Renewal::FoundedAgain(Incarnation(3)));
+        {
+            let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
+            let remembered = RememberedBoot { boot_counter: 7, incarnation: Incarnation(2) };
+            assert_eq!(identity.found_again(remembered).unwrap(), again);
+            std::fs::create_dir_all(dir.path().join(METADATA)).unwrap();
+            identity.confirm().unwrap();
+        }
+        let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
+        assert_eq!((identity.disk(), identity.boot_counter()), (DiskState::Intact, 9));
+        assert_eq!(identity.judge(&reports(7, 2), 3).unwrap(), again, "the interrupted founding must continue");
+        identity.renewed().unwrap();
+        drop(identity);
+        let mut identity = take_as(dir.path(), 1, 1, layout(4, &[1, 2])).unwrap();
+        assert_eq!(identity.judge(&reports(9, 3), 3).unwrap(), None);
+        assert!(!identity.founds_again());
+    }
+
+    #[test]
+    fn foreign_locked_and_damaged_directories_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(take(dir.path(), 1, 1).unwrap());
+        assert!(matches!(take(dir.path(), 2, 1), Err(IdentityError::Foreign { .. })));
+        assert!(matches!(take(dir.path(), 1, 2), Err(IdentityError::Foreign { .. })));
+        let held = take(dir.path(), 1, 1).unwrap();
+        assert!(matches!(take(dir.path(), 1, 1), Err(IdentityError::InUse { .. })));
+        drop(held);
+        let path = dir.path().join("identity");
+        let mut bytes = std::fs::read(&path).unwrap();
+        bytes[5] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        assert!(matches!(take(dir.path(), 1, 1), Err(IdentityError::Damaged { .. })));
+    }
+}

@@ -1,0 +1,165 @@
+//! A running node. Its subsystems start in four phases: storage, consensus, replication and client ports. They stop in
+//! the reverse order.
+//!
+//! Invariants: the node serves nothing until it has incremented its boot counter (the number of its starts) and
+//! registered the new value with its datacenter. The registration detects a disk that was restored from an old copy
+//! (rollback-detected). Ports are bound before anything is started.
+
+mod boot;
+mod clients;
+mod consensus;
+mod damaged_store;
+mod forwarding;
+mod group_plans;
+mod group_restart;
+mod joining;
+mod listeners;
+mod map_changes;
+mod replication;
+mod storage;
+mod tasks;
+mod traces;
+mod view;
+
+pub use consensus::JOIN_WAIT_MS_MAX;
+pub use group_restart::{RestartReport, RestartRequest, restart_groups};
+pub use replication::replication_config;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use meridian_replication::Replication;
+use meridian_rest::{NodeView, Readiness};
+use meridian_store::SharedMemory;
+use parking_lot::Mutex;
+
+use crate::client_ports::ClientPorts;
+use crate::config::{LimitsSection, NodeConfig};
+use crate::free_space;
+use crate::identity::{Identity, Layout};
+use crate::node::consensus::Consensus;
+use crate::node::storage::Storage;
+use crate::node::tasks::Tasks;
+use crate::node::view::View;
+use crate::private_files;
+
+/// How long `wait_ready` pauses between two checks.
+const READY_POLL: Duration = Duration::from_millis(20);
+
+/// Memory that all nodes of this process share.
+#[derive(Clone)]
+pub struct ProcessMemory {
+    store: Arc<SharedMemory>,
+}
+
+impl ProcessMemory {
+    pub fn new(limits: &LimitsSection) -> Self {
+        let store = SharedMemory::new(limits.cache_mib << 20, limits.write_buffers_mib << 20);
+        Self { store: Arc::new(store) }
+    }
+}
+
+/// A running node.
+pub struct RunningNode {
+    view: Arc<View>,
+    replication: Replication,
+    consensus: Consensus,
+    storage: Storage,
+    tasks: Tasks,
+    /// Holds the lock of the data directory.
+    _identity: Arc<Mutex<Identity>>,
+}
+
+impl RunningNode {
+    /// Starts a node. Leaders are elected and volumes are created in the background; `wait_ready` waits for that.
+    pub async fn start(config: NodeConfig, memory: ProcessMemory) -> Result<Self> {
+        let node_name = config.member.name.clone();
+        Self::start_subsystems(config, memory).await.with_context(|| format!("start node {node_name}"))
+    }
+
+    async fn start_subsystems(config: NodeConfig, memory: ProcessMemory) -> Result<Self> {
+        let ports = ClientPorts::open(&config)?;
+        let (datacenter, node) = (config.datacenter.id, config.member.id);
+        let identity = Identity::take(&config.data, config.cluster, datacenter, node, layout(&config))?;
+        group_restart::check_finished(&config.data)?;
+        private_files::tighten_data(&config.data);
+        let (for_nodes, for_clients) = listeners::bind(&config).await?;
+        let mut tasks = Tasks::new();
+
+        let storage = Storage::open(&config, memory).await?;
+        tasks.spawn_until_stop(free_space::watch(Arc::clone(&storage.room)));
+        tasks.spawn_until_stop(damaged_store::verify(storage.store.clone()));
+        let (consensus, parts) = Consensus::start(&config, identity, &storage, for_nodes, &mut tasks).await?;
+        tasks.spawn_until_stop(damaged_store::announce(Arc::downgrade(&consensus.gossip), storage.clone()));
+        let identity = Arc::clone(&parts.identity);
+        let changes = consensus.map_changes(Arc::clone(&identity));
+        let replication = parts.start(&storage, &consensus, &mut tasks)?;
+        tasks.spawn_until_stop(changes.follow(replication.clone()));
+        tasks.spawn_until_stop(group_plans::plan(consensus.control.clone(), consensus.meta.clone()));
+        joining::begin(&replication).await?;
+        tasks.spawn_until_stop(joining::finish(replication.clone(), config.datacenter.name.clone()));
+        let view = clients::serve(config, ports, (&storage, &consensus, &replication), for_clients, &mut tasks)?;
+        Ok(Self { view, replication, consensus, storage, tasks, _identity: identity })
+    }
+
+    /// Returns once the node is ready for requests: leaders are known and volumes are writable.
+    pub async fn wait_ready(&self) {
+        while !self.view.readiness().ready {
+            tokio::time::sleep(READY_POLL).await;
+        }
+    }
+
+    /// Why the node is not ready for requests; `None` if it is ready.
+    pub fn not_ready(&self) -> Option<String> {
+        let Readiness { ready, missing } = self.view.readiness();
+        (!ready).then(|| format!("{} is not ready: {}", self.view.config.member.name, missing.join("; ")))
+    }
+
+    /// If a full disk has stopped a part of the node, returns a description of the failure. That part stays stopped
+    /// until the node is restarted.
+    pub fn stopped_by_full_disk(&self) -> Option<String> {
+        self.storage.stopped_by_full_disk()
+    }
+
+    /// Whether the node must start again to repair its metadata store. A repair that has failed is tried again only if
+    /// `is_retry_due`, and if the datacenter has other nodes.
+    pub fn needs_repair(&self, is_retry_due: bool) -> bool {
+        match self.storage.repair_failure {
+            None => self.storage.store.damage().is_some(),
+            Some(_) => is_retry_due && self.consensus.control.nodes().len() > 1,
+        }
+    }
+
+    /// Makes the node report "not ready" while it continues to serve requests. Returns how long the node should stay in
+    /// this state before `stop`.
+    pub fn announce_stop(&self) -> Duration {
+        self.view.stopping.store(true, Ordering::Relaxed);
+        Duration::from_millis(self.view.config.timing.stop_notice_ms)
+    }
+
+    /// Waits for requests in flight to finish, then stops every subsystem.
+    pub async fn stop(self) {
+        // Transfer leadership while this node still serves, so that writes continue elsewhere without an election
+        // delay.
+        self.consensus.host.hand_over().await;
+        self.storage.room.close();
+        self.tasks.stop();
+        self.replication.end_waits();
+        self.tasks.join().await;
+        self.view.tracer.shutdown().await;
+        self.replication.shutdown().await;
+        self.consensus.control.shutdown().await;
+        self.consensus.meta.shutdown().await;
+        self.consensus.host.shutdown().await;
+        self.storage.volumes.shutdown().await;
+        self.consensus.gossip.shutdown().await;
+    }
+}
+
+fn layout(config: &NodeConfig) -> Layout {
+    let founders = config.datacenter.nodes.iter().filter(|_| !config.joins);
+    let nodes = founders.map(|node| (node.id, node.rack.clone()));
+    Layout { partitions: config.partitions, nodes: nodes.collect() }
+}

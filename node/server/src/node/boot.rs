@@ -1,0 +1,363 @@
+//! How a starting node joins its datacenter. The node's disk may have been replaced or restored from an older copy. So
+//! other nodes must first confirm that the node still has the disk that they remember. Until then, the node takes part
+//! in no raft group (rule `intact-disks-confirm`).
+//!
+//! `meridian_topology::awaited_confirmations` decides whose confirmations are needed. Those nodes report the boot
+//! counter (the number of starts) that they have recorded for this node, and `Identity` compares it with the counter on
+//! this node's disk. This module waits for the confirmations, and responds to other nodes that boot.
+//!
+//! To found a datacenter means to create its raft groups. If all disks of this datacenter were lost but other
+//! datacenters remember it, the datacenter is founded again: its raft groups are created anew (`one-founding-again`).
+//! `meridian_topology::judge_lost_disks` makes this decision after every node has responded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use meridian_control::{DatacenterMap, RememberedBoot, Renewal};
+use meridian_env::HybridClock;
+use meridian_replication::{BootKnowledge, BootMemory, PeerReports, query_peers};
+use meridian_store::{GroupId, Store};
+use meridian_topology::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
+use meridian_types::{DatacenterId, Incarnation, NodeId, Sound};
+use meridian_wire::tls::Identity as TlsIdentity;
+use meridian_wire::{LinkTimings, Members};
+use parking_lot::Mutex;
+
+use crate::cluster_map::ClusterMap;
+use crate::config::NodeConfig;
+use crate::identity::Identity;
+use crate::node::{JOIN_WAIT_MS_MAX, replication_config};
+
+/// The pause between two rounds of requests.
+const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
+
+/// This text and the next two are advice for the operator when the awaited nodes do not respond.
+const START_ANOTHER: &str = "this node's disk is empty; only another datacenter can determine whether the disk was \
+    lost, but no datacenter that could know this has responded: start another datacenter";
+const RESTART_GROUPS: &str = "if they are lost for good, see `meridian repair restart-groups --help`";
+const START_EMPTY: &str = "all disks of this datacenter that have responded are empty; if the disks of the \
+    remaining nodes are lost too, start those nodes with empty disks, and the datacenter gets its data back from the \
+    other datacenters";
+
+/// How long a node with an empty disk waits for responses from other datacenters, which might remember the node. The
+/// wait ends early if all datacenters have responded. `meridian init` writes a file called the founding mark, which is
+/// deleted after the first confirmed boot. If the wait times out and the node still has this file, the node assumes
+/// that its datacenter is new (`founders-bootstrap`).
+const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(10);
+
+/// The error with which a removed node stops. If removed nodes could start, several of them could form a second
+/// instance of their datacenter, while the real one has continued without them.
+const REMOVED: &str = "the other nodes refuse this node: it was removed from its datacenter, and can't come \
+    back; its disk is left as it is";
+
+/// A node stops with `REMOVED` if it has received only refusals from the other nodes for this long.
+const REFUSED_MAX: Duration = Duration::from_secs(10);
+
+/// The state of this node's disk, as reported to other nodes that boot.
+pub struct OwnDisk {
+    datacenter: DatacenterId,
+    store: Store,
+    is_confirmed: Arc<AtomicBool>,
+    booting: Arc<Mutex<Booting>>,
+}
+
+/// What this node has learned during its boot. Its control group has not committed this state yet.
+#[derive(Default)]
+struct Booting {
+    /// The cluster map of this node's datacenter: its nodes, and the members of its raft groups.
+    map: Option<DatacenterMap>,
+    /// The incarnation under which this node founds its datacenter again. The incarnation is a counter that increases
+    /// whenever a datacenter starts new replication logs.
+    founding: Option<Incarnation>,
+}
+
+impl OwnDisk {
+    pub fn new(datacenter: DatacenterId, store: Store, identity: &Identity) -> Self {
+        let is_confirmed = Arc::new(AtomicBool::new(identity.disk() == DiskState::Intact));
+        let booting = Booting { founding: identity.founding(), ..Booting::default() };
+        Self { datacenter, store, is_confirmed, booting: Arc::new(Mutex::new(booting)) }
+    }
+
+    /// Makes the learned cluster map and incarnation available to other booting nodes. When a datacenter is founded
+    /// again, all its nodes must use the same map.
+    fn learned(&self, map: Option<DatacenterMap>, founding: Option<Incarnation>) {
+        *self.booting.lock() = Booting { map, founding };
+    }
+
+    /// Records that the node's boot is confirmed. The node may vote from now on.
+    pub fn confirmed(&self) {
+        self.is_confirmed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the function that handles queries from booting nodes. It reports what this node remembers about the
+    /// caller. The function reads the control group's rows from disk, so it works before that group runs.
+    pub fn memory(&self) -> BootMemory {
+        let (own, store, is_confirmed) = (self.datacenter, self.store.clone(), Arc::clone(&self.is_confirmed));
+        let booting = Arc::clone(&self.booting);
+        Arc::new(move |peer| {
+            let view = store.view(GroupId::CONTROL);
+            let remembered = meridian_control::remembered_boot(&view, own, (peer.datacenter, peer.node));
+            let remembered = remembered.unwrap_or_else(|error| {
+                tracing::error!(%error, "read the recorded boot of a node");
+                None
+            });
+            let disk = if is_confirmed.load(Ordering::Relaxed) { DiskState::Intact } else { DiskState::Unused };
+            let maps = meridian_control::cluster_maps(&view).unwrap_or_else(|error| {
+                tracing::error!(%error, "read the cluster map");
+                BTreeMap::new()
+            });
+            let rebuild = meridian_control::rebuild_record(&view).unwrap_or_else(|error| {
+                tracing::error!(%error, "read whether the disks of this datacenter were lost");
+                None
+            });
+            let (committed, booting) = (maps.get(&peer.datacenter), booting.lock());
+            let learned = booting.map.as_ref().filter(|_| peer.datacenter == own);
+            let incarnation = meridian_control::remembered_incarnation(&view, peer.datacenter);
+            let incarnation = incarnation.unwrap_or_else(|error| {
+                tracing::error!(%error, "read the incarnations of other datacenters");
+                Incarnation(0)
+            });
+            BootKnowledge {
+                remembered,
+                incarnation,
+                disk,
+                map: committed.or(learned).cloned(),
+                is_map_committed: committed.is_some(),
+                founded_again: booting.founding.or(rebuild.map(|record| record.incarnation)),
+            }
+        })
+    }
+}
+
+/// A boot that enough other nodes have confirmed.
+pub struct ConfirmedBoot {
+    /// Set if the datacenter's replication logs continue under a new incarnation.
+    pub renewal: Option<Renewal>,
+    /// Whether the datacenter's raft groups already exist. If so, this node joins them and never founds them.
+    pub has_groups: bool,
+}
+
+/// Whether a datacenter is founded again.
+enum Founding {
+    /// Either the datacenter does not have to be founded again, or this node has already decided to found it again,
+    /// during an earlier round of requests or an earlier boot.
+    No,
+    /// All nodes that have responded have empty disks. The decision waits for the nodes in this set.
+    Awaits(BTreeSet<NodeId>),
+    Again(RememberedBoot),
+}
+
+/// Decides whether this node must found its datacenter again. `is_mapped` is true if a cluster map of the datacenter is
+/// known, which means that the datacenter is not new.
+fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding {
+    if boot.disk != DiskState::Unused || reports.is_remembered_here {
+        // Either this disk is not empty, or another node of the datacenter remembers this node. In the second case,
+        // that other node has not lost its own disk.
+        return Founding::No;
+    }
+    let begun = reports.foundings.values().copied().max();
+    let remembered = match (reports.remembered, begun) {
+        // All nodes must use the same new incarnation, which no node has used before. If another node has already begun
+        // the founding, use its incarnation. `Identity::found_again` adds 1 to the value that is chosen here.
+        (Some(boot), begun) => {
+            let last = boot.incarnation.max(reports.incarnation);
+            let begun = begun.filter(|begun| *begun > boot.incarnation).map(|begun| Incarnation(begun.0 - 1));
+            RememberedBoot { incarnation: begun.unwrap_or(last), ..boot }
+        }
+        // No other datacenter reports a boot of this node: either the node has never contacted another datacenter, or
+        // none is reachable now. If the datacenter has a cluster map, the node follows the decision of the other nodes
+        // of the datacenter. If the node assumed that the datacenter is new, it would initialise its disk, and the
+        // other nodes would wrongly conclude that this disk has survived.
+        (None, _) if !is_mapped || !boot.nodes.contains(&boot.node) => return Founding::No,
+        (None, Some(begun)) => RememberedBoot { boot_counter: 0, incarnation: Incarnation(begun.0.saturating_sub(1)) },
+        (None, None) => {
+            let others: BTreeSet<NodeId> = boot.nodes.iter().copied().filter(|node| *node != boot.node).collect();
+            let is_left = reports.siblings.values().any(|disk| *disk == DiskState::Intact);
+            return if is_left || others.is_empty() { Founding::No } else { Founding::Awaits(others) };
+        }
+    };
+    // Another node may already have initialised its disk as part of this same founding. Count that disk as unused, not
+    // as a surviving one.
+    let known = reports.remembered.map_or(Incarnation(0), |boot| boot.incarnation);
+    let is_founder = |node| reports.foundings.get(node).is_some_and(|founding| *founding > known);
+    let disks = reports.siblings.iter();
+    let disks = disks.map(|(node, disk)| (*node, if is_founder(node) { DiskState::Unused } else { *disk })).collect();
+    match judge_lost_disks(Sound, boot, &disks) {
+        LostDisks::Own => Founding::No,
+        LostDisks::Unknown(nodes) => Founding::Awaits(nodes),
+        LostDisks::All => Founding::Again(remembered),
+    }
+}
+
+/// Calls the other nodes until enough of them have confirmed this boot. If another node has a newer cluster map, `map`
+/// and `config` are updated, and the nodes in the newer map are queried.
+///
+/// # Errors
+/// If the disk was restored from an older copy or replaced, if the node was removed from its datacenter, or if too few
+/// nodes respond within `JOIN_WAIT_MS_MAX`.
+pub async fn confirm(
+    (config, map): (&mut NodeConfig, &mut ClusterMap),
+    (timings, tls, members): (LinkTimings, &TlsIdentity, &Members),
+    clock: &HybridClock,
+    (identity, disk): (&mut Identity, &OwnDisk),
+) -> Result<ConfirmedBoot> {
+    let began = Instant::now();
+    let until = began + Duration::from_millis(JOIN_WAIT_MS_MAX);
+    let (mut awaited_before, mut refused_since, mut has_warned) = (BTreeSet::new(), None, false);
+    let mut earlier = PeerReports::default();
+    let may_found = config.founding_mark.exists();
+    loop {
+        let replication = replication_config(config, identity.boot_counter(), timings);
+        let mut reports = query_peers(&replication, tls, clock, identity.disk()).await?;
+        reports.add_earlier(&earlier);
+        if reports.is_removed {
+            bail!(REMOVED);
+        }
+        if map.learn(reports.map.clone()) {
+            map.apply_to(config);
+            members.forget(map.forgotten_certificates());
+            members.replace(map.certificates(), map.removed_certificates());
+        }
+        disk.learned(map.own().cloned(), identity.founding());
+        let (voters, nodes) = (map.groups().control.into_iter().collect(), map.started());
+        let boot = Boot { node: config.member.id, disk: identity.disk(), voters: &voters, nodes: &nodes };
+        let founding = founding(boot, &reports, map.is_committed());
+        // An empty disk may belong to a new datacenter, or it may replace a lost disk. Only another datacenter can
+        // distinguish the two cases.
+        let is_empty =
+            boot.disk == DiskState::Unused && !reports.siblings.values().any(|disk| *disk == DiskState::Intact);
+        let is_unheard = reports.remembering_datacenters == 0 && reports.datacenters < config.others.len();
+        let is_alone = is_empty && is_unheard && matches!(founding, Founding::No);
+        let is_lost = matches!(founding, Founding::Awaits(_));
+        let awaited = match &founding {
+            Founding::No => awaited_confirmations(Sound, boot, &reports.siblings),
+            Founding::Awaits(silent) => silent.clone(),
+            Founding::Again(_) => {
+                // All nodes must create the same raft groups. So wait while any node has a different version of the
+                // cluster map.
+                let version = map.version(config.datacenter.id);
+                let others = reports.map_versions.iter().filter(|(_, known)| **known != version);
+                others.map(|(node, _)| *node).collect()
+            }
+        };
+        let renewal = match founding {
+            Founding::No => identity.judge(&reports, config.datacenter.nodes.len())?,
+            Founding::Again(remembered) if awaited.is_empty() => identity.found_again(remembered)?,
+            Founding::Again(_) | Founding::Awaits(_) => None,
+        };
+        // A node that was added to a running datacenter never creates raft groups. It waits until it has the cluster
+        // map, which names the existing groups.
+        let has_groups = map.is_committed() || !config.joins;
+        let may_be_new = !is_alone || (may_found && began.elapsed() >= FIRST_CONTACT_WAIT);
+        if !may_be_new && !may_found && !has_warned {
+            tracing::warn!("{START_ANOTHER}");
+            has_warned = true;
+        }
+        if awaited.is_empty() && has_groups && may_be_new {
+            disk.learned(map.own().cloned(), identity.founding());
+            identity.confirm()?;
+            forget_founding(&config.founding_mark);
+            let is_founded = (map.is_committed() || config.joins) && !identity.founds_again();
+            return Ok(ConfirmedBoot { renewal, has_groups: is_founded || reports.has_committed_map });
+        }
+        let names = config.datacenter.nodes.iter().filter(|node| awaited.contains(&node.id));
+        let names = names.map(|node| node.name.to_string()).collect::<Vec<_>>().join(", ");
+        let advice = if is_lost { START_EMPTY } else { RESTART_GROUPS };
+        // A node that was just added may be refused by nodes that do not know it yet. So give up only after refusals
+        // have lasted for `REFUSED_MAX`.
+        refused_since = refused_since.filter(|_| reports.refusals > 0 && reports.siblings.is_empty());
+        if reports.refusals > 0 && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX {
+            bail!(REMOVED);
+        }
+        if Instant::now() >= until && !may_be_new {
+            bail!(START_ANOTHER);
+        }
+        if Instant::now() >= until {
+            bail!("too few nodes confirm that this node's disk is the one that they know; start {names}; {advice}");
+        }
+        if awaited != awaited_before {
+            tracing::warn!(waits_for = %names, advice, "this node can't vote until more nodes confirm its boot");
+            awaited_before = awaited;
+        }
+        earlier = reports;
+        tokio::time::sleep(CONFIRM_PAUSE).await;
+    }
+}
+
+/// Removes the founding mark once the datacenter is founded. Otherwise, if this disk were lost later, this node could
+/// found the datacenter again by itself.
+fn forget_founding(mark: &Path) {
+    match std::fs::remove_file(mark) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            tracing::warn!(%error, file = %mark.display(), "delete this file: while it exists, a node whose disk was \
+                lost may assume that its datacenter is new");
+        }
+        Ok(()) | Err(_) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the decision of node 1, which has an empty disk, in a datacenter of three nodes. `siblings` lists the
+    /// other nodes with the states of their disks. If a node is founding the datacenter again, its entry also has the
+    /// new incarnation.
+    fn judge(
+        remembered: Option<(u64, u32)>,
+        last: u32,
+        is_mapped: bool,
+        siblings: &[(u32, DiskState, Option<u32>)],
+    ) -> Founding {
+        let nodes: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
+        let boot = Boot { node: NodeId(1), disk: DiskState::Unused, voters: &nodes, nodes: &nodes };
+        let founded = siblings.iter().filter_map(|(node, _, again)| Some((NodeId(*node), Incarnation((*again)?))));
+        let reports = PeerReports {
+            remembered: remembered
+                .map(|(boot_counter, last)| RememberedBoot { boot_counter, incarnation: Incarnation(last) }),
+            incarnation: Incarnation(last),
+            siblings: siblings.iter().map(|(node, disk, _)| (NodeId(*node), *disk)).collect(),
+            foundings: founded.collect(),
+            ..PeerReports::default()
+        };
+        founding(boot, &reports, is_mapped)
+    }
+
+    fn again(founding: &Founding) -> Option<u32> {
+        match founding {
+            Founding::Again(remembered) => Some(remembered.incarnation.0 + 1),
+            _ => None,
+        }
+    }
+
+    const EMPTY: DiskState = DiskState::Unused;
+    const INTACT: DiskState = DiskState::Intact;
+
+    #[test]
+    fn all_nodes_choose_the_same_incarnation_for_a_new_founding() {
+        let empty = [(2, EMPTY, None), (3, EMPTY, None)];
+        assert_eq!(again(&judge(Some((7, 0)), 0, true, &empty)), Some(1));
+        assert_eq!(again(&judge(Some((7, 0)), 2, true, &empty)), Some(3), "a later known incarnation");
+        let begun = [(2, INTACT, Some(3)), (3, EMPTY, None)];
+        assert_eq!(again(&judge(Some((7, 0)), 3, true, &begun)), Some(3), "it must join the begun founding");
+        assert_eq!(again(&judge(None, 3, true, &begun)), Some(3), "also if nobody remembers this node");
+        let earlier = [(2, INTACT, Some(2)), (3, EMPTY, None)];
+        assert!(matches!(judge(Some((7, 2)), 2, true, &earlier), Founding::No), "node 2 still has its disk");
+    }
+
+    /// If this node assumed that its datacenter is new, the other nodes would mistake this node's disk for a surviving
+    /// one, and refuse to start.
+    #[test]
+    fn a_node_unknown_to_its_peers_does_not_assume_that_its_lost_datacenter_is_new() {
+        let empty = [(2, EMPTY, None), (3, EMPTY, None)];
+        assert!(matches!(judge(None, 0, true, &empty), Founding::Awaits(others) if others.len() == 2));
+        assert!(matches!(judge(None, 0, false, &empty), Founding::No), "a new datacenter");
+        let left = [(2, INTACT, None), (3, EMPTY, None)];
+        assert!(matches!(judge(None, 0, true, &left), Founding::No));
+    }
+}

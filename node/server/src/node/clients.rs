@@ -1,0 +1,199 @@
+//! Last phase of a node's start. It starts the object operations, their background work, and the ports for clients.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use anyhow::Result;
+use meridian_env::RealDisk;
+use meridian_events::{Events, EventsConfig};
+use meridian_import::Imports;
+use meridian_object::{LifecycleCounts, Objects, ObjectsConfig, Spool};
+use meridian_replication::Replication;
+use meridian_rest::{BlobAuth, NodeMetrics, NodeView, RequestKind, RestConfig};
+use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config};
+use meridian_types::FeatureLevel;
+
+use crate::client_ports::ClientPorts;
+use crate::config::{BlobAuthSetting, NodeConfig};
+use crate::figures::lifecycle;
+use crate::node::consensus::Consensus;
+use crate::node::forwarding;
+use crate::node::listeners::ClientListeners;
+use crate::node::storage::Storage;
+use crate::node::tasks::Tasks;
+use crate::node::traces;
+use crate::node::view::View;
+use crate::secrets::SealedSearch;
+use crate::secrets::key_list::KeyFile;
+use crate::secrets::users::Users;
+
+/// A feature level says which data formats all nodes of a datacenter understand. From this level on, they understand
+/// the rows that store webhook events.
+const EVENTS_LEVEL: FeatureLevel = FeatureLevel(2);
+
+/// Starts the S3 and REST servers. Returns the view from which the REST port reports this node's status.
+pub(super) fn serve(
+    config: NodeConfig,
+    ports: ClientPorts,
+    (storage, consensus, replication): (&Storage, &Consensus, &Replication),
+    listeners: ClientListeners,
+    tasks: &mut Tasks,
+) -> Result<Arc<View>> {
+    let objects = objects(&config, storage, consensus, replication)?;
+    consensus.secrets.attach(SealedSearch::new(objects.clone()));
+    let imports = Imports::new(&objects);
+    tasks.spawn(Arc::clone(&imports).run(tasks.stopped()));
+    let lifecycle = Arc::new(LifecycleCounts::default());
+    tasks.spawn({
+        let (objects, counts, stopped) = (objects.clone(), Arc::clone(&lifecycle), tasks.stopped());
+        let config = lifecycle::config(config.lifecycle);
+        async move { objects.run_lifecycle(config, counts, stopped).await }
+    });
+    tasks.spawn({
+        let (objects, stopped) = (objects.clone(), tasks.stopped());
+        async move { objects.lift_left_write_freezes(stopped).await }
+    });
+    tasks.spawn({
+        let (objects, stopped) = (objects.clone(), tasks.stopped());
+        async move { objects.finish_left_renames(stopped).await }
+    });
+    tasks.spawn_until_stop(objects.clone().adopt_listed_kms_keys());
+    tasks.spawn_until_stop(ports.clone().follow());
+    let events = events(&config, consensus)?;
+    tasks.spawn_until_stop(events.clone().run());
+
+    let metrics = Arc::new(NodeMetrics::new());
+    let users = Arc::new(Users::new(consensus.secrets.keeper().clone(), objects.clone()));
+    let tracer = traces::tracer(&config)?;
+    replication.trace_arrivals(tracer.clone());
+    let durable = replication.clone();
+    let s3 = S3Config {
+        forward: Some(Arc::new(forwarding::Elsewhere(replication.clone()))),
+        door: consensus.forwarded.clone(),
+        durable_everywhere: Some(Arc::new(move || durable.durable_everywhere())),
+        tracer: tracer.clone(),
+        ..s3_config(&config, Arc::clone(&users), &metrics, &ports)
+    };
+    tasks.spawn({
+        let (objects, stopped) = (objects.clone(), tasks.stopped());
+        async move {
+            if let Err(error) = meridian_s3::serve(s3, objects, listeners.s3, stopped).await {
+                tracing::error!(%error, "the S3 port failed");
+            }
+        }
+    });
+    let view = Arc::new(View {
+        config,
+        meta: consensus.meta.clone(),
+        control: consensus.control.clone(),
+        replication: replication.clone(),
+        storage: storage.clone(),
+        metrics: Arc::clone(&metrics),
+        gossip: Arc::clone(&consensus.gossip),
+        secrets: consensus.secrets.clone(),
+        lifecycle,
+        events,
+        tracer,
+        access: AccessCheck::new(objects.clone()),
+        ports,
+        stopping: AtomicBool::new(false),
+        usage_due: Default::default(),
+    });
+    let rest = RestConfig {
+        view: Arc::clone(&view) as Arc<dyn NodeView>,
+        replication: replication.clone(),
+        keys: users,
+        objects,
+        metrics,
+        connections_max: view.config.limits.s3_connections_max,
+        handshakes_max: view.config.limits.handshakes_max,
+        tls: view.ports.tls.clone(),
+        counts: Arc::clone(&view.ports.rest),
+        access: view.ports.access.clone(),
+        key_limits: Arc::clone(&view.ports.key_limits),
+        unauthenticated: Arc::clone(&view.ports.unauthenticated),
+        s3: forwarding::of_console(consensus.forwarded.clone()),
+        imports,
+        webdav: view.config.rest.webdav.unwrap_or(true),
+        blob_auth: match view.config.rest.blob_auth {
+            BlobAuthSetting::Token => BlobAuth::Token,
+            BlobAuthSetting::Open => BlobAuth::Open,
+        },
+    };
+    tasks.spawn(meridian_rest::serve(rest, listeners.rest, tasks.stopped()));
+    Ok(view)
+}
+
+fn events(config: &NodeConfig, consensus: &Consensus) -> Result<Events> {
+    let control = consensus.control.clone();
+    let events = EventsConfig {
+        datacenter: config.datacenter.id,
+        region: config.datacenter.name.to_string(),
+        webhooks: config.webhooks.clone(),
+        is_enabled: Arc::new(move || control.feature_level() >= EVENTS_LEVEL),
+    };
+    Ok(Events::new(events, consensus.meta.clone())?)
+}
+
+fn objects(
+    config: &NodeConfig,
+    storage: &Storage,
+    consensus: &Consensus,
+    replication: &Replication,
+) -> Result<Objects> {
+    let objects = ObjectsConfig {
+        datacenter: config.datacenter.id,
+        partitions: config.partitions,
+        region: config.datacenter.name.clone(),
+        default_code: config.code,
+        chunk_budget_bytes: config.limits.chunk_budget_mib << 20,
+        spool: Spool::open(RealDisk::new(), config.data.join("spool"))?,
+        cluster_keys: consensus.secrets.keeper().cluster_keys(),
+        kms: Arc::new(KeyFile::open(config.encryption.keys.clone(), config.encryption.make_keys)?),
+        webhooks: config.webhooks.iter().map(|webhook| webhook.name.clone()).collect(),
+    };
+    Ok(Objects::new(
+        objects,
+        consensus.meta.clone(),
+        consensus.replicas.clone(),
+        consensus.control.clone(),
+        Arc::clone(&storage.clock),
+        Arc::new(replication.clone()),
+        Arc::new(replication.clone()),
+    ))
+}
+
+fn s3_config(config: &NodeConfig, users: Arc<Users>, metrics: &Arc<NodeMetrics>, ports: &ClientPorts) -> S3Config {
+    let (connections_max, handshakes_max) = (config.limits.s3_connections_max, config.limits.handshakes_max);
+    let keep_alive_interval = Duration::from_millis(config.s3.keep_alive_ms);
+    let limits = GatewayLimits { connections_max, handshakes_max, keep_alive_interval, ..GatewayLimits::default() };
+    let observer: Arc<dyn RequestObserver> = Arc::new(S3Requests(Arc::clone(metrics)));
+    let customer_keys_over_http = config.encryption.customer_keys_over_http;
+    let ClientPorts { tls, s3: counts, access, key_limits, unauthenticated, .. } = ports.clone();
+    let (domains, signature_v2) = (config.s3.domains.clone(), config.s3.signature_v2);
+    let bucket_logs_interval = Duration::from_secs(config.s3.bucket_logs_seconds);
+    S3Config {
+        limits,
+        domains,
+        signature_v2,
+        observer: Some(observer),
+        customer_keys_over_http,
+        tls,
+        counts,
+        access,
+        key_limits,
+        unauthenticated,
+        bucket_logs_interval,
+        ..S3Config::new(users)
+    }
+}
+
+/// Counts the S3 gateway's requests.
+struct S3Requests(Arc<NodeMetrics>);
+
+impl RequestObserver for S3Requests {
+    fn observe(&self, report: &RequestReport<'_>) {
+        self.0.request(RequestKind::S3, report.operation, report.status, report.latency);
+    }
+}

@@ -1,0 +1,309 @@
+//! Second phase of a node's start: the node joins the raft groups of its datacenter. The node also starts gossip and
+//! volume replication, because the control group needs them.
+//!
+//! Invariants: before the node issues a timestamp, casts a vote or appends to a log, it queries its peers. Each peer
+//! reports its current time. Each peer also reports the last boot that it has recorded for this node
+//! (rollback-detected, stamps-below-durable-bound). If a node's disk was restored from an older state, the node
+//! performs a *renewal* before it serves any client: it switches to new volumes, and starts its replication logs anew
+//! under a higher number, the *incarnation*.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use meridian_control::{Control, ControlConfig, Liveness, MissingLimits};
+use meridian_env::{HybridClock, Room};
+use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys, Member as GossipMember, Membership};
+use meridian_partitions::{GroupMembers, Meta, MetaConfig};
+use meridian_raft::{HostConfig, RaftHost};
+use meridian_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
+use meridian_replication::{ReplicationService, serve_bulk};
+use meridian_s3::ForwardedRequests;
+use meridian_types::{DatacenterId, NodeId};
+use meridian_volume::VolumeSet;
+use meridian_wire::tls::{Identity as TlsIdentity, server_name};
+use meridian_wire::{LinkTimings, Members};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::cluster_map::{ClusterMap, node_info};
+use crate::config::NodeConfig;
+use crate::feature_level;
+use crate::free_space;
+use crate::identity::Identity;
+use crate::links::DatacenterLinks;
+use crate::node::boot::{self, ConfirmedBoot, OwnDisk};
+use crate::node::forwarding;
+use crate::node::listeners::{NodeListeners, unbindable, unusable_identity};
+use crate::node::map_changes::MapChanges;
+use crate::node::replication::{ReplicationParts, compare_config, local_node, replication_config, verify_config};
+use crate::node::storage::Storage;
+use crate::node::tasks::Tasks;
+use crate::secrets::{self, NodeCertificate, SecretExchange, SecretKeeper};
+
+/// How long a node waits for all partitions to begin a new incarnation of their logs.
+const RENEWAL_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How often a node checks whether its clock and its disk allow it to lead raft groups. If the check keeps failing for
+/// `UNFIT_MIN`, the node transfers its leaderships.
+const LEAD_LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const UNFIT_MIN: Duration = Duration::from_secs(3);
+/// How long a control command waits for its outcome. In a datacenter of one node, this is also how long the starting
+/// node waits to become leader.
+const CONTROL_WAIT_MS_MAX: u64 = 20_000;
+/// How long a starting node waits for a quorum. The wait is long because the nodes may be started one by one.
+pub const JOIN_WAIT_MS_MAX: u64 = 15 * 60_000;
+
+/// The groups that this node is a member of, and the components that these groups depend on.
+pub(super) struct Consensus {
+    pub host: Arc<RaftHost>,
+    pub gossip: Arc<ChitchatMembership>,
+    pub replicas: Replicas,
+    pub meta: Meta,
+    pub control: Control,
+    /// Handles the requests that other datacenters forward to this node. They arrive on the bulk port.
+    pub forwarded: ForwardedRequests,
+    pub secrets: SecretExchange,
+    map: ClusterMap,
+    links: Arc<DatacenterLinks>,
+    members: Members,
+}
+
+impl Consensus {
+    /// Waits until the node has joined its raft groups. Also returns the parts that the replication phase needs.
+    pub async fn start(
+        config: &NodeConfig,
+        mut identity: Identity,
+        storage: &Storage,
+        listeners: NodeListeners,
+        tasks: &mut Tasks,
+    ) -> Result<(Self, ReplicationParts)> {
+        let Storage { clock, store, volumes, .. } = storage;
+        let own_name = server_name(&config.member.name, &config.datacenter.name);
+        let certificate = NodeCertificate::load(&config.tls, &config.data, own_name).map_err(unusable_identity)?;
+        let tls = certificate.identity().clone();
+        let timings = LinkTimings::default();
+        let (mut config, mut map) = (config.clone(), ClusterMap::load(config, store)?);
+        map.apply_to(&mut config);
+        let members = Members::new([]);
+        members.forget(map.forgotten_certificates());
+        members.replace(map.certificates(), map.removed_certificates());
+        let links = Arc::new(DatacenterLinks::new(config.member.id, tls.clone(), timings));
+        let host = RaftHost::new(host_config(&config, members.clone()), store.clone(), links.clone());
+        let disk = OwnDisk::new(config.datacenter.id, store.clone(), &identity);
+        let service = ReplicationService::new(local_node(&config), members.clone(), Arc::clone(clock), disk.memory());
+        let links_from = (local_node(&config), members.clone(), timings);
+        let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config, &tls)?, certificate);
+        let incoming = meridian_wire::secured(meridian_wire::incoming(listeners.grpc), &tls);
+        let incoming = meridian_wire::gated(incoming, &members, &tls);
+        let grpc = meridian_wire::server(members.clone(), &timings)
+            .add_service(host.service())
+            .add_service(meridian_wire::replication_server(service.clone()))
+            .add_service(meridian_wire::comparison_server(service.clone()))
+            .add_service(secrets.service())
+            .serve_with_incoming_shutdown(incoming, tasks.stopped());
+        tasks.spawn(async move {
+            if let Err(error) = grpc.await {
+                tracing::error!(%error, "the gRPC port failed");
+            }
+        });
+        let links_to = (timings, &tls, &members);
+        let ConfirmedBoot { renewal, has_groups } =
+            boot::confirm((&mut config, &mut map), links_to, clock, (&mut identity, &disk)).await?;
+        let config = &config;
+        links.set(&config.datacenter)?;
+        // secrets-reach-all-first: fetch new secrets before gossip starts, because the gossip key may have been rotated
+        // while this node was down.
+        secrets.set_nodes(map.accepted());
+        secrets.catch_up().await;
+        disk.confirmed();
+        if has_groups {
+            host.set_founded();
+        }
+        host.set_takes_leads(clock.refusal().is_none());
+        // Read the boot counter only now, because a renewal in `boot::confirm` may have raised it.
+        let boot_counter = identity.boot_counter();
+        let replication = replication_config(config, boot_counter, timings).with_gate(members.gate());
+
+        let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes));
+        let forwarded = ForwardedRequests::default();
+        tasks.spawn(serve_bulk(
+            listeners.bulk,
+            (tls.clone(), members.clone()),
+            Arc::clone(volumes),
+            replicas.handler(),
+            forwarding::through(forwarded.clone()),
+            tasks.stopped(),
+        ));
+        let gossip = start_gossip(config, boot_counter, clock, secrets.keeper().gossip_keys()).await?;
+        feature_level::announce(&gossip, config.feature_level)?;
+        tasks.spawn_until_stop(free_space::announce(Arc::downgrade(&gossip), config.data.join("volumes")));
+        tasks.spawn_until_stop(secrets::announce_expiry(Arc::downgrade(&gossip), tls.clone()));
+        tasks.spawn_until_stop(secrets.clone().follow());
+
+        let plan = map.groups();
+        let voters = GroupMembers::from(&plan);
+        let partitions = plan.partitions.iter().map(GroupMembers::from).collect();
+        let meta_config = MetaConfig::placed(config.datacenter.id, partitions, voters.clone());
+        let meta = Meta::start(meta_config, Arc::clone(&host), Arc::clone(clock)).await?;
+        let liveness = liveness(config, &gossip);
+        let first_map = map.first();
+        let control_config =
+            ControlConfig { renewal, first_map, ..control_config(config, voters, boot_counter, liveness) };
+        let control = Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone()).await?;
+        // Check the feature level again, because the raft entries that this node has just received may have raised the
+        // level.
+        feature_level::check(store, config.feature_level)?;
+        // The group plan, which lists the members of each raft group, comes from the cluster map. Refresh the map
+        // first, so that this node does not apply a plan that predates its own registration.
+        map.learn(control.newer_maps(|_| 0));
+        let plan = map.groups();
+        control.apply_plan(&plan);
+        meta.apply_plan(&plan);
+        if let Some(renewal) = renewal {
+            // With several nodes, wait longer: some partitions may be led by other nodes that are still starting.
+            let wait = if map.started().len() > 1 { Duration::from_millis(JOIN_WAIT_MS_MAX) } else { RENEWAL_WAIT_MAX };
+            let raised = meta.raise_incarnation(renewal.incarnation(), wait).await;
+            raised.context("start a new incarnation of the log")?;
+            identity.renewed()?;
+        }
+        tasks.spawn_until_stop(follow_liveness(gossip.watch(), control.clone()));
+        tasks.spawn_until_stop(lead_while_fit(Arc::clone(&host), storage.clone()));
+        let (verification, comparison) = (verify_config(config), compare_config(config));
+        let identity = Arc::new(Mutex::new(identity));
+        let parts = ReplicationParts { config: replication, service, tls, verification, comparison, identity };
+        Ok((Self { host, gossip, replicas, meta, control, forwarded, secrets, map, links, members }, parts))
+    }
+
+    /// The task that applies later changes of the cluster map to all parts of this node.
+    pub fn map_changes(&self, identity: Arc<Mutex<Identity>>) -> MapChanges {
+        MapChanges {
+            map: self.map.clone(),
+            node: self.host.node(),
+            links: Arc::clone(&self.links),
+            members: self.members.clone(),
+            secrets: self.secrets.clone(),
+            control: self.control.clone(),
+            meta: self.meta.clone(),
+            identity,
+        }
+    }
+}
+
+/// While this node's clock can't be trusted, its disk is full or its store is damaged, transfers its leaderships to
+/// other nodes. A leader needs a correct clock, because it assigns the timestamps of writes. It needs free disk space,
+/// because it refuses writes that do not fit on its own disk.
+async fn lead_while_fit(host: Arc<RaftHost>, storage: Storage) {
+    let mut unfit_since = None;
+    loop {
+        tokio::time::sleep(LEAD_LOOK_INTERVAL).await;
+        if storage.clock.refusal().is_none() && storage.room.room() == Room::Metadata && storage.damage().is_none() {
+            unfit_since = None;
+            host.set_takes_leads(true);
+            continue;
+        }
+        // Wait for `UNFIT_MIN` first. If the clock has jumped and peers confirm the new time within seconds, the
+        // leaders need not change.
+        if unfit_since.get_or_insert_with(Instant::now).elapsed() >= UNFIT_MIN || !host.takes_leads() {
+            host.set_takes_leads(false);
+            host.hand_over().await;
+        }
+    }
+}
+
+/// Notifies `control` as soon as gossip reports a change in the set of live nodes.
+async fn follow_liveness(mut members: watch::Receiver<Vec<GossipMember>>, control: Control) {
+    let live = |members: &[GossipMember]| -> BTreeSet<NodeId> {
+        members.iter().filter(|member| member.live).map(|member| member.node).collect()
+    };
+    let mut before = BTreeSet::new();
+    while members.changed().await.is_ok() {
+        let now = live(&members.borrow_and_update());
+        if now != before {
+            before = now;
+            control.liveness_changed();
+        }
+    }
+}
+
+fn replicas(config: &NodeConfig, boot_counter: u64, tls: TlsIdentity, volumes: Arc<VolumeSet>) -> Replicas {
+    let config = ReplicasConfig { local: local_node(config), boot_counter, timings: ReplicaTimings::default() };
+    Replicas::new(config, Some(tls), volumes)
+}
+
+fn host_config(config: &NodeConfig, members: Members) -> HostConfig {
+    HostConfig {
+        members: Some(members),
+        heartbeat_ms: config.timing.raft_heartbeat_ms,
+        election_ms_min: config.timing.raft_election_ms_min,
+        election_ms_max: config.timing.raft_election_ms_max,
+        ..HostConfig::new(local_node(config))
+    }
+}
+
+async fn start_gossip(
+    config: &NodeConfig,
+    boot_counter: u64,
+    clock: &Arc<HybridClock>,
+    keys: GossipKeys,
+) -> Result<Arc<ChitchatMembership>> {
+    let seeds = config.datacenter.nodes.iter().filter(|node| node.id != config.member.id);
+    let address = &config.member.gossip;
+    let advertise = address.resolve().await.with_context(|| format!("resolve the own gossip address {address}"))?;
+    let gossip = GossipConfig {
+        advertise: Some(advertise),
+        interval: Duration::from_millis(config.timing.gossip_interval_ms),
+        ..GossipConfig::new(
+            config.cluster,
+            (config.datacenter.id, config.member.id, config.member.name.clone()),
+            boot_counter,
+            address.bind(),
+            seeds.map(|node| node.gossip.to_string()).collect(),
+            keys,
+        )
+    };
+    let clock = Arc::clone(clock);
+    let membership = ChitchatMembership::start(gossip, Arc::new(move || clock.wall())).await;
+    let membership = membership.map_err(|error| match error {
+        GossipError::Bind { address, source } => unbindable("gossip", address, &source).into(),
+        other => anyhow::Error::from(other),
+    })?;
+    Ok(Arc::new(membership))
+}
+
+/// A node is live while gossip receives its heartbeats. The local node always counts as live.
+fn liveness(config: &NodeConfig, gossip: &Arc<ChitchatMembership>) -> Liveness {
+    let (own, gossip) = (config.member.id, Arc::downgrade(gossip));
+    let (members, announced, own_level) = (gossip.clone(), gossip.clone(), config.feature_level);
+    Liveness::new(move |node| {
+        node == own || gossip.upgrade().is_some_and(|gossip| gossip.live().iter().any(|member| member.node == node))
+    })
+    .with_free_bytes(move |node| free_space::of(&members.upgrade()?, node))
+    .with_feature_levels(move |node| {
+        if node == own { Some(own_level) } else { feature_level::of(&announced.upgrade()?, node) }
+    })
+}
+
+fn control_config(config: &NodeConfig, members: GroupMembers, boot_counter: u64, liveness: Liveness) -> ControlConfig {
+    let member = &config.member;
+    ControlConfig {
+        datacenter: config.datacenter.id,
+        datacenter_name: config.datacenter.name.clone(),
+        node: member.id,
+        members,
+        node_info: node_info(member),
+        boot_counter,
+        renewal: None,
+        first_map: None,
+        partitions: config.partitions,
+        liveness,
+        mirrors_to: config.others.iter().map(|datacenter| datacenter.id).collect::<Vec<DatacenterId>>(),
+        code: config.code,
+        missing: MissingLimits {
+            silent_after: Duration::from_millis(config.timing.silent_after_ms),
+            repair_after: Duration::from_millis(config.timing.repair_after_ms),
+        },
+        join_wait_ms_max: if config.datacenter.nodes.len() > 1 { JOIN_WAIT_MS_MAX } else { CONTROL_WAIT_MS_MAX },
+        wait_ms_max: CONTROL_WAIT_MS_MAX,
+    }
+}

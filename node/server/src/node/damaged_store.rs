@@ -1,0 +1,105 @@
+//! Finds damaged tables in the node's metadata store, and repairs them (rule `damaged-tables-are-replaced`).
+//!
+//! A node that finds a damaged table reports that it is not ready, and starts again in place (module `restart`). Before
+//! it opens the store, it builds a new one. It copies the groups that are readable from the old store, and the others
+//! from the other nodes of its datacenter.
+//!
+//! Invariant: if the repair fails, the node runs on the damaged store and is not ready, so nothing readable is lost.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use meridian_gossip::{ChitchatMembership, Membership};
+use meridian_raft::{SalvageSources, salvage_replica};
+use meridian_store::{Column, GroupId, Salvage, SharedMemory, Store};
+use meridian_types::{NodeId, PartitionId};
+use meridian_wire::LinkTimings;
+use meridian_wire::tls::server_name;
+use tokio::runtime::Handle;
+
+use crate::cluster_map::ClusterMap;
+use crate::config::NodeConfig;
+use crate::identity::METADATA;
+use crate::links::DatacenterLinks;
+use crate::node::replication::local_node;
+use crate::node::storage::Storage;
+use crate::secrets::NodeCertificate;
+
+/// The gossip key of a node with a damaged store.
+const KEY: &str = "metadata_damaged";
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
+/// All rows are read after each start, and again after this time.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The rows are read in steps of this size, with a pause after each: at most 20 MiB/s.
+const VERIFY_STEP_BYTES: usize = 1 << 20;
+const VERIFY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Replaces the store if it is marked as damaged. Blocks.
+///
+/// # Errors
+/// When a group can't be restored. The damaged store is then left as it is.
+pub(super) fn repair(config: &NodeConfig, memory: &SharedMemory, runtime: &Handle) -> Result<()> {
+    let Some(salvage) = Salvage::begin(&config.data.join(METADATA), memory)? else { return Ok(()) };
+    tracing::warn!("the metadata store is damaged; building a new one");
+    let name = server_name(&config.member.name, &config.datacenter.name);
+    let certificate = NodeCertificate::load(&config.tls, &config.data, name).context("load the node's certificate")?;
+    let links =
+        Arc::new(DatacenterLinks::new(config.member.id, certificate.identity().clone(), LinkTimings::default()));
+    let restore = |config: &NodeConfig, groups: &[GroupId]| -> Result<()> {
+        runtime.block_on(async { links.set(&config.datacenter) })?;
+        let nodes = config.datacenter.nodes.iter().map(|node| node.id).filter(|node| *node != config.member.id);
+        let (local, channels) = (local_node(config), links.clone());
+        let sources = SalvageSources { local, channels, nodes: nodes.collect(), runtime: runtime.clone() };
+        for (done, group) in groups.iter().enumerate() {
+            if let Some(node) = salvage_replica(&salvage, *group, &sources)? {
+                let left = groups.len() - done - 1;
+                tracing::warn!(%group, %node, left, "copied a damaged group from another node");
+            }
+        }
+        Ok(())
+    };
+    // The control group comes first, because its cluster map names the nodes that were added after this one.
+    restore(config, &[GroupId::CONTROL])?;
+    let mut config = config.clone();
+    ClusterMap::load(&config, salvage.store())?.apply_to(&mut config);
+    let partitions = (0..config.partitions).map(PartitionId).chain([PartitionId::CATALOG]);
+    restore(&config, &partitions.map(GroupId::partition).collect::<Vec<_>>())?;
+    salvage.finish()?;
+    tracing::warn!("the metadata store is repaired; check this node's disk");
+    Ok(())
+}
+
+/// Reads all rows regularly, so that damage is found before a client needs the rows, and while other replicas are
+/// intact.
+pub(super) async fn verify(store: Store) {
+    loop {
+        for column in [Column::State, Column::Log] {
+            let mut next = Some(Vec::new());
+            while let Some(from) = next {
+                let store = store.clone();
+                let step = tokio::task::spawn_blocking(move || store.verify(column, &from, VERIFY_STEP_BYTES));
+                // The blocking task fails when the runtime shuts down.
+                let Ok(step) = step.await else { return };
+                next = step.inspect_err(|error| tracing::warn!(%error, "the store can't be verified")).unwrap_or(None);
+                tokio::time::sleep(VERIFY_PAUSE).await;
+            }
+        }
+        tokio::time::sleep(VERIFY_INTERVAL).await;
+    }
+}
+
+/// Notifies the other nodes as soon as the store is damaged, so that their status shows it too.
+pub(super) async fn announce(gossip: Weak<ChitchatMembership>, storage: Storage) {
+    while storage.damage().is_none() {
+        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+    }
+    if let Some(Err(error)) = gossip.upgrade().map(|gossip| gossip.set(KEY, "yes")) {
+        tracing::warn!(%error, "can't announce that the metadata store is damaged");
+    }
+}
+
+/// Whether a node has announced that its store is damaged.
+pub(super) fn is_announced(gossip: &ChitchatMembership, node: NodeId) -> bool {
+    gossip.members().iter().find(|member| member.node == node).is_some_and(|member| member.values.contains_key(KEY))
+}

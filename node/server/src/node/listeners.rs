@@ -1,0 +1,53 @@
+//! The sockets of a node's ports. All sockets are bound before any component is started. If a port is already in use,
+//! the node fails to start, and the error names the port.
+
+use std::net::SocketAddr;
+
+use anyhow::Result;
+use meridian_wire::tls::IdentityError;
+use tokio::net::TcpListener;
+
+use crate::UsageError;
+use crate::config::address::Address;
+use crate::config::{ConfigError, NodeConfig, field};
+
+/// The listeners for the other nodes of the cluster.
+pub(super) struct NodeListeners {
+    pub grpc: TcpListener,
+    pub bulk: TcpListener,
+}
+
+pub(super) struct ClientListeners {
+    pub s3: TcpListener,
+    pub rest: TcpListener,
+}
+
+pub(super) async fn bind(config: &NodeConfig) -> Result<(NodeListeners, ClientListeners)> {
+    let bind = async |key: &str, address: &Address| {
+        let address = address.bind();
+        TcpListener::bind(address).await.map_err(|error| unbindable(key, address, &error))
+    };
+    let clients =
+        ClientListeners { s3: bind("s3", &config.member.s3).await?, rest: bind("rest", &config.member.rest).await? };
+    let nodes = NodeListeners {
+        grpc: bind("grpc", &config.member.grpc).await?,
+        bulk: bind("bulk", &config.member.bulk).await?,
+    };
+    Ok((nodes, clients))
+}
+
+pub(super) fn unusable_identity(error: IdentityError) -> anyhow::Error {
+    match error {
+        // This error's message already contains advice, so none is added.
+        IdentityError::KeyExposed { .. } => UsageError(format!("node.tls: {error}")).into(),
+        _ => {
+            field("node.tls", error.to_string(), "use the TLS files that `meridian init` created for this node").into()
+        }
+    }
+}
+
+/// The error for an address that this node can't listen on. `key` is the name of the setting in `[[datacenter.node]]`.
+pub(super) fn unbindable(key: &str, address: SocketAddr, error: &std::io::Error) -> ConfigError {
+    let advice = "stop the program that uses it, or give the node another address in every node.toml";
+    field(format!("datacenter.node.{key}"), format!("{address} can't be listened on: {error}"), advice)
+}

@@ -1,0 +1,131 @@
+//! Third phase of a node's start: replication. The node pulls the writes of other datacenters, and serves the writes of
+//! its own datacenter to them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use meridian_gossip::Membership;
+use meridian_replication::{
+    CompareConfig, PeerDatacenter, PeerNode, Replication, ReplicationConfig, ReplicationLimits, ReplicationService,
+    VerifyConfig,
+};
+use meridian_wire::tls::Identity as TlsIdentity;
+use meridian_wire::{Dialer, LinkGate, LinkTimings, LocalNode};
+use parking_lot::Mutex;
+
+use crate::config::{Datacenter, Member, NodeConfig};
+use crate::identity::Identity;
+use crate::node::consensus::Consensus;
+use crate::node::storage::Storage;
+use crate::node::tasks::Tasks;
+
+/// Within this time, all rows and needles are compared with their copies in another datacenter.
+const COMPARISON_PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+/// The parts of replication that are created earlier, in the consensus phase of the node's start. That phase needs some
+/// of these parts, so that peers can verify that the node's disk was not restored from an older copy.
+pub(super) struct ReplicationParts {
+    pub config: ReplicationConfig,
+    pub service: ReplicationService,
+    pub tls: TlsIdentity,
+    pub verification: VerifyConfig,
+    pub comparison: CompareConfig,
+    pub identity: Arc<Mutex<Identity>>,
+}
+
+impl ReplicationParts {
+    pub fn start(self, storage: &Storage, consensus: &Consensus, tasks: &mut Tasks) -> Result<Replication> {
+        let Consensus { meta, control, gossip, replicas, .. } = consensus;
+        let replication = Replication::start(
+            self.config,
+            &self.tls,
+            meta.clone(),
+            control.clone(),
+            Arc::clone(&storage.volumes),
+            Arc::clone(&storage.clock),
+        )?;
+        control.attach_known_lengths(replication.committed_lengths());
+        replicas.attach_mirrors(replication.mirror_reader());
+        let gossip = Arc::clone(gossip);
+        replication.count_live_nodes(Arc::new(move || gossip.live().len() as u32));
+        self.service.set(replication.clone());
+        tasks.spawn_until_stop(mark_rollback(replication.clone(), self.identity));
+        tasks.spawn_until_stop(replication.clone().reclaim(replicas.clone()));
+        tasks.spawn_until_stop(replication.clone().rebuild());
+        tasks.spawn_until_stop(replication.clone().complete_renames());
+        tasks.spawn_until_stop(replication.clone().delete_unused_needles(replicas.clone()));
+        tasks.spawn_until_stop(replication.clone().verify(replicas.clone(), self.verification));
+        tasks.spawn_until_stop(replication.clone().compare(self.comparison));
+        Ok(replication)
+    }
+}
+
+/// After the node has started, a peer may report that the node's disk was restored from an older copy. This task
+/// records the report, so that at its next start the node switches to new volumes and starts new replication logs,
+/// called a new incarnation (rollback-detected).
+async fn mark_rollback(replication: Replication, identity: Arc<Mutex<Identity>>) {
+    let remembered = replication.disk_went_back().await;
+    let marked = tokio::task::spawn_blocking(move || identity.lock().went_back(remembered)).await;
+    if let Ok(Err(error)) = marked {
+        tracing::error!(%error, "could not record that this disk went back in time; the next start will not know");
+    }
+}
+
+pub(super) fn local_node(config: &NodeConfig) -> LocalNode {
+    LocalNode { cluster: config.cluster, datacenter: config.datacenter.id, node: config.member.id }
+}
+
+/// Converts a configured node to the name and addresses that replication uses.
+pub(super) fn peer_node(node: &Member) -> PeerNode {
+    PeerNode {
+        node: node.id,
+        name: node.name.clone(),
+        rack: node.rack.clone(),
+        grpc: node.grpc.to_string(),
+        bulk: node.bulk.to_string(),
+    }
+}
+
+/// Converts a configured datacenter to the name and addresses that replication uses.
+pub(super) fn peer_datacenter(datacenter: &Datacenter) -> PeerDatacenter {
+    let nodes = datacenter.nodes.iter().map(peer_node).collect();
+    PeerDatacenter { id: datacenter.id, name: datacenter.name.clone(), nodes }
+}
+
+/// The settings for the periodic verification of this node's volumes.
+pub(super) fn verify_config(config: &NodeConfig) -> VerifyConfig {
+    let period = Duration::from_secs(config.timing.verify_days * 24 * 3600);
+    VerifyConfig { file: config.data.join("verification"), period }
+}
+
+/// How this node compares its data with other datacenters.
+pub(super) fn compare_config(config: &NodeConfig) -> CompareConfig {
+    CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD }
+}
+
+pub fn replication_config(config: &NodeConfig, boot_counter: u64, timings: LinkTimings) -> ReplicationConfig {
+    let siblings = config.datacenter.nodes.iter().filter(|other| other.id != config.member.id);
+    ReplicationConfig {
+        local: local_node(config),
+        cluster_name: config.cluster_name.clone(),
+        datacenter_name: config.datacenter.name.clone(),
+        boot_counter,
+        joins: config.datacenter_joins,
+        peers: config.others.iter().map(peer_datacenter).collect(),
+        siblings: siblings.map(peer_node).collect(),
+        timings,
+        dialer: Dialer::default(),
+        gate: LinkGate::default(),
+        limits: ReplicationLimits {
+            link_bytes_per_second_max: config.replication.rate_bytes_per_second_max,
+            log_retain_bytes: config.log.retain_bytes,
+            write_max: Duration::from_millis(config.timing.write_ms_max),
+            lag_warn: Duration::from_millis(config.timing.lag_warn_ms),
+            lag_critical: Duration::from_millis(config.timing.lag_critical_ms),
+            session_wait: Duration::from_millis(config.timing.session_wait_ms),
+            remote_ack_wait: Duration::from_millis(config.timing.remote_ack_wait_ms),
+            ..ReplicationLimits::default()
+        },
+    }
+}

@@ -1,0 +1,86 @@
+//! First phase of a node's start. It opens the node's clock, store and volumes, and repairs them after a crash.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use meridian_env::{DiskRoom, HybridClock, OnDemandDisk, RealDisk, SystemClock, says_no_space};
+use meridian_replicator::ClockConfig;
+use meridian_store::Store;
+use meridian_volume::{DISK_RESERVE_BYTES, VolumeOptions, VolumeSet};
+use rustix::process::{Resource, getrlimit};
+
+use crate::config::NodeConfig;
+use crate::feature_level;
+use crate::identity::METADATA;
+use crate::node::{ProcessMemory, damaged_store};
+
+/// Maximum number of idle volume files that stay open.
+const VOLUME_FILES_OPEN_MAX: u64 = 16_384;
+
+/// The state that a node keeps on its disk. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Storage {
+    pub clock: Arc<HybridClock>,
+    pub store: Store,
+    pub volumes: Arc<VolumeSet>,
+    pub room: Arc<DiskRoom>,
+    /// Why the damaged store could not be repaired at this start.
+    pub repair_failure: Option<Arc<str>>,
+}
+
+impl Storage {
+    pub async fn open(config: &NodeConfig, memory: ProcessMemory) -> Result<Self> {
+        let clock = open_clock(config)?;
+        let metadata = config.data.join(METADATA);
+        let room = Arc::new(DiskRoom::new(metadata.clone(), DISK_RESERVE_BYTES));
+        let (in_room, own, runtime) = (Arc::clone(&room), config.clone(), tokio::runtime::Handle::current());
+        let store = tokio::task::spawn_blocking(move || {
+            // Check the free space first, because opening the store already writes to the disk.
+            in_room.look();
+            let failure = damaged_store::repair(&own, &memory.store, &runtime).err().map(|error| format!("{error:#}"));
+            if let Some(reason) = &failure {
+                tracing::error!(reason, "the damaged metadata store could not be repaired");
+            }
+            Store::open_in(&metadata, &memory.store, in_room).map(|store| (store, failure.map(Arc::from)))
+        });
+        let (store, repair_failure) = store.await??;
+        feature_level::check(&store, config.feature_level)?;
+        let volumes = open_volumes(config, Arc::clone(&clock)).await?;
+        Ok(Self { clock, store, volumes, room, repair_failure })
+    }
+
+    /// If the metadata store is damaged, returns the message for the operator.
+    pub fn damage(&self) -> Option<String> {
+        let next = match (&self.repair_failure, self.store.damage()) {
+            (Some(reason), _) => {
+                format!("could not be repaired: {reason}; start the other nodes, or replace this node")
+            }
+            (None, Some(reason)) => format!("is repaired when the node starts again in a few seconds ({reason})"),
+            (None, None) => return None,
+        };
+        Some(format!("its metadata store is damaged, and {next}"))
+    }
+
+    /// If a full disk has stopped the store, the clock or the volumes, returns the error message.
+    pub fn stopped_by_full_disk(&self) -> Option<String> {
+        let store = self.store.check().err().map(|error| error.to_string());
+        let failures = [store, self.clock.failed().map(str::to_owned), self.volumes.disk_failure()];
+        failures.into_iter().flatten().find(|reason| says_no_space(reason))
+    }
+}
+
+fn open_clock(config: &NodeConfig) -> Result<Arc<HybridClock>> {
+    let wall = Arc::new(SystemClock::with_offset_ms(config.timing.clock_offset_ms));
+    let guard = ClockConfig { skew_ms_max: config.timing.clock_skew_ms_max };
+    Ok(HybridClock::open(&config.data.join("clock.bound"), wall, guard)?)
+}
+
+async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Arc<VolumeSet>> {
+    let directory = config.data.join("volumes");
+    let options = VolumeOptions { size_max: config.limits.volume_size_mib << 20 };
+    // Volumes get a quarter of the file descriptors. The rest is for connections and the metadata store.
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let disk = OnDemandDisk::new(RealDisk::new(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
+    let open = move || VolumeSet::open_with(&directory, disk, clock, options);
+    Ok(tokio::task::spawn_blocking(open).await??)
+}

@@ -1,0 +1,312 @@
+//! The status, readiness and metrics of a node, which its REST port reports.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_MIN};
+use meridian_env::Room;
+use meridian_events::Events;
+use meridian_gossip::{ChitchatMembership, Membership};
+use meridian_object::{LifecycleCounts, ObjectError};
+use meridian_partitions::Meta;
+use meridian_replication::{FullCopyProgress, Replication};
+use meridian_rest::{NodeMetrics, NodeView, Readiness, SealedReport, SecretsListing, SecretsStep};
+use meridian_s3::{AccessCheck, AccessQuestion};
+use meridian_sigv4::SecretKey;
+use meridian_traces::Tracer;
+use meridian_types::{NodeId, PartitionId};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use crate::client_ports::ClientPorts;
+use crate::config::NodeConfig;
+use crate::figures;
+use crate::figures::events;
+use crate::figures::lifecycle;
+use crate::figures::usage;
+use crate::free_space;
+use crate::node::damaged_store;
+use crate::node::storage::Storage;
+use crate::secrets::{self, SecretExchange};
+
+/// `/metrics` reads the usage of all buckets. If that takes at most this long, the usage may be read again at once.
+const USAGE_READ_SHORT: Duration = Duration::from_millis(50);
+/// After a longer read, the usage is not read again for `(read time - USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR`.
+const USAGE_PAUSE_FACTOR: u32 = 20;
+
+/// What the REST port reports of this node.
+pub(super) struct View {
+    pub config: NodeConfig,
+    pub meta: Meta,
+    pub control: Control,
+    pub replication: Replication,
+    pub storage: Storage,
+    pub metrics: Arc<NodeMetrics>,
+    pub gossip: Arc<ChitchatMembership>,
+    pub secrets: SecretExchange,
+    pub lifecycle: Arc<LifecycleCounts>,
+    pub events: Events,
+    pub tracer: Tracer,
+    pub access: AccessCheck,
+    pub ports: ClientPorts,
+    pub stopping: AtomicBool,
+    /// When the usage of buckets may be read again for `/metrics`.
+    pub usage_due: Mutex<Option<Instant>>,
+}
+
+impl View {
+    /// Returns advice for the operator if a raft group has no quorum. A group counts as having no quorum if gossip
+    /// reports at least half of the group's members as not live.
+    fn lost_majority(&self) -> Option<String> {
+        let map = self.control.map()?;
+        let live: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
+        let is_silent = |node: &NodeId| *node != self.config.member.id && !live.contains(node);
+        let groups = map.groups.partitions.iter().map(|partition| &partition.replicas).chain([&map.groups.control]);
+        let stuck = groups.filter(|members| members.iter().filter(|node| is_silent(node)).count() * 2 >= members.len());
+        let silent: BTreeSet<NodeId> = stuck.flatten().copied().filter(is_silent).collect();
+        let names = silent.iter().filter_map(|node| Some(map.node(*node)?.addresses.info.name.to_string()));
+        let names = names.collect::<Vec<_>>().join(", ");
+        let advice = "if they are lost for good, see `meridian repair restart-groups --help`";
+        (!names.is_empty()).then(|| format!("too few nodes are left to form a quorum: start {names}; {advice}"))
+    }
+
+    /// Whether a partition can be written through this node, whichever node leads it: most of its voters are in `live`,
+    /// and a leader is known. Only a node with a replica knows the leader.
+    fn is_writable(&self, partition: PartitionId, map: Option<&DatacenterMap>, live: &BTreeSet<NodeId>) -> bool {
+        let voters = map.and_then(|map| match partition.is_catalog() {
+            true => Some(&map.groups.control),
+            false => map.groups.partitions.get(usize::from(partition.0)).map(|members| &members.replicas),
+        });
+        let runs = |node: &NodeId| *node == self.config.member.id || live.contains(node);
+        let has_quorum = voters.is_none_or(|all| all.iter().filter(|node| runs(node)).count() * 2 > all.len());
+        has_quorum && (!self.meta.is_here(partition) || self.meta.leader(partition).is_some())
+    }
+
+    /// The free space on this node's disk.
+    fn free_bytes(&self) -> Option<u64> {
+        meridian_env::free_bytes(&self.config.data.join("volumes")).ok()
+    }
+
+    /// The free space, if it is too small for a new volume.
+    fn too_little_free(&self) -> Option<u64> {
+        self.free_bytes().filter(|free| *free < PLACEMENT_FREE_BYTES_MIN)
+    }
+
+    /// Updates the usage of buckets in `/metrics`. With many buckets the update is slow, and any client may request
+    /// `/metrics`. So only one request at a time updates the usage, and a slow update is followed by a pause. Requests
+    /// that arrive during an update or a pause get the previous values.
+    fn show_usage(&self) {
+        let Some(mut due) = self.usage_due.try_lock() else { return };
+        let begun = Instant::now();
+        if due.is_some_and(|due| begun < due) {
+            return;
+        }
+        tokio::task::block_in_place(|| usage::show(&self.metrics, &self.meta, self.config.rest.bucket_metrics));
+        let pause = begun.elapsed().saturating_sub(USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR;
+        *due = Some(Instant::now() + pause);
+    }
+
+    /// The value of `meridian_disk_full`: 0 if there is room, 1 if object data is refused, 2 if only deletes work, 3 if
+    /// no write works.
+    fn disk_full(&self) -> f64 {
+        match self.storage.room.room() {
+            _ if self.storage.stopped_by_full_disk().is_some() => 3.0,
+            Room::Nothing => 3.0,
+            Room::DeletesOnly => 2.0,
+            Room::Metadata if self.too_little_free().is_some() && !self.control.ready() => 1.0,
+            Room::Metadata => 0.0,
+        }
+    }
+}
+
+#[async_trait]
+impl NodeView for View {
+    fn readiness(&self) -> Readiness {
+        if self.stopping.load(Ordering::Relaxed) {
+            return Readiness { ready: false, missing: vec!["it is stopping".to_owned()] };
+        }
+        let mut missing = Vec::new();
+        if matches!(self.control.node_state(self.config.member.id), Some(NodeState::Leaving | NodeState::Removed)) {
+            missing.push("it is leaving its datacenter; it still serves, but move clients to other nodes".to_owned());
+        }
+        if let Some(rebuild) = self.replication.rebuild_progress().filter(|_| !self.replication.is_complete()) {
+            missing.push(rebuild.text(self.config.datacenter.name.as_str(), self.now_unix_ms()));
+        }
+        if let Some(copy) = self.replication.copy_progress().filter(|_| !self.replication.is_complete()) {
+            let FullCopyProgress { reason, partitions_done, partitions, waits_for, .. } = copy;
+            let waits = if waits_for.is_empty() { String::new() } else { format!("; it waits for {waits_for}") };
+            missing.push(format!("{reason}: it has copied {partitions_done} of {partitions} partitions{waits}"));
+        }
+        if let Some(reason) = self.storage.clock.refusal() {
+            missing.push(format!("its clock can't be trusted: {reason}"));
+        }
+        let full_disk = match self.storage.stopped_by_full_disk() {
+            Some(_) => Some("its disk was full; it starts again by itself when there is room"),
+            None => free_space::missing_for_metadata(self.storage.room.room()),
+        };
+        missing.extend(full_disk.map(str::to_owned));
+        missing.extend(self.storage.damage());
+        if !self.meta.ready() {
+            missing.push("a partition or the catalog has no leader yet".to_owned());
+        }
+        if !self.control.ready() && full_disk.is_none() {
+            missing.push(match self.too_little_free() {
+                Some(free) => free_space::too_little(free),
+                None => "the control group has no leader yet, or no volume is writable".to_owned(),
+            });
+        }
+        // The leader checks above do not detect that a group has lost its quorum, because a follower continues to
+        // report the last leader.
+        missing.extend(self.lost_majority());
+        Readiness { ready: missing.is_empty(), missing }
+    }
+
+    fn now_unix_ms(&self) -> u64 {
+        self.storage.clock.wall().unix_ms()
+    }
+
+    async fn status(&self) -> Value {
+        let datacenter = &self.config.datacenter;
+        let live: BTreeSet<String> = self.gossip.live().iter().map(|member| member.name.to_string()).collect();
+        let nodes: Vec<Value> = self
+            .control
+            .nodes()
+            .into_iter()
+            .map(|node| {
+                json!({
+                    "id": node.id.0,
+                    "name": node.info.name.to_string(),
+                    "rack": node.info.rack,
+                    "s3": node.info.s3,
+                    "rest": node.info.rest,
+                    "boot_counter": node.boot_counter,
+                    "gossip": if live.contains(node.info.name.as_str()) { "live" } else { "silent" },
+                    "free_bytes": free_space::of(&self.gossip, node.id),
+                    "metadata_damaged": damaged_store::is_announced(&self.gossip, node.id),
+                    "certificate_expires_ms": secrets::expiry_of(&self.gossip, node.id),
+                })
+            })
+            .collect();
+        let map = self.control.map();
+        let running: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
+        let partitions: Vec<Value> = self
+            .meta
+            .partitions()
+            .map(|partition| {
+                let leader = self.meta.leader(partition);
+                json!({
+                    "partition": if partition.is_catalog() { "catalog".to_owned() } else { partition.to_string() },
+                    "leader": leader.map(|(node, _)| node.0),
+                    "term": leader.map(|(_, term)| term),
+                    "serving": self.meta.serving(partition),
+                    "writable": self.is_writable(partition, map.as_ref(), &running),
+                })
+            })
+            .collect();
+        let volumes: Vec<Value> = self
+            .storage
+            .volumes
+            .states()
+            .into_iter()
+            .map(|volume| {
+                json!({
+                    "volume": volume.header.volume.get(),
+                    "code": volume.header.code.to_string(),
+                    "owner": volume.header.volume.datacenter().get(),
+                    "role": if volume.mirror { "mirror" } else { "primary" },
+                    "sealed": volume.sealed,
+                    "committed_bytes": volume.committed,
+                    "needles": volume.needles,
+                    "damaged_ranges": volume.damaged.len(),
+                    "failed": volume.failed,
+                })
+            })
+            .collect();
+        let name_of = |id: &NodeId| {
+            let named = self.control.nodes().into_iter().find(|node| node.id == *id);
+            named.map_or_else(|| id.to_string(), |node| node.info.name.to_string())
+        };
+        let short_volumes: Vec<Value> = self
+            .control
+            .short_volumes()
+            .into_iter()
+            .map(|(record, missed)| {
+                json!({
+                    "volume": record.id.get(),
+                    "code": record.code.to_string(),
+                    "sealed": record.sealed_length.is_some(),
+                    "without": missed.iter().map(name_of).collect::<Vec<_>>(),
+                })
+            })
+            .collect();
+        let verification = self.replication.verification().await;
+        let readiness = self.readiness();
+        json!({
+            "cluster": self.config.cluster_name,
+            "cluster_id": self.config.cluster.to_string(),
+            "datacenter": datacenter.name.to_string(),
+            "datacenter_id": datacenter.id.get(),
+            "node": self.config.member.name.to_string(),
+            "ready": readiness.ready,
+            "missing": readiness.missing,
+            "control_leader": self.control.leader().map(|(node, _)| node.0),
+            "nodes": nodes,
+            "partitions": partitions,
+            "volumes": volumes,
+            "short_volumes": short_volumes,
+            "verification": verification,
+            "rebuilds": self.replication.rebuilds(),
+            "unreachable_datacenters": self.replication.unreachable_datacenters(),
+            "stable": self.replication.stable(),
+            "feature_level": self.control.feature_level().0,
+            "log_feature_level": self.replication.log_feature_level().0,
+        })
+    }
+
+    async fn secrets(&self) -> SecretsListing {
+        secrets::list(&self.secrets).await
+    }
+
+    async fn change_secrets(&self, step: SecretsStep, signed_with: &SecretKey) -> Result<SealedReport, String> {
+        let level = self.replication.log_feature_level();
+        let write_ms_max = self.config.timing.write_ms_max;
+        let changed = secrets::change(&self.secrets, (level, write_ms_max), step, signed_with).await;
+        changed.map_err(|error| format!("{error:#}"))
+    }
+
+    async fn events(&self) -> Result<Value, String> {
+        let report = self.events.report(self.storage.clock.wall()).await.map_err(|error| error.to_string())?;
+        serde_json::to_value(report).map_err(|error| error.to_string())
+    }
+
+    async fn explain_access(&self, question: Value) -> Result<Value, ObjectError> {
+        let invalid =
+            |error: serde_json::Error| ObjectError::InvalidArgument { argument: "question", reason: error.to_string() };
+        let question: AccessQuestion = serde_json::from_value(question).map_err(invalid)?;
+        let found = self.access.explain(&question).await?;
+        serde_json::to_value(found).map_err(|error| ObjectError::Storage(error.to_string()))
+    }
+
+    fn refresh_metrics(&self) {
+        if let Some(expires) = self.secrets.certificate_expires_unix_ms() {
+            let seconds = (expires / 1000) as f64;
+            self.metrics.gauge("meridian_certificate_expiry_seconds", Vec::new()).set(seconds);
+        }
+        lifecycle::show(&self.lifecycle, &self.metrics);
+        events::show(&self.events, self.storage.clock.wall(), &self.metrics);
+        self.ports.show(&self.metrics);
+        if let Some(free) = self.free_bytes() {
+            self.metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free as f64);
+        }
+        if let Ok(size) = meridian_env::size_bytes(&self.config.data) {
+            self.metrics.gauge("meridian_disk_size_bytes", Vec::new()).set(size as f64);
+        }
+        self.metrics.gauge("meridian_disk_full", Vec::new()).set(self.disk_full());
+        self.show_usage();
+        let (wall, volumes) = (self.storage.clock.wall(), &self.storage.volumes);
+        figures::show(&self.metrics, wall, &self.replication, volumes);
+    }
+}

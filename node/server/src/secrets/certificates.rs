@@ -1,0 +1,359 @@
+//! Manages the certificate of this node: generates the key for a renewal, stores the renewed certificate, and announces
+//! the expiry time.
+//!
+//! The private key is generated here and never leaves the node. The CA signs only the public key. A renewed identity
+//! (CAs, certificate and key) is stored as one file in the data directory, because the configuration may be read-only
+//! for the node. The configured certificate is in the directory that the setting `node.tls` names. The renewed identity
+//! overrides the certificate that was in this directory at the time of the renewal. If the operator later puts another
+//! certificate into `node.tls`, the node uses that certificate instead, unless the renewed one was issued at the same
+//! time or later.
+//!
+//! Invariants: a new certificate is installed only if it names this node and is signed by a trusted CA. An installation
+//! can also replace the list of trusted CAs, so the signing CA must be in both the old and the new list. A wrong
+//! certificate therefore can't lock the node out. The node remembers which CAs have signed its certificates. Once such
+//! a CA is removed from the trusted CAs, the node never trusts it again. Replaying an old installation request that
+//! lists the CA does not restore the trust.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use meridian_gossip::{ChitchatMembership, Membership};
+use meridian_types::{NodeId, RecordError, RecordKind, decode_record, encode_record};
+use meridian_wire::tls::{Identity, IdentityError};
+use parking_lot::Mutex;
+use rcgen::KeyPair;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::private_files::write_atomically;
+
+/// The name of the file in the data directory.
+const FILE: &str = "certificate";
+const FORMAT: u8 = 2;
+/// Maximum number of signing CAs that are remembered; the oldest is forgotten first.
+const SIGNERS_MAX: usize = 64;
+/// The gossip key under which a node announces when its certificate expires. The value is in milliseconds since the
+/// Unix epoch.
+const EXPIRY_KEY: &str = "certificate_expires_ms";
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The SHA-256 hash of a certificate.
+type Fingerprint = [u8; 32];
+
+/// A renewed identity, all in PEM form. In format version 1, the file contains only this structure.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Renewed {
+    /// The certificate in `node.tls` that this identity replaces.
+    replaces: String,
+    authorities: String,
+    certificate: String,
+    key: String,
+}
+
+/// The content of the file.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Stored {
+    renewed: Renewed,
+    /// The authorities that have signed certificates of this node.
+    signers: Vec<Fingerprint>,
+}
+
+impl Stored {
+    fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
+        match decode_record::<Renewed>(RecordKind::Certificate, 1, bytes) {
+            Ok(renewed) => Ok(Self { renewed, signers: Vec::new() }),
+            Err(RecordError::Version { .. }) => decode_record(RecordKind::Certificate, FORMAT, bytes),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// This node's TLS identity, and the state of its renewal.
+pub struct NodeCertificate {
+    /// The name that the certificate must have.
+    server_name: String,
+    file: PathBuf,
+    /// The certificate in `node.tls`.
+    configured: String,
+    identity: Identity,
+    /// The authorities that have signed certificates of this node.
+    signers: Mutex<Vec<Fingerprint>>,
+    /// The most recently generated key. It is kept here until its certificate is installed.
+    next_key: Mutex<Option<KeyPair>>,
+}
+
+impl NodeCertificate {
+    /// Reads the identity of the node that is called `server_name`.
+    ///
+    /// # Errors
+    /// Returns the errors of `Identity::load`. Returns `Read` or `Pem` if the file of the renewed identity exists, but
+    /// can't be read or is damaged.
+    pub fn load(tls: &Path, data: &Path, server_name: String) -> Result<Self, IdentityError> {
+        let (mut identity, file) = (Identity::load(tls)?, data.join(FILE));
+        let configured = identity.certificate_pem();
+        let mut signers = Vec::new();
+        let bytes = match std::fs::read(&file) {
+            Ok(bytes) => Some(bytes),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(source) => return Err(IdentityError::Read { path: file, source }),
+        };
+        if let Some(bytes) = bytes {
+            let stored = Stored::decode(&bytes)
+                .map_err(|error| IdentityError::Pem { what: "the renewed certificate", reason: error.to_string() })?;
+            signers = stored.signers;
+            let renewed = stored.renewed;
+            let newer = Identity::from_pem(&renewed.authorities, &renewed.certificate, &renewed.key)?;
+            // A rotation also writes spare certificates, which may be in `tls`. A later rotation revokes them.
+            if renewed.replaces == configured || (1..=newer.issued_unix_ms()).contains(&identity.issued_unix_ms()) {
+                identity = newer;
+            }
+        }
+        let (signers, next_key) = (Mutex::new(signers), Mutex::default());
+        Ok(Self { server_name, file, configured, identity, signers, next_key })
+    }
+
+    /// The current identity. A renewal also updates all clones of this value.
+    pub fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    /// Generates a key pair for the next certificate, and returns the public key. The key pair is lost if the node
+    /// stops before the certificate is installed.
+    ///
+    /// # Errors
+    /// When no key can be made.
+    pub fn make_key(&self) -> Result<Vec<u8>> {
+        let key = KeyPair::generate().context("make a key for the next certificate")?;
+        let public = key.public_key_raw().to_vec();
+        *self.next_key.lock() = Some(key);
+        Ok(public)
+    }
+
+    /// Replaces the trusted CAs with `authorities_pem`, and the node's certificate with `certificate_pem`. If
+    /// `certificate_pem` is empty, the node keeps its certificate. Writes files, so do not call it from an asynchronous
+    /// task.
+    ///
+    /// # Errors
+    /// If the authorities or the certificate are not usable or can't be stored. Nothing changes in that case.
+    pub fn install(&self, authorities_pem: &str, certificate_pem: &str) -> Result<()> {
+        let mut next_key = self.next_key.lock();
+        let (certificate, key) = match certificate_pem {
+            "" => (self.identity.certificate_pem(), self.identity.key_pem()),
+            pem => {
+                let key = next_key.as_ref().context("the node has restarted since it made a key; try again")?;
+                (pem.to_owned(), key.serialize_pem())
+            }
+        };
+        let mut signers = self.signers.lock();
+        let trusted = authorities(&self.identity.authorities_pem())?;
+        for (fingerprint, pem) in &trusted {
+            if !signers.contains(fingerprint) && self.has_signed(pem) {
+                signers.push(*fingerprint);
+            }
+        }
+        let excess = signers.len().saturating_sub(SIGNERS_MAX);
+        signers.drain(..excess);
+        let is_retired = |(fingerprint, _): &(Fingerprint, String)| {
+            signers.contains(fingerprint) && !trusted.iter().any(|(trusted, _)| trusted == fingerprint)
+        };
+        let (retired, accepted): (Vec<_>, Vec<_>) = authorities(authorities_pem)?.into_iter().partition(is_retired);
+        if !retired.is_empty() {
+            tracing::warn!(count = retired.len(), "ignoring retired CA certificates in a request");
+        }
+        let authorities: String = accepted.into_iter().map(|(_, pem)| pem).collect();
+        let new = Identity::from_pem(&authorities, &certificate, &key)?;
+        new.check_name(&self.server_name)?;
+        // The new certificate must also be valid under the previous CAs, because the other nodes may trust only those.
+        Identity::from_pem(&self.identity.authorities_pem(), &certificate, &key)?
+            .check_name(&self.server_name)
+            .context("the nodes trust another CA: use the newest copy of the cluster directory")?;
+        let renewed = Renewed { replaces: self.configured.clone(), authorities, certificate, key };
+        let stored = Stored { renewed, signers: signers.clone() };
+        write_atomically(&self.file, &encode_record(RecordKind::Certificate, FORMAT, &stored))?;
+        self.identity.replace(&new);
+        if !certificate_pem.is_empty() {
+            *next_key = None;
+        }
+        Ok(())
+    }
+
+    /// Whether this authority has signed the node's current certificate.
+    fn has_signed(&self, authority_pem: &str) -> bool {
+        let identity = Identity::from_pem(authority_pem, &self.identity.certificate_pem(), &self.identity.key_pem());
+        identity.is_ok_and(|identity| identity.check_name(&self.server_name).is_ok())
+    }
+
+    /// When the certificate expires, in milliseconds since the Unix epoch.
+    pub fn expires_unix_ms(&self) -> Option<u64> {
+        expires_unix_ms(&self.identity.certificate_pem())
+    }
+}
+
+/// Periodically announces the expiry time of this node's certificate through gossip. Returns when `gossip` has been
+/// dropped.
+pub async fn announce_expiry(gossip: Weak<ChitchatMembership>, identity: Identity) {
+    loop {
+        let Some(gossip) = gossip.upgrade() else { return };
+        if let Some(expires) = expires_unix_ms(&identity.certificate_pem())
+            && let Err(error) = gossip.set(EXPIRY_KEY, &expires.to_string())
+        {
+            tracing::warn!(%error, "can't announce when this node's certificate expires");
+        }
+        drop(gossip);
+        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+    }
+}
+
+/// The expiry time that `node` has announced for its certificate.
+pub fn expiry_of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> {
+    let members = gossip.members();
+    members.iter().find(|member| member.node == node)?.values.get(EXPIRY_KEY)?.parse().ok()
+}
+
+/// Splits a PEM text into its certificates, and returns each with its fingerprint.
+fn authorities(pem: &str) -> Result<Vec<(Fingerprint, String)>> {
+    const END: &str = "-----END CERTIFICATE-----";
+    let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));
+    let certificates = blocks.map(|block| {
+        let certificate = CertificateDer::from_pem_slice(block.as_bytes()).context("read the certificate of a CA")?;
+        Ok((Sha256::digest(&certificate).into(), format!("{}\n", block.trim_start())))
+    });
+    certificates.collect()
+}
+
+/// Returns the expiry time of the first certificate in a PEM text.
+fn expires_unix_ms(pem: &str) -> Option<u64> {
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    // Enter `Certificate` and then `TBSCertificate`, to reach the fields (RFC 5280, section 4.1).
+    let mut fields = Der(&certificate).enter()?.enter()?;
+    let (tag, _) = fields.next()?;
+    // Skip to the validity field. It follows the optional version (tag [0]), the serial number, the algorithm and the
+    // issuer.
+    let before_validity = if tag == 0xa0 { 3 } else { 2 };
+    (0..before_validity).try_for_each(|_| fields.next().map(drop))?;
+    let mut validity = fields.enter()?;
+    validity.next()?;
+    let (tag, text) = validity.next()?;
+    let text = std::str::from_utf8(text).ok()?;
+    // UTCTime has two digits for the years 1950 to 2049, GeneralizedTime has four.
+    let text = match (tag, text.get(..2)?) {
+        (0x17, year) if year >= "50" => format!("19{text}"),
+        (0x17, _) => format!("20{text}"),
+        _ => text.to_owned(),
+    };
+    let time = DateTime::strptime("%Y%m%d%H%M%SZ", text).ok()?.to_zoned(TimeZone::UTC).ok()?;
+    u64::try_from(time.timestamp().as_millisecond()).ok()
+}
+
+/// A sequence of DER values: tag, length, content.
+struct Der<'a>(&'a [u8]);
+
+impl<'a> Der<'a> {
+    fn next(&mut self) -> Option<(u8, &'a [u8])> {
+        let (tag, rest) = self.0.split_first()?;
+        let (first, rest) = rest.split_first()?;
+        let (length, rest) = match first {
+            0..0x80 => (usize::from(*first), rest),
+            _ => {
+                let (bytes, rest) = rest.split_at_checked(usize::from(first & 0x7f).min(4))?;
+                (bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)), rest)
+            }
+        };
+        let (content, rest) = rest.split_at_checked(length)?;
+        self.0 = rest;
+        Some((*tag, content))
+    }
+
+    fn enter(&mut self) -> Option<Der<'a>> {
+        self.next().map(|(_, content)| Der(content))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_wire::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
+
+    use super::*;
+    use crate::secrets::pki::{Authority, Validity};
+
+    const NAME: &str = "dc-a-1.dc-a.meridian";
+
+    fn issued_at(issued_unix_ms: u64) -> Validity {
+        Validity { issued_unix_ms, days: 20 }
+    }
+
+    #[test]
+    fn the_expiry_is_read_from_utc_time_and_from_generalized_time() {
+        for (year, expected) in [(2030, 1_893_456_000_000), (2055, 2_682_374_400_000)] {
+            let mut params = rcgen::CertificateParams::new(vec![NAME.to_owned()]).unwrap();
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
+            assert_eq!(expires_unix_ms(&certificate), Some(expected), "{year}");
+        }
+        assert_eq!(expires_unix_ms("no certificate"), None);
+    }
+
+    #[test]
+    fn a_renewed_certificate_is_used_after_a_restart_and_a_wrong_one_is_refused() {
+        let (directory, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (authority, other) = (Authority::create("t").unwrap(), Authority::create("t").unwrap());
+        let (node, datacenter) = ("dc-a-1".parse().unwrap(), "dc-a".parse().unwrap());
+        let ca = authority.certificate_pem();
+        let configure = |issued_unix_ms| {
+            let issued = authority.issue(&node, &datacenter, issued_at(issued_unix_ms)).unwrap();
+            let write = |name, text: &str| write_atomically(&directory.path().join(name), text.as_bytes()).unwrap();
+            write(CA_FILE, ca);
+            write(CERTIFICATE_FILE, &issued.certificate_pem);
+            write(KEY_FILE, &issued.key_pem);
+            issued.certificate_pem
+        };
+        let load = || NodeCertificate::load(directory.path(), data.path(), NAME.to_owned()).unwrap();
+        configure(1);
+        let held = load();
+        let key = held.make_key().unwrap();
+        let signed = |authority: &Authority, node: &str| {
+            authority.sign(&node.parse().unwrap(), &datacenter, key.clone(), issued_at(2)).unwrap()
+        };
+        held.install(ca, &signed(&authority, "dc-a-2")).unwrap_err();
+        held.install(ca, &signed(&other, "dc-a-1")).unwrap_err();
+        held.install(other.certificate_pem(), "").unwrap_err();
+        held.install(other.certificate_pem(), &signed(&other, "dc-a-1")).unwrap_err();
+        assert_eq!(held.identity.version(), 1, "a refused install must change nothing");
+        let new = signed(&authority, "dc-a-1");
+        held.install(&format!("{ca}{}", other.certificate_pem()), &new).unwrap();
+        assert_eq!(load().identity.certificate_pem(), new);
+        assert!(held.install(ca, &new).is_err(), "a key must not be used for a second install");
+
+        // The first CA is retired. A replayed request must not make the node trust it again, even after a restart.
+        let both = format!("{ca}{}", other.certificate_pem());
+        let key = held.make_key().unwrap();
+        let node = "dc-a-1".parse().unwrap();
+        held.install(&both, &other.sign(&node, &datacenter, key, issued_at(3)).unwrap()).unwrap();
+        held.install(other.certificate_pem(), "").unwrap();
+        for held in [held, load()] {
+            held.install(&both, "").unwrap();
+            assert_eq!(authorities(&held.identity.authorities_pem()).unwrap().len(), 1);
+            held.install(ca, "").unwrap_err();
+            assert_eq!(held.identity.authorities_pem().trim(), other.certificate_pem().trim());
+        }
+
+        for spare_unix_ms in [2, 3] {
+            configure(spare_unix_ms);
+            assert_eq!(load().identity.authorities_pem().trim(), other.certificate_pem().trim(), "a spare has won");
+        }
+        let by_hand = configure(4);
+        assert_eq!(load().identity.certificate_pem(), by_hand, "the operator's newer certificate must win");
+
+        std::fs::remove_file(data.path().join(FILE)).unwrap();
+        std::fs::create_dir(data.path().join(FILE)).unwrap();
+        let unreadable = NodeCertificate::load(directory.path(), data.path(), NAME.to_owned());
+        assert!(matches!(unreadable, Err(IdentityError::Read { .. })), "an unreadable file counted as missing");
+    }
+}
