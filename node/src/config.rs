@@ -30,6 +30,9 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const BUCKET_LOGS_SECONDS: u64 = 300;
 const LOG_RETAIN_BYTES: u64 = 64 << 30;
 const VERIFY_DAYS: u64 = 30;
+const RECLAIM_RETRY_MS: u64 = 30_000;
+/// The values that `timing.read_grace_ms` and `timing.reclaim_retry_ms` may have.
+const RECLAIM_WAITS_MS: std::ops::RangeInclusive<u64> = 1000..=DAY_SECONDS * 1000;
 /// The default of `s3.keep_alive_ms`. It is well below the 30 s or more that clients and proxies wait for response
 /// headers.
 const KEEP_ALIVE_MS: u64 = 5000;
@@ -183,8 +186,14 @@ pub struct TimingSection {
     pub repair_after_ms: u64,
     /// A write that takes longer fails. Data that failed writes leave on the disks is deleted after this time.
     pub write_ms_max: u64,
+    /// How long a download may continue after its object was replaced or deleted. The bytes are kept at least as long.
+    #[serde(skip_serializing_if = "is_default::<{ limits::READ_GRACE_MS_DEFAULT }>")]
+    pub read_grace_ms: u64,
+    /// The time before the bytes of a deleted object are deleted again, if a node was unreachable at the first attempt.
+    #[serde(skip_serializing_if = "is_default::<RECLAIM_RETRY_MS>")]
+    pub reclaim_retry_ms: u64,
     /// Each node reads all of its volumes again within this many days, to find damage.
-    #[serde(skip_serializing_if = "is_verify_days_default")]
+    #[serde(skip_serializing_if = "is_default::<VERIFY_DAYS>")]
     pub verify_days: u64,
     /// How long a request with `x-meridian-after` waits. That header identifies writes that the client has already seen
     /// in another datacenter, and the request waits until they have arrived here.
@@ -213,6 +222,8 @@ impl Default for TimingSection {
             silent_after_ms: 60_000,
             repair_after_ms: 900_000,
             write_ms_max: 24 * 3600 * 1000,
+            read_grace_ms: limits::READ_GRACE_MS_DEFAULT,
+            reclaim_retry_ms: RECLAIM_RETRY_MS,
             verify_days: VERIFY_DAYS,
             session_wait_ms: 5_000,
             remote_ack_wait_ms: 10_000,
@@ -223,8 +234,8 @@ impl Default for TimingSection {
 }
 
 /// The default is not written to the file, because older releases would reject the unknown key.
-fn is_verify_days_default(days: &u64) -> bool {
-    *days == VERIFY_DAYS
+fn is_default<const DEFAULT: u64>(value: &u64) -> bool {
+    *value == DEFAULT
 }
 
 /// Limits on the data that this node receives from each other datacenter.
@@ -535,6 +546,14 @@ impl NodeConfig {
         }
         let cluster =
             file.cluster.id.parse().map_err(|e| field("cluster.id", format!("{e}"), "copy it from another node"))?;
+        let timing = &file.timing;
+        for (name, ms) in
+            [("timing.read_grace_ms", timing.read_grace_ms), ("timing.reclaim_retry_ms", timing.reclaim_retry_ms)]
+        {
+            if !RECLAIM_WAITS_MS.contains(&ms) {
+                return Err(field(name, format!("is {ms}"), "set it to between 1000 and 86400000"));
+            }
+        }
         if file.timing.verify_days == 0 {
             return Err(field("timing.verify_days", "is 0", "set it to at least 1"));
         }

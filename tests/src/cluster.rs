@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::links::set_timing;
+use crate::links::{read_node_file, set_timing};
 use crate::ports::PortRange;
 use crate::s3::S3;
 use crate::tls::{HttpClient, http_client};
@@ -20,6 +20,10 @@ use crate::tls::{HttpClient, http_client};
 const DEV_READY_FILE: &str = "dev-ready.json";
 /// How long a cluster may take to become ready. The timeout is long, because the machine may be busy with other tests.
 const READY_DEADLINE: Duration = Duration::from_secs(90);
+
+/// The test profile: `[timing]` settings that a node gets unless its test sets them. With these values, the bytes of
+/// deleted objects are reclaimed while most tests still run.
+const TEST_TIMING: [(&str, i64); 2] = [("read_grace_ms", 2000), ("reclaim_retry_ms", 2000)];
 
 /// Which processes make up a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -339,6 +343,7 @@ impl Cluster {
             command.args(self.options.tls.then_some("--tls"));
             command.arg("--dir").arg(&self.directory);
         } else {
+            self.apply_test_timing(name)?;
             command.arg("node").arg("--config").arg(self.node_directory(name).join("node.toml"));
         }
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn()?;
@@ -346,6 +351,22 @@ impl Cluster {
         let process = self.process(name);
         (process.child, process.wrapped) = (Some(child), wrapped);
         Ok(())
+    }
+
+    /// Writes `TEST_TIMING` into a node's configuration. An earlier release would refuse these keys, so they are
+    /// removed if the node runs another binary.
+    fn apply_test_timing(&self, name: &str) -> Result<()> {
+        let path = self.node_directory(name).join("node.toml");
+        let mut file = read_node_file(&path)?;
+        let timing = file.entry("timing").or_insert_with(|| toml::Table::new().into());
+        let timing = timing.as_table_mut().context("[timing] is a table")?;
+        for (key, value) in TEST_TIMING {
+            match self.program_of(name) == program() {
+                true => drop(timing.entry(key).or_insert(value.into())),
+                false => drop(timing.remove(key)),
+            }
+        }
+        Ok(std::fs::write(&path, toml::to_string(&file)?)?)
     }
 
     /// Starts a new node. Call it after `meridian node add`, `node replace` or `dc add` has written the node's files.
@@ -383,8 +404,12 @@ impl Cluster {
         self.programs.insert(name.to_owned(), program);
     }
 
+    fn program_of(&self, name: &str) -> PathBuf {
+        self.programs.get(name).or(self.options.program.as_ref()).cloned().unwrap_or_else(program)
+    }
+
     fn command(&self, name: &str) -> Command {
-        let program = self.programs.get(name).or(self.options.program.as_ref()).cloned().unwrap_or_else(program);
+        let program = self.program_of(name);
         match self.wrapper(name) {
             Some(words) => {
                 let mut command = Command::new(&words[0]);

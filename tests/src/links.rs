@@ -186,7 +186,7 @@ pub fn set_number(cluster: &Cluster, datacenter: &str, section: &str, name: &str
     Ok(std::fs::write(&path, toml::to_string(&file)?)?)
 }
 
-fn read_node_file(path: &Path) -> Result<toml::Table> {
+pub(crate) fn read_node_file(path: &Path) -> Result<toml::Table> {
     toml::from_str(&std::fs::read_to_string(path)?).with_context(|| path.display().to_string())
 }
 

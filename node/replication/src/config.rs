@@ -81,6 +81,10 @@ pub struct ReplicationLimits {
     /// The maximum duration of a write. A slower write fails, because its bytes may already have been deleted as
     /// unused.
     pub write_max: Duration,
+    /// How long a download may continue after its object was replaced or deleted. The bytes are kept at least as long.
+    pub read_grace: Duration,
+    /// The time before reclaim looks again at a row that it had to leave in its queue.
+    pub reclaim_retry: Duration,
     /// A request for a mirror range may wait at the source until its bytes are written. This is the maximum number of
     /// such waiting requests. Must be below `BULK_CONNECTIONS_MAX`.
     pub mirror_waits_max: usize,
@@ -121,6 +125,8 @@ impl Default for ReplicationLimits {
             link_bytes_per_second_max: None,
             log_retain_bytes: 64 << 30,
             write_max: Duration::from_secs(24 * 3600),
+            read_grace: Duration::from_millis(meridian_types::limits::READ_GRACE_MS_DEFAULT),
+            reclaim_retry: Duration::from_secs(30),
             mirror_waits_max: 4,
             mirror_attempts_max: 5,
             status_interval: Duration::from_secs(5),

@@ -47,11 +47,9 @@ pub(crate) const RECLAIM_LEVEL: FeatureLevel = FeatureLevel(2);
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// A round processes a queue for at most this time. Then it trims the logs, and counts the rows that wait.
 const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
-/// The time before a row is retried after a delete in one of its volumes has failed.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How often the losers of conflicts are checked again. A loser is kept so that it can be restored. If its key has been
-/// deleted since the last check, the loser can be reclaimed.
-const LOSERS_INTERVAL: Duration = Duration::from_secs(60);
+/// The losers of conflicts are checked again after this many times `reclaim_retry`. A loser is kept so that it can be
+/// restored. If its key has been deleted since the last check, the loser can be reclaimed.
+const RETRIES_IN_LOSERS_INTERVAL: u32 = 2;
 /// A pass reads the queue from its start. A new pass begins at least this often. A write may arrive late and lose a
 /// conflict. Its row is then queued at a position that the current pass has already read, so only a new pass finds the
 /// row.
@@ -345,6 +343,7 @@ impl Worker {
     /// Keeps `unread` up to date; never returns.
     async fn follow_reads(&self) {
         let mut reads: BTreeMap<PartitionId, FinishedReads> = BTreeMap::new();
+        let grace_ms = self.inner.config.limits.read_grace.as_millis() as u64;
         loop {
             tokio::time::sleep(ROUND_INTERVAL).await;
             let (led, stable_data) = (self.led(), self.inner.stable.lock().times().reclaimable());
@@ -355,7 +354,7 @@ impl Worker {
                 // be superseded at or before the minimum. In a cluster of one datacenter, stable-data alone does not
                 // give this guarantee.
                 let closed = queries::state(&self.inner.meta.local_view(partition).ok()?).ok()?.closed;
-                let reads = reads.entry(partition).or_default();
+                let reads = reads.entry(partition).or_insert_with(|| FinishedReads::new(grace_ms));
                 Some((partition, reads.advance(self.inner.monotonic_ms(), stable_data.min(closed))))
             });
             *self.unread.lock() = unread.collect();
@@ -468,13 +467,14 @@ impl Worker {
                 continue;
             }
             if kept > 0 {
-                queue.restart_at = queue.restart_at.min(Instant::now() + LOSERS_INTERVAL);
+                let interval = self.inner.config.limits.reclaim_retry * RETRIES_IN_LOSERS_INTERVAL;
+                queue.restart_at = queue.restart_at.min(Instant::now() + interval);
             }
             needles.retain(|volume, _| !queue.failed.contains(volume));
             self.keep_shared(&rows, &mut needles).await?;
             for (volume, reason) in self.delete(needles).await {
                 queue.failed.insert(volume);
-                queue.restart_at = queue.restart_at.min(Instant::now() + RETRY_INTERVAL);
+                queue.restart_at = queue.restart_at.min(Instant::now() + self.inner.config.limits.reclaim_retry);
                 tracing::info!(%partition, %volume, reason, "deleted bytes of a volume can't be reclaimed yet");
                 *self.inner.reclaim.problem.lock() = Some(format!("volume {volume}: {reason}"));
             }

@@ -75,6 +75,8 @@ fn a_valid_file_is_accepted_and_survives_a_round_trip() {
 fn each_mistake_is_reported_with_its_fix() {
     assert!(refusal(|f| f.version = 9).contains("version"));
     assert!(refusal(|f| f.cluster.replication = "200".into()).contains("needs 2 other datacenters"));
+    assert!(refusal(|f| f.timing.read_grace_ms = 999).contains("timing.read_grace_ms"));
+    assert!(refusal(|f| f.timing.reclaim_retry_ms = u64::MAX).contains("timing.reclaim_retry_ms"));
     assert!(refusal(|f| f.timing.lag_warn_ms = 60_001).contains("timing.lag_warn_ms"));
     assert!(refusal(|f| f.cluster.replication = "x".into()).contains("cluster.replication"));
     assert!(refusal(|f| f.timing.raft_heartbeat_ms = 2000).contains("timing.raft_heartbeat_ms"));

@@ -148,6 +148,7 @@ fn objects(
         region: config.datacenter.name.clone(),
         default_code: config.code,
         chunk_budget_bytes: config.limits.chunk_budget_mib << 20,
+        read_grace: Duration::from_millis(config.timing.read_grace_ms),
         spool: Spool::open(RealDisk::new(), config.data.join("spool"))?,
         cluster_keys: consensus.secrets.keeper().cluster_keys(),
         kms: Arc::new(KeyFile::open(config.encryption.keys.clone(), config.encryption.make_keys)?),

@@ -121,6 +121,8 @@ pub fn replication_config(config: &NodeConfig, boot_counter: u64, timings: LinkT
             link_bytes_per_second_max: config.replication.rate_bytes_per_second_max,
             log_retain_bytes: config.log.retain_bytes,
             write_max: Duration::from_millis(config.timing.write_ms_max),
+            read_grace: Duration::from_millis(config.timing.read_grace_ms),
+            reclaim_retry: Duration::from_millis(config.timing.reclaim_retry_ms),
             lag_warn: Duration::from_millis(config.timing.lag_warn_ms),
             lag_critical: Duration::from_millis(config.timing.lag_critical_ms),
             session_wait: Duration::from_millis(config.timing.session_wait_ms),

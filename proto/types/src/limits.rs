@@ -29,9 +29,9 @@ pub const MUTATION_SIZE_MAX: usize = 3 << 20;
 pub const LOG_BATCH_SIZE_MAX: usize = 2 << 20;
 /// Maximum number of entries in one pulled batch of one partition.
 pub const LOG_BATCH_ENTRIES_MAX: usize = 2048;
-/// A download may continue for this long after its object was replaced or deleted. While the object exists, a download
-/// has no time limit.
-pub const READ_AFTER_REPLACEMENT_MS_MAX: u64 = 60_000;
+/// By default, a download may continue for this long after its object was replaced or deleted. While the object exists,
+/// a download has no time limit.
+pub const READ_GRACE_MS_DEFAULT: u64 = 60_000;
 /// The default limit on clock skew. The timestamp of a change from another datacenter may be ahead of the local clock
 /// by at most this much. A change that is further ahead is not applied, and its replication stream is held (stopped).
 pub const CLOCK_SKEW_MS_MAX_DEFAULT: u64 = 500;

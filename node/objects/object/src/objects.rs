@@ -44,6 +44,8 @@ pub struct ObjectsConfig {
     /// The memory budget for chunks and other large buffers, shared by all running requests. A value below
     /// `CHUNK_BUDGET_BYTES_MIN` is raised to that minimum.
     pub chunk_budget_bytes: usize,
+    /// How long a download may continue after its object was replaced or deleted.
+    pub read_grace: Duration,
     /// Buffers the bytes of slow uploads on disk until a whole chunk has arrived.
     pub spool: Arc<Spool>,
     /// The cluster keys, which encrypt secret keys. The cluster keys are the same in every datacenter.

@@ -4,14 +4,11 @@
 //! When an object is replaced or deleted, its bytes are kept until some time after every datacenter has applied that
 //! change (reclaim-after-all-members). The bytes could be deleted before a long download ends, so the download reads
 //! the row again from time to time. While the row exists, the download continues without a time limit. After the row is
-//! removed, the download ends within `READ_AFTER_REPLACEMENT_MS_MAX`.
+//! removed, the download ends within `ObjectsConfig::read_grace`.
 //!
-//! Invariant: no byte is read later than `READ_AFTER_REPLACEMENT_MS_MAX` after the row was last known to exist.
-
-use std::time::Duration;
+//! Invariant: no byte is read later than the read grace after the row was last known to exist.
 
 use meridian_index::{VersionId, queries};
-use meridian_types::limits::READ_AFTER_REPLACEMENT_MS_MAX;
 use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp};
 use tokio::time::Instant;
 
@@ -19,9 +16,8 @@ use crate::ObjectError;
 use crate::objects::Inner;
 use crate::read_row::index_error;
 
-/// How often a long download checks its row.
-const CHECK_INTERVAL: Duration = Duration::from_millis(READ_AFTER_REPLACEMENT_MS_MAX / 3);
-const READ_MAX: Duration = Duration::from_millis(READ_AFTER_REPLACEMENT_MS_MAX);
+/// How often a long download checks its row within the read grace.
+const CHECKS_IN_GRACE: u32 = 3;
 
 /// Identifies the row that a download reads, and records when that row was last found.
 #[derive(Debug, Clone)]
@@ -43,7 +39,8 @@ impl ReadLease {
     /// # Errors
     /// `Unavailable` when the row has been absent, or could not be read, for too long.
     pub(crate) async fn check(&mut self, inner: &Inner) -> Result<(), ObjectError> {
-        if self.found_at.elapsed() < CHECK_INTERVAL {
+        let grace = inner.config.read_grace;
+        if self.found_at.elapsed() < grace / CHECKS_IN_GRACE {
             return Ok(());
         }
         let now = Instant::now();
@@ -56,7 +53,7 @@ impl ReadLease {
                 Err(error) => reason = error.to_string(),
             }
         }
-        if self.found_at.elapsed() < READ_MAX {
+        if self.found_at.elapsed() < grace {
             return Ok(());
         }
         Err(ObjectError::unavailable(format!("the object can't be read any further: {reason}; read it again")))

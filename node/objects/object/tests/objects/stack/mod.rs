@@ -128,6 +128,7 @@ impl Stack {
             default_code: code,
             chunk_budget_bytes: settings.chunk_budget_bytes,
             spool: Spool::open(RealDisk::new(), directory.join("spool")).unwrap(),
+            read_grace: std::time::Duration::from_secs(60),
             kms: Arc::new(meridian_object::EveryKey),
             webhooks: Default::default(),
         };
