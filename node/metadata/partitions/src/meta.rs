@@ -285,12 +285,14 @@ impl Meta {
     }
 
     /// Calls `close` for all partitions and the catalog concurrently, so that the commits can share one disk sync.
+    /// Each partition waits for its own election. If the caller had to repeat the whole call instead, all partitions
+    /// would need a leader at the same moment, which on an overloaded machine may never happen.
     ///
     /// # Errors
     /// The error of the first partition that could not be closed.
     pub async fn close_all(&self, at: Timestamp) -> Result<(), MetaError> {
         let slots = self.inner.slots.all();
-        futures::future::try_join_all(slots.iter().map(|slot| slot.close(at))).await.map(|_| ())
+        futures::future::try_join_all(slots.iter().map(|slot| slot.close_when_led(at))).await.map(|_| ())
     }
 
     /// Commits the stable times, up to which every datacenter has all changes. Drops the tombstones, and the cursors

@@ -37,6 +37,9 @@ const STAMP_WAIT_SHARE: f32 = 0.75;
 /// Time limit of one request to the leader, short enough that a new leader can be tried within the call's time limit.
 const FORWARD_DEADLINE: Duration = Duration::from_millis(1500);
 
+/// The pause before a partition that had no leader is tried again.
+const ELECTION_PAUSE: Duration = Duration::from_millis(50);
+
 pub(crate) struct Slot {
     pub(crate) partition: PartitionId,
     pub(crate) route: Route,
@@ -169,6 +172,18 @@ impl Slot {
             };
         }
         self.close_here(at).await
+    }
+
+    /// Like `close`, but waits through elections, up to the time limit of a call.
+    pub(crate) async fn close_when_led(&self, at: Timestamp) -> Result<Timestamp, MetaError> {
+        let until = Instant::now() + self.wait;
+        loop {
+            match self.close(at).await {
+                Err(MetaError::NotLeader { .. } | MetaError::Unknown { .. }) if Instant::now() < until => {}
+                closed => return closed,
+            }
+            tokio::time::sleep(ELECTION_PAUSE).await;
+        }
     }
 
     pub(crate) async fn close_here(&self, at: Timestamp) -> Result<Timestamp, MetaError> {

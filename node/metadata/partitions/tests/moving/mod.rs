@@ -61,6 +61,7 @@ impl Node {
         addresses.0.lock().insert(NodeId(id), channel);
         let groups = plan.partitions.iter().map(GroupMembers::from).collect();
         let config = MetaConfig::placed(datacenter(1), groups, GroupMembers::from(plan));
+        let config = MetaConfig { propose_wait_ms_max: 30_000, ..config };
         let meta = Meta::start(config, host.clone(), clock).await.unwrap();
         meta.apply_plan(plan);
         Self { meta, host, server }
@@ -216,6 +217,25 @@ async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
     timeout(TIMEOUT, read_at_leader).await.expect("no read was served by the leader");
     assert!(nodes[removed].meta.is_here(partition));
     for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// `replication wait` closes all partitions. It used to start again whenever one of them was in an election.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_all_partitions_waits_for_their_elections() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), Arc::new(Addresses::default()));
+    let members: Vec<_> = (1..=3).map(|node| Member { node: NodeId(node), rack: format!("rack-{node}") }).collect();
+    let plan = GroupPlan::first(&members, 1);
+    let start =
+        async |node: u32| Node::start(&directory.path().join(node.to_string()), node, &plan, true, &addresses).await;
+    // One node of three can't elect a leader.
+    let first = start(1).await;
+    let mut closing = Box::pin(first.meta.close_all(Timestamp::from_raw(1)));
+    assert!(timeout(Duration::from_millis(200), &mut closing).await.is_err(), "it did not wait for a leader");
+    let others = [start(2).await, start(3).await];
+    closing.await.unwrap();
+    for node in others.into_iter().chain([first]) {
         node.stop().await;
     }
 }
