@@ -8,8 +8,7 @@ SHELL := /bin/bash
 
 SEEDS ?= 500
 SEED ?=
-BESIDE ?=
-PART ?= compose-test dist-test helm-test callgrind fuzz
+PART ?= latency chaos fuzz compose-test dist-test helm-test callgrind advisories full-size
 ARGS ?=
 DIR ?=
 
@@ -29,18 +28,37 @@ release: install ## build the optimised binary
 	cargo build --locked --release --bin meridian
 	echo "built $$CARGO_TARGET_DIR/release/meridian"
 
+dist-binary: install
+	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive; name_commit
+	cargo build --locked --profile dist --bin meridian
+
 dev: build ## run a cluster of three datacenters in one process; Ctrl-C stops it
 	. .ci/env.sh
 	exec "$$CARGO_TARGET_DIR/debug/meridian" dev $(if $(DIR),--dir $(DIR)) $(ARGS)
 
-test: build ## run all tests; BESIDE="TARGET..." runs other targets in parallel
+test: build ## run the Rust tests and the tests with real clients
 	. .ci/env.sh; use_rocksdb_archive
 	bash .ci/install-test.sh
 	bash .ci/previous-release.sh
-	bash .ci/test.sh $(BESIDE)
+	bash .ci/test.sh
 
-test-slow: ## run the slow checks one after another: containers, packages, Helm, instruction counts, fuzzing; PART=...
-	for part in $(PART); do $(MAKE) --no-print-directory $$part; done
+test-slow: ## run the slow checks one after another, which takes hours; PART="TARGET..." chooses some
+	bash .ci/test-slow.sh $(PART)
+
+latency: release build ## check latencies and backpressure with strict limits; nothing else may run on the machine
+	. .ci/env.sh; use_rocksdb_archive
+	MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" NODES_MAX=1 bash .ci/nextest.sh --profile latency $(ARGS)
+
+full-size: release build ## run the tests that have a full size at that size; needs 20 GB of disk
+	. .ci/env.sh; use_rocksdb_archive
+	bash .ci/install-test.sh
+	export MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" MERIDIAN_TEST_FULL=1 MERIDIAN_SPACE_MIB=2048
+	NODES_MAX=1 bash .ci/nextest.sh --profile full-size $(ARGS)
+	FULL=1 JOBS=1 bash .ci/clients.sh "$$MERIDIAN_BIN" -k 'test_import or test_mount or test_tools'
+
+advisories: install ## check the dependencies against the database of security advisories
+	. .ci/env.sh
+	bash .ci/deny.sh advisories
 
 fuzz: install ## run all fuzz targets for a minute: FUZZ_SECONDS=n, ARGS="TARGET..."
 	bash .ci/fuzz.sh $(ARGS)
@@ -53,8 +71,8 @@ unit: install ## run the unit tests of one crate: CRATE=meridian-volume [ARGS=FI
 e2e: build ## run one file of tests/tests, against real processes: TEST=users or users::NAME
 	. .ci/env.sh; use_rocksdb_archive
 	[ "$(TEST)" != upgrade ] || bash .ci/previous-release.sh
-	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
-	cargo test --locked --workspace --test end_to_end -- $(if $(findstring ::,$(TEST)),$(TEST),$(TEST)::) $(ARGS)
+	bash .ci/nextest.sh --test end_to_end --ignore-default-filter --status-level pass \
+	    -E 'test(/^$(if $(findstring ::,$(TEST)),$(TEST),$(TEST)::)/)' $(ARGS)
 
 reference: build ## generate docs/reference/commands.md from the help texts of the program
 	. .ci/env.sh
@@ -68,7 +86,7 @@ test-clients: build ## test boto3, AWS CLI, s3cmd, rclone, restic and curl with 
 	. .ci/env.sh
 	bash .ci/clients.sh "$$CARGO_TARGET_DIR/debug/meridian" $(ARGS)
 
-check: install ## check format, clippy warnings, licences, advisories and style rules
+check: install ## check format, clippy warnings, licences and style rules
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
@@ -88,12 +106,6 @@ bench-kernels: install ## measure hot paths with Criterion and compare them with
 	cd tests/kernel-benches
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/benches" cargo bench --locked $(ARGS)
 
-slow-clients: release ## measure latency and memory with 2,000 slow readers and 500 slow writers
-	. .ci/env.sh; use_rocksdb_archive
-	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
-	MERIDIAN_BIN="$$CARGO_TARGET_DIR/release/meridian" SLOW_CLIENTS=full \
-	    cargo test --locked --workspace --test end_to_end -- slow_clients:: --nocapture
-
 chaos: install ## run the simulation with planted bugs, and 100,000 cases of the repair planner: SEEDS=n [SEED=k]
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
@@ -102,13 +114,13 @@ chaos: install ## run the simulation with planted bugs, and 100,000 cases of the
 	[ -n "$(SEED)" ] || PROPTEST_CASES=100000 \
 	    cargo test --locked -p meridian -p meridian-tests -p meridian-topology --lib repair_ends
 
-dist: release ## make the packages of a release: .deb, tarball, debug symbols, bill of materials, checksums
+dist: dist-binary ## make the packages of a release: .deb, tarball, debug symbols, bill of materials, checksums
 	. .ci/env.sh
-	bash compose/packages/build.sh "$$CARGO_TARGET_DIR/release/meridian" "$(or $(DIR),$$CARGO_TARGET_DIR/dist)"
+	bash compose/packages/build.sh "$$CARGO_TARGET_DIR/dist/meridian" "$(or $(DIR),$$CARGO_TARGET_DIR/packages)"
 
-dist-image: release ## build the container image `meridian` from the binary of `make dist`
+dist-image: dist-binary ## build the container image `meridian` from the binary of `make dist`
 	. .ci/env.sh
-	bash compose/image.sh "$$CARGO_TARGET_DIR/release/meridian"
+	bash compose/image.sh "$$CARGO_TARGET_DIR/dist/meridian"
 
 dist-test: build ## install the Debian package in a clean container, store an object over TLS, and purge it
 	. .ci/env.sh
@@ -126,5 +138,5 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: help install build release dev test test-slow fuzz unit e2e reference test-clients check callgrind \
-    bench bench-kernels slow-clients chaos dist dist-image dist-test helm-test compose-image compose-test
+.PHONY: help install build release dist-binary dev test test-slow latency full-size advisories fuzz unit e2e reference \
+    test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image compose-test

@@ -15,10 +15,8 @@ baseline=.ci/callgrind.baseline
 # jemalloc trims its caches every 10 ms. On a busy machine it would therefore trim more often in each iteration, and the
 # counts would rise by up to 9 %. These settings switch the trimming off.
 export MALLOC_CONF=tcache_gc_incr_bytes:1099511627776,dirty_decay_ms:-1
-if ! command -v valgrind >/dev/null; then
-    echo "callgrind: skipped, valgrind is not installed" >&2
-    exit 0
-fi
+. .ci/skipped.sh
+command -v valgrind >/dev/null || skip_test callgrind "valgrind is not installed"
 kernels=${KERNELS_BIN:-}
 if [ -z "$kernels" ]; then
     # Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.

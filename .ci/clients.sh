@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# Tests real clients against a cluster of three datacenters (tests/clients): installs the clients, runs the tests and
-# prints a summary. FULL=1 includes slow tests. Clients that can't be installed are reported as skipped.
+# Tests real clients against a cluster of three datacenters (tests/clients): installs the clients and runs the tests.
+# FULL=1 includes slow tests. Clients that can't be installed are reported as skipped.
 # Usage: .ci/clients.sh MERIDIAN [pytest's arguments]
 set -uo pipefail
 export MERIDIAN_BIN=$1
 shift
 venv="$MERIDIAN_CACHE/clients-venv"
 requirements=tests/clients/requirements.txt
-summary="$CARGO_TARGET_DIR/clients-summary"
 
 missing=()
 command -v python3 >/dev/null && python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
@@ -43,6 +42,12 @@ if ! command -v promtool >/dev/null; then
     fi
     rm -rf "$unpacked"
 fi
+# docs/clients.md has an example with Terraform, which Debian does not package.
+export PATH="$PATH:$MERIDIAN_CACHE/stores/terraform/bin"
+if ! command -v terraform >/dev/null &&
+    ! micromamba create -y -q -p "$MERIDIAN_CACHE/stores/terraform" -c conda-forge terraform >/dev/null 2>&1; then
+    echo "warning: could not install terraform with micromamba; its example is skipped" >&2
+fi
 # The web console is tested in a real browser, and its code is type-checked with tsc.
 if ! command -v chromium >/dev/null || ! command -v tsc >/dev/null; then
     echo "Installing for the tests of the console: chromium, node-typescript"
@@ -54,15 +59,12 @@ if ! cmp -s "$requirements" "$venv/installed"; then
     echo "Installing the clients of $requirements into $venv"
     if ! { python3 -m venv --clear "$venv" &&
         "$venv/bin/pip" install -q --disable-pip-version-check -r "$requirements"; } >&2; then
-        echo "clients: skipped, the packages of $requirements could not be installed" | tee "$summary"
+        echo "error: the packages of $requirements could not be installed" >&2
         rm -rf "$venv"
-        exit 0
+        exit 1
     fi
     cp "$requirements" "$venv/installed"
 fi
-log=$(mktemp)
-trap 'rm -f "$log"' EXIT
-"$venv/bin/pytest" -q -rfEs --tb=short -p no:cacheprovider tests/clients "$@" 2>&1 | tee "$log"
-status=${PIPESTATUS[0]}
-echo "clients: $(tail -1 "$log" | sed 's/=//g; s/^ *//')" | tee "$summary"
-exit "$status"
+# Each process has a cluster of its own and runs whole files. The processes often wait, so there are two for each core.
+exec "$venv/bin/pytest" -q -rfEs --tb=short -p no:cacheprovider -n "${JOBS:-$(($(nproc) * 2))}" --dist loadfile \
+    --no-loadscope-reorder tests/clients "$@"

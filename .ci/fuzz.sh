@@ -16,10 +16,8 @@ if [ "${1:-}" = build ]; then
     only_build=1
     shift
 fi
-if ! install_tool cargo-fuzz; then
-    echo "fuzz: SKIPPED, not passed: cargo-fuzz can't be installed" >&2
-    exit 0
-fi
+. .ci/skipped.sh
+install_tool cargo-fuzz || skip_test fuzz "cargo-fuzz can't be installed"
 export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/fuzz"
 triple=$(rustc -vV | sed -n 's/^host: //p')
 # Sanitizers need a nightly compiler. Panics, failed checks, hangs and excessive memory are found without them.

@@ -31,7 +31,7 @@ WORKDIR /src
 COPY . .
 # For `meridian --version`: --build-arg MERIDIAN_COMMIT=$(git rev-parse --short=12 HEAD)
 ARG MERIDIAN_COMMIT
-RUN cargo build --locked --release --bin meridian && strip -o /meridian target/release/meridian
+RUN cargo build --locked --profile dist --bin meridian && strip -o /meridian target/dist/meridian
 
 FROM runtime
 COPY --from=builder /meridian /usr/local/bin/meridian

@@ -19,10 +19,8 @@ file=compose/three-datacenters.yml
 started=$(date +%s)
 elapsed() { echo "$(($(date +%s) - started)) s"; }
 
-skip() {
-    echo "compose: SKIPPED, not passed: $1"
-    exit 0
-}
+. .ci/skipped.sh
+skip() { skip_test compose "$1"; }
 fail() {
     echo "compose: FAILED after $(elapsed): $1" >&2
     for node in $(docker ps -a --filter name='^dc-[abc]-[0-9]$' --format '{{.Names}}' | sort); do

@@ -1,11 +1,11 @@
-//! Runs the simulation with many seeds. The environment variable `SEEDS` sets the number of seeds (500 by default).
+//! Runs the simulation with many seeds. The environment variable `SEEDS` sets the number of seeds (10 by default).
 //! `SEED=k` runs only seed k.
 //!
 //! Invariant: a run of many seeds passes only if every kind of fault occurred and every checker ran.
 
 use meridian_chaos::{Failure, Options, PlantedBug, Report, Tally, run_seed};
 
-const SEEDS_DEFAULT: u64 = 500;
+const SEEDS_DEFAULT: u64 = 10;
 /// One in this many seeds is run twice, to check that runs are deterministic.
 const REPEATED_EVERY: u64 = 50;
 /// With fewer seeds than this, some of the random faults may never occur.

@@ -21,10 +21,8 @@ clean_up() {
     rm -rf "$work"
 }
 trap clean_up EXIT
-skip() {
-    echo "helm: SKIPPED, not passed: $1"
-    exit 0
-}
+. ../../.ci/skipped.sh
+skip() { skip_test helm "$1"; }
 fail() {
     tail -n 5 "$work"/*.log >&2 || true
     echo "helm: FAILED: $1" >&2

@@ -56,10 +56,8 @@ touch "$work/etc/dc-a/dc-a-1/node.toml"
 touch "$work/etc/dc-b/dc-b-1/node.toml"
 start_node | grep -q "name one as MERIDIAN_CONFIG" || fail "start-node should refuse to choose between two nodes"
 
-skip() {
-    echo "packages: SKIPPED, not passed: the installation: $1"
-    exit 0
-}
+. .ci/skipped.sh
+skip() { skip_test packages "the installation: $1"; }
 start_engine || skip "$engine_missing"
 base=$(base_image) || skip "a Debian base image can neither be pulled nor made"
 

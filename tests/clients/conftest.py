@@ -1,4 +1,4 @@
-"""Shared fixtures. All tests of a run use one cluster, which has three datacenters and two users.
+"""Shared fixtures. All tests of a pytest process use one cluster, which has three datacenters and two users.
 
 Nothing is cleaned up between tests: each one creates its own buckets, and the cluster is deleted with its directory.
 The expected results follow the S3 API reference or, where it is incomplete, the responses of S3.
@@ -33,20 +33,30 @@ from botocore.exceptions import ClientError
 READY_DEADLINE_S = 120
 MIB = 1024 * 1024
 KEYS = {"ann": ("ANNANNANNANNANNANNAN", "ann-secret"), "bob": ("BOBBOBBOBBOBBOBBOBBO", "bob-secret")}
+# These files start first, so that no process is left alone with one of them at the end.
+LONG_FILES = {"test_console", "test_documents", "test_import", "test_import_protections", "test_mount", "test_tools"}
 NAMES = itertools.count()
 PORT_LOCKS = []  # held until this process ends
 
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "slow: left out unless FULL=1")
+    config.addinivalue_line("markers", "pictures: left out unless SCREENSHOTS=1")
 
 
 def pytest_collection_modifyitems(config, items):
-    if os.environ.get("FULL") == "1":
-        return
-    for item in items:
-        if "slow" in item.keywords:
-            item.add_marker(pytest.mark.skip(reason="slow: run with FULL=1"))
+    for marker, variable in [("slow", "FULL"), ("pictures", "SCREENSHOTS")]:
+        if os.environ.get(variable) != "1":
+            items[:] = [item for item in items if not item.get_closest_marker(marker)]
+    items.sort(key=lambda item: item.path.stem not in LONG_FILES)
+
+
+def pytest_terminal_summary(terminalreporter):
+    """Adds the skipped tests to the list of .ci/skipped.sh."""
+    if "MERIDIAN_SKIPPED" in os.environ and "PYTEST_XDIST_WORKER" not in os.environ:
+        with open(os.environ["MERIDIAN_SKIPPED"], "a") as skipped:
+            for report in terminalreporter.stats.get("skipped", []):
+                print(f"{report.nodeid}:", *str(report.longrepr[-1]).split(), file=skipped)
 
 
 class Cluster:

@@ -475,7 +475,7 @@ def picture(one, name):
         one.page.screenshot(path=IMAGES / f"{name}.png")
 
 
-@pytest.mark.skipif(os.environ.get("SCREENSHOTS") != "1", reason="writes pictures with SCREENSHOTS=1")
+@pytest.mark.pictures
 def test_pictures_for_the_documents(console, clients):
     s3 = clients("admin")
     s3.create_bucket(Bucket="photos")

@@ -4,7 +4,7 @@ A code block is run if it starts with ```sh or ```python. These marks on the sam
 
 - `no-test`: the block is not run, because it needs another machine or root;
 - `background`: the block is a single command, which is started and left running;
-- `needs=TOOL`: the block is run only if TOOL is installed.
+- `needs=TOOL`: the block is run only if TOOL is installed. Otherwise the test counts as skipped.
 
 The pages use ports from 9000 to 9299. The test replaces them with free ports, and passes
 `--port-base` to the commands that create a cluster.
@@ -79,6 +79,7 @@ def follow(pages, tmp_path):
         if not name.startswith(("AWS_", "MERIDIAN_", "RESTIC_", "XDG_"))
     }
     env = {**clean, "HOME": str(home), "PATH": path, "AWS_EC2_METADATA_DISABLED": "true"}
+    env["CHECKPOINT_DISABLE"] = "1"  # or Terraform asks its vendor for updates
     log = tmp_path / "output"
     with open(log, "wb") as output:
         process = subprocess.Popen(
@@ -103,6 +104,8 @@ def follow(pages, tmp_path):
     printed = log.read_text(errors="replace")
     failed = printed[printed.rfind("\n== docs/") :]
     assert status == 0, f"exit status {status} of{failed[:6000]}"
+    if skipped := re.findall(r"^== (.* skipped, .*)$", printed, re.MULTILINE):
+        pytest.skip("; ".join(skipped))
     return printed
 
 

@@ -1,6 +1,6 @@
 //! Support for fault tests that need special privileges or tools, for example to cut a disk's power or to fail syncs.
 //!
-//! If a privilege or tool is missing on this machine, the test prints what is missing and passes without running.
+//! If a privilege or tool is missing on this machine, the test is reported as skipped (`.ci/skipped.sh`).
 
 use std::fmt;
 use std::io::Write;
@@ -16,10 +16,16 @@ impl fmt::Display for Lacking {
     }
 }
 
-/// Reports that a test was skipped. Writes to standard error directly, because the test runner would hide the output of
-/// `eprintln!`.
-pub fn skipped(test: &str, why: &Lacking) {
-    let _ = writeln!(std::io::stderr(), "skipped: {test}: {why}");
+/// Adds the running test to the list of skipped tests, which is the file that `MERIDIAN_SKIPPED` names.
+///
+/// # Panics
+/// If there is no such list, as under `cargo test`, because the test would then count as passed.
+pub fn skipped(what: &str, why: &Lacking) {
+    let Some(list) = std::env::var_os("MERIDIAN_SKIPPED") else { panic!("{what} can't be tested here: {why}") };
+    let test = std::env::var("NEXTEST_TEST_NAME").unwrap_or_else(|_| what.to_owned());
+    let line = format!("{test}: {}\n", why.0.replace('\n', " "));
+    let added = std::fs::File::options().append(true).open(list).and_then(|mut list| list.write_all(line.as_bytes()));
+    added.expect("the list of skipped tests can be written");
 }
 
 /// Runs a system tool and returns what it printed.

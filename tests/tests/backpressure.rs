@@ -2,9 +2,8 @@
 //! behind. A source datacenter slows down its own writers while a reachable destination can't keep up. The status
 //! reports this as `replication_backpressure`. An unreachable destination never slows down the writers.
 //!
-//! Runs alone, with real processes. `MERIDIAN_LOAD_SECONDS` sets how long each load lasts: 3 by default, 60 for a long
-//! run. `MERIDIAN_IDLE_SECONDS` sets the pause before a burst of writes: 8 by default. With a pause of 60 seconds or
-//! more, the burst must meet a stricter time limit.
+//! These tests run alone, in `make test-slow PART=latency`. `MERIDIAN_LOAD_SECONDS` sets how long each load lasts: 3 by
+//! default, 60 for a long run.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -17,7 +16,6 @@ use meridian_chaos::link_proxy::Direction;
 use meridian_tests::{
     Cluster, ClusterOptions, LinkedCluster, ReplicationScreen, Shape, command_at, plain_get, sever, wait_until,
 };
-use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 const BUCKET: &str = "pressed";
@@ -29,9 +27,6 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 const NOTICE_DEADLINE: Duration = Duration::from_secs(30);
 const METRIC: &str = "meridian_replication_backpressure_seconds";
-
-/// Each test loads the whole machine, so this lock runs them one at a time.
-static MACHINE: Mutex<()> = Mutex::const_new(());
 
 fn load_time() -> Duration {
     let seconds = std::env::var("MERIDIAN_LOAD_SECONDS").ok().and_then(|text| text.parse().ok());
@@ -104,7 +99,7 @@ async fn upload_burst(cluster: &Cluster, name: &str) -> Result<Duration> {
 /// While nothing is written, the data watermark advances only every few seconds. The source must not mistake this for
 /// lag and slow down the next writes.
 async fn check_burst_after_pause(options: ClusterOptions) -> Result<()> {
-    let pause_s = std::env::var("MERIDIAN_IDLE_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(8);
+    let pause_s = 60;
     let cluster = Cluster::start(options).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     upload_burst(&cluster, "first").await?;
@@ -117,28 +112,22 @@ async fn check_burst_after_pause(options: ClusterOptions) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(pause_s)).await;
     let after_pause = upload_burst(&cluster, "after-pause").await?;
     println!("{after_pause:?} after {pause_s} s without writes, {warm:?} without a pause");
-    // A run with a short pause may share the machine with other tests, so the limit is loose. The loose limit still
-    // detects a stalled burst, which takes 10 s or more.
-    let limit = if pause_s >= 60 { warm.mul_f64(1.5) } else { warm * 3 + Duration::from_secs(4) };
-    ensure!(after_pause <= limit, "{after_pause:?} after a pause, {warm:?} without");
+    ensure!(after_pause <= warm.mul_f64(1.5), "{after_pause:?} after a pause, {warm:?} without");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bursts_after_a_pause_are_not_delayed() -> Result<()> {
-    let _machine = MACHINE.lock().await;
     check_burst_after_pause(ClusterOptions { partitions: 16, ..ClusterOptions::new(Shape::Dev) }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bursts_after_a_pause_are_not_delayed_with_several_nodes() -> Result<()> {
-    let _machine = MACHINE.lock().await;
     check_burst_after_pause(ClusterOptions { nodes: 3, partitions: 16, ..ClusterOptions::new(Shape::Nodes) }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn at_full_load_mirrors_stay_a_few_seconds_behind_and_catch_up() -> Result<()> {
-    let _machine = MACHINE.lock().await;
     let cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     wait_everywhere(&cluster, NOTICE_DEADLINE).await?;
@@ -179,7 +168,6 @@ async fn writes_are_delayed_by_a_slow_link_and_not_by_an_interrupted_one() -> Re
     const PAUSE: Duration = Duration::from_millis(300);
     /// Maximum lag as the status shows it. It includes the age of the last report. Reports are sent every second.
     const NARROW_LAG_MAX: Duration = Duration::from_secs(8);
-    let _machine = MACHINE.lock().await;
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let cluster = &linked.cluster;
     cluster.s3("dc-a").create_bucket(BUCKET).await?;

@@ -1,33 +1,25 @@
 //! Tests that measure time. They check the latency of requests and of replication while other datacenters are far away
 //! or frozen (stopped with SIGSTOP). They also check that a starting node accepts writes only after comparing its clock
 //! with the clocks of its peers.
-//! Runs alone, because other load would distort the results.
+//! The measurements run alone, in `make test-slow PART=latency`, because other load would distort them.
 //!
 //! The tests use real processes, and traffic between datacenters passes through proxies (`LinkedCluster`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use meridian_chaos::link_proxy::Direction;
 use meridian_tests::{
     ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, Journal, LinkedCluster, NOTICE_DEADLINE, Random,
     ReplicationScreen, S3, Shape, Traffic, TrafficPlan, converge, describing_body, is_down, number_of_body, replicate,
     served, set_timing, shown, wait_until,
 };
-use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 const BUCKET: &str = "crossing";
 /// In three datacenters, this plan has six clients. Together they send about 400 requests a second.
 const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 2, pause: Duration::from_millis(15) };
-/// Each test holds this lock, so that the tests run one at a time.
-static MACHINE: Mutex<()> = Mutex::const_new(());
-
-/// Whether `MERIDIAN_TEST_FULL` is set. Nothing else runs on the machine then, so the strict limits apply.
-fn is_long_form() -> bool {
-    std::env::var_os("MERIDIAN_TEST_FULL").is_some()
-}
 
 async fn start() -> Result<LinkedCluster> {
     let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
@@ -39,7 +31,6 @@ async fn start() -> Result<LinkedCluster> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_datacenter_does_not_slow_others_and_catches_up() -> Result<()> {
     const MEASURED: u64 = 1000;
-    let _machine = MACHINE.lock().await;
     let random = Random::of_test("frozen");
     let linked = start().await?;
     let cluster = &linked.cluster;
@@ -79,7 +70,7 @@ const DELAY: Duration = Duration::from_millis(10);
 
 /// Measures the time from the acknowledgement of a write by `a` until the object can be read from `b`. Returns the
 /// median and the 99th percentile.
-async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Duration)> {
+async fn visible_after(a: &S3, b: &S3) -> Result<(Duration, Duration)> {
     const PUTS: u64 = 2000;
     const PAUSE: Duration = Duration::from_millis(5);
     /// One in this many writes is measured; the others are only load.
@@ -92,7 +83,7 @@ async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Durati
         pace.tick().await;
         let (a, b) = (a.clone(), b.clone());
         writes.spawn(async move {
-            let key = format!("write/{round}/{number}");
+            let key = format!("write/{number}");
             a.put(BUCKET, &key, describing_body(&key, number, 1000)).await?;
             let acknowledged = Instant::now();
             if number % SAMPLED != 0 {
@@ -125,32 +116,20 @@ async fn visible_after(a: &S3, b: &S3, round: usize) -> Result<(Duration, Durati
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_visible_in_other_datacenters_soon_at_20_ms_rtt() -> Result<()> {
     const P99_MAX: Duration = Duration::from_millis(500);
-    // The strict limit applies only if nothing else runs. On a shared machine, the test detects only gross delays, such
-    // as a lost replication request, or replication that waits for a timer.
-    let p50_max = Duration::from_millis(if is_long_form() { 50 } else { 100 });
-
-    let _machine = MACHINE.lock().await;
+    const P50_MAX: Duration = Duration::from_millis(50);
     let linked = start().await?;
     for link in linked.all_links() {
         Direction::BOTH.into_iter().for_each(|direction| link.set_delay(direction, DELAY));
     }
     let (a, b) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"));
-    let mut measured = Vec::new();
-    // Try several rounds. A stalled machine spoils only one round, but a real delay in replication spoils every round.
-    for round in 0..if is_long_form() { 1 } else { 3 } {
-        let (p50, p99) = visible_after(&a, &b, round).await?;
-        if p50 < p50_max && p99 < P99_MAX {
-            return Ok(());
-        }
-        measured.push((p50, p99));
-    }
-    bail!("p50 and p99 of each round: {measured:?}")
+    let (p50, p99) = visible_after(&a, &b).await?;
+    ensure!(p50 < P50_MAX && p99 < P99_MAX, "p50 {p50:?}, p99 {p99:?}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_started_with_a_fast_clock_accepts_no_writes_until_corrected() -> Result<()> {
     const AHEAD_MS: i64 = 5000;
-    let _machine = MACHINE.lock().await;
     let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
     let (a, b) = (cluster.s3("dc-a"), cluster.s3("dc-b"));
     b.create_bucket(BUCKET).await?;

@@ -1,5 +1,5 @@
 //! End-to-end tests with real processes. They are all in one program, because linking one program per file would take
-//! most of the build time. `.ci/test.sh` runs the tests of each module separately.
+//! most of the build time. `.config/nextest.toml` says which of them run together.
 
 mod access;
 mod backpressure;

@@ -3,8 +3,7 @@
 //! of such data is called reclaim.
 //!
 //! `MERIDIAN_SPACE_MIB` sets how many MiB are written. In this file, "the full size" means a value of 2048 or more.
-//! With a second variable, `MERIDIAN_TEST_FULL=1`, the tests create and delete 500,000 keys, kill nodes 200 times, and
-//! measure latencies in five rounds with strict limits.
+//! With a second variable, `MERIDIAN_TEST_FULL=1`, the tests create and delete 500,000 keys and kill nodes 200 times.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -356,7 +355,7 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
         let s3 = cluster.s3(ALL[worker as usize % ALL.len()]);
         workers.spawn(churn(s3, worker, random.split(), Arc::clone(&stop)));
     }
-    // A node does not reclaim during the first minute after its start. So in each round, one node (`last`) keeps
+    // A node does not reclaim during the first seconds after its start. So in each round, one node (`last`) keeps
     // running and is killed only at the end. That node keeps reclaiming, and sends deletes to the other nodes, which
     // apply these deletes between restarts.
     let rounds = if is_full() { 4 } else { 1 };
@@ -401,14 +400,14 @@ async fn live_objects_survive_kills_while_space_is_returned() -> Result<()> {
 /// Clients use a quarter of the node's capacity.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
-    // A short run shares the machine with other tests, so its limits are loose and detect only a stall. Those
-    // tests can also delay a whole round. A short run therefore passes as soon as one round is within the limits.
-    let (rounds, count, factor, slack) = if is_full() { (5, 60_000, 1.3, 0.005) } else { (3, 3_000, 10.0, 1.0) };
-    let is_fast = |alone: Duration, beside: Duration| beside.as_secs_f64() <= factor * alone.as_secs_f64() + slack;
+    let (rounds, count) = (5, 60_000);
     // The load must last long enough for the node to search for deleted data after the first deletes.
-    let load_time = Duration::from_secs(if is_full() { 15 } else { 8 });
+    let load_time = Duration::from_secs(15);
     const RECLAIMED: &str = "meridian_reclaimed_total";
-    let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    let mut cluster = Cluster::create(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) })?;
+    // The default grace: reclaim must not begin before all objects of a round are deleted.
+    set_number(&cluster, "dc-a", "timing", "read_grace_ms", 60_000)?;
+    cluster.run().await?;
     let s3 = cluster.s3("dc-a");
     s3.create_bucket(BUCKET).await?;
     let load = OpenLoop::prepare(s3.clone(), "ordinary").await?;
@@ -430,7 +429,7 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
         let busy = load.run(rate, load_time).await?;
         let reclaimed = metric(&cluster, "dc-a", RECLAIMED).await? - began;
         let freed = freed_bytes(&cluster)? - freed_before;
-        ensure!(freed > 0 || !is_full(), "no space was returned while the latency was measured");
+        ensure!(freed > 0, "no space was returned while the latency was measured");
         let failures = quiet.failures.iter().chain(&busy.failures).collect::<Vec<_>>();
         ensure!(failures.is_empty(), "{failures:?}");
         let [alone, beside] = [&quiet, &busy].map(|served| served.percentile(0.99));
@@ -441,9 +440,6 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
         without.push(alone);
         with.push(beside);
         all_reclaimed_in(&cluster, "dc-a").await?;
-        if !is_full() && is_fast(alone, beside) {
-            return Ok(());
-        }
     }
     let median = |mut figures: Vec<Duration>| {
         figures.sort_unstable();
@@ -451,7 +447,7 @@ async fn clients_are_not_slowed_down_while_space_is_returned() -> Result<()> {
     };
     let (alone, beside) = (median(without), median(with));
     println!("median p99: {alone:?}, and {beside:?} while space is returned");
-    ensure!(is_fast(alone, beside), "p99 {beside:?}, otherwise {alone:?}");
+    ensure!(beside <= alone.mul_f64(1.3) + Duration::from_millis(5), "p99 {beside:?}, otherwise {alone:?}");
     Ok(())
 }
 

@@ -1,8 +1,7 @@
 //! Runs slow clients beside ordinary ones. No request may be refused or delayed because of the slow clients, and the
-//! memory of the node must stay limited. Runs alone, because other load would distort the results.
+//! memory of the node must stay limited. Runs alone, in `make test-slow PART=latency`.
 //!
-//! `SLOW_CLIENTS=full` (`make slow-clients`) uses 2,000 slow readers and 500 slow writers. It runs five rounds. Each
-//! round measures the ordinary clients first alone and then beside the slow clients.
+//! Each round measures the ordinary clients first alone and then beside the slow clients.
 
 use std::time::Duration;
 
@@ -35,18 +34,7 @@ struct Size {
     load_time: Duration,
 }
 
-impl Size {
-    fn wanted() -> Self {
-        match std::env::var("SLOW_CLIENTS").as_deref() {
-            Ok("full") => Self { readers: 2000, writers: 500, rounds: 5, load_time: Duration::from_secs(10) },
-            _ => Self { readers: 240, writers: 120, rounds: 1, load_time: Duration::from_secs(5) },
-        }
-    }
-
-    fn is_full(&self) -> bool {
-        self.rounds > 1
-    }
-}
+const SIZE: Size = Size { readers: 2000, writers: 500, rounds: 5, load_time: Duration::from_secs(10) };
 
 /// The objects that slow clients read, and the targets of their writes.
 struct Targets {
@@ -171,7 +159,7 @@ fn median(mut figures: Vec<Duration>) -> Duration {
 async fn slow_clients_do_not_affect_others() -> Result<()> {
     let allowed = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed })?;
-    let size = Size::wanted();
+    let size = SIZE;
     let options = ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) };
     let cluster = Cluster::start(options).await?;
     let pid = cluster.pid("dc-a").context("the node runs")?;
@@ -206,8 +194,6 @@ async fn slow_clients_do_not_affect_others() -> Result<()> {
     ensure!(most < MEMORY_MAX, "the node took {} MB", most / 1_000_000);
     let (alone, beside) = (median(alone), median(beside));
     println!("median p99: {alone:?} without them, {beside:?} with them; {} MB at most", most / 1_000_000);
-    // A small run has too few requests for strict limits.
-    let (factor, slack) = if size.is_full() { (1.5, 0.005) } else { (10.0, 1.0) };
-    ensure!(beside.as_secs_f64() <= factor * alone.as_secs_f64() + slack, "p99 {beside:?}, without them {alone:?}");
+    ensure!(beside <= alone.mul_f64(1.5) + Duration::from_millis(5), "p99 {beside:?}, without them {alone:?}");
     Ok(())
 }
