@@ -3,7 +3,7 @@
 //! performs I/O for a state machine.
 //!
 //! Invariants: the trait `Plant`, which switches bugs on, has only two implementations: `Sown` in this module, and the
-//! bug-free `Sound` (docs/adr/0015). A shell bug is a shortcut that real code might plausibly take, and it changes
+//! bug-free `Sound`. A shell bug is a shortcut that real code might plausibly take, and it changes
 //! nothing in the production crates.
 
 use meridian_types::{Plant, Planted};

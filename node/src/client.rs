@@ -201,7 +201,7 @@ impl AdminClient {
         self.call(method, path, body, CALL_DEADLINE).await
     }
 
-    /// Sends a signed request to the S3 gateway through the REST port (ADR 0189). `path` begins with the bucket.
+    /// Sends a signed request to the S3 gateway through the REST port. `path` begins with the bucket.
     /// Returns the status and the body.
     pub async fn s3(
         &self,

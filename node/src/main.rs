@@ -85,7 +85,7 @@ fn main() -> ExitCode {
 }
 
 /// Disables transparent huge pages. With huge pages, each allocator arena occupies megabytes, even if it needs only a
-/// few normal pages (ADR 0079). A failure is ignored.
+/// few normal pages. A failure is ignored.
 fn without_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }

@@ -4,7 +4,7 @@
 //! RocksDB, raft and the node's clock (which saves its state in a file) can't continue after a write has failed because
 //! the disk was full. Reopening them would require dropping everything that refers to them. `exec` is simpler: it ends
 //! every thread and closes every file at once. The process id, arguments and environment stay the same, so a supervisor
-//! notices nothing (ADR 0160).
+//! notices nothing (docs/design/nodes.md).
 //!
 //! Invariants: only a full disk or a damaged table causes a restart, because after any other disk error the disk must
 //! be checked first (failed-sync-is-final). A restart happens only when there is free space again. Two restarts are at

@@ -32,7 +32,7 @@ const CLOCK_END: Timestamp = Timestamp::from_unix_ms((1 << 42) - 1);
 const LOGICAL_MAX: u32 = (1 << Timestamp::LOGICAL_BITS) - 1;
 
 /// The minimum number of peers needed to decide that the local clock is wrong. A disagreement with a single peer does
-/// not show which of the two clocks is wrong (ADR 0007).
+/// not show which of the two clocks is wrong (docs/design/replication.md).
 pub const PEERS_TO_JUDGE_MIN: usize = 2;
 
 /// The guard remembers the offset between the wall clock and the monotonic clock. This is the rate at which that offset

@@ -24,7 +24,7 @@
 //! to determine that the two were concurrent (concurrency-without-clocks). Once a member has applied the tombstone, its
 //! later writes are not concurrent with the tombstone. So a member has stamped all of its concurrent writes before it
 //! reports having the tombstone. Each report contains the member's newest stamp. Once stable-meta has passed all of
-//! these stamps, no concurrent write is still in transit (docs/adr/0016).
+//! these stamps, no concurrent write is still in transit (docs/design/reclaim.md).
 //!
 //! Invariants: the times only move forward; the watermarks of a member count as zero until the member has reported,
 //! even if it was just added; a member's report is accepted even if its watermarks are lower than in the previous

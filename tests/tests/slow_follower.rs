@@ -1,6 +1,5 @@
 //! A node that was down for a long time catches up over a slow link. It needs a raft snapshot of a partition, because
-//! the entries that it missed were trimmed from the log. The transfer takes longer than the timeout of any single RPC
-//! (ADR 0138).
+//! the entries that it missed were trimmed from the log. The transfer takes longer than the timeout of any single RPC.
 //!
 //! `MERIDIAN_TEST_FULL=1` uses a link of 0.5 MB/s, and takes seven minutes. Otherwise the link is eight times as fast.
 

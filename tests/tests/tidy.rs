@@ -129,20 +129,27 @@ fn every_end_to_end_test_is_compiled() {
 }
 
 #[test]
-fn the_adr_index_lists_every_adr_with_its_title() {
-    let directory = root().join("docs/adr");
+fn design_pages_are_listed_and_those_named_in_comments_exist() {
+    let directory = root().join("docs/design");
     let index = fs::read_to_string(directory.join("README.md")).unwrap();
-    let mut missing = Vec::new();
-    for entry in fs::read_dir(&directory).unwrap().flatten().filter(|entry| entry.file_name() != "README.md") {
-        let (path, name) = (entry.path(), entry.file_name().into_string().unwrap());
-        let text = fs::read_to_string(path).unwrap();
-        let (number, title) = text.lines().next().unwrap()[2..].split_once(' ').unwrap();
-        let line = format!("- [{number}]({name}) {title}");
-        if !index.lines().any(|listed| listed == line) {
-            missing.push(line);
+    let mut problems = Vec::new();
+    for entry in fs::read_dir(&directory).unwrap().flatten() {
+        let name = entry.file_name().into_string().unwrap();
+        if name != "README.md" && !index.contains(&format!("]({name})")) {
+            problems.push(format!("docs/design/README.md does not list {name}"));
         }
     }
-    demand_none("lines missing in docs/adr/README.md", &missing);
+    for path in rust_files(&root()) {
+        for line in fs::read_to_string(&path).unwrap().lines() {
+            let comment = line.split_once("//").map_or("", |(_, comment)| comment);
+            for (page, _) in comment.split("docs/design/").skip(1).filter_map(|rest| rest.split_once(".md")) {
+                if !directory.join(format!("{page}.md")).exists() {
+                    problems.push(format!("{}: there is no design page {page}.md", shown(&path)));
+                }
+            }
+        }
+    }
+    demand_none("design pages", &problems);
 }
 
 #[test]
@@ -331,7 +338,7 @@ fn modules_of_the_s3_gateway_use_only_lower_ones() {
 }
 
 /// Planted bugs are deliberate bugs that the simulations must find. A type that implements `Plant` selects which bugs
-/// are enabled (docs/adr/0015). All shipped code uses the type `Sound`, which enables no bugs. The only other `Plant`
+/// are enabled. All shipped code uses the type `Sound`, which enables no bugs. The only other `Plant`
 /// type is in `chaos`, and no shipped crate depends on `chaos`. So no build flag, feature or configuration can enable a
 /// planted bug in the binary.
 #[test]

@@ -1,5 +1,5 @@
 //! Switches that plant deliberate bugs in the production code, to test that the simulation's checkers find them
-//! (docs/adr/0015). The code that enforces a rule calls its [`Plant`] to decide whether to break that rule.
+//! (docs/design/testing.md). The code that enforces a rule calls its [`Plant`] to decide whether to break that rule.
 //!
 //! Shipped binaries use [`Sound`], an empty type that always returns false: the compiler drops the other branch. The
 //! only other implementation is in `chaos`, and no binary depends on `chaos`. A test in tests/tests/tidy.rs checks both

@@ -58,7 +58,7 @@ pub struct Target<'a> {
 const NEVER_LOCKED_OUT: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
 /// An action that only Meridian has. A caller with this permission and without `s3:ListAllMyBuckets` gets a list of the
-/// buckets that it may use, as in MinIO (docs/adr/0259).
+/// buckets that it may use, as in MinIO.
 pub const LIST_USABLE_BUCKETS: &str = "meridian:ListUsableBuckets";
 
 /// Whether the request is allowed.

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! These are the names and formats of s3fs, and rclone writes `mtime` in the same format. Files therefore keep their
-//! attributes if one of these tools stored them (ADR 0207). Other metadata of the object is kept. An object without
+//! attributes if one of these tools stored them. Other metadata of the object is kept. An object without
 //! these attributes is shown with the mount's default owner and permissions.
 //!
 //! Invariants: other clients write metadata too, so `FileAttributes::of` accepts any metadata. That function restores

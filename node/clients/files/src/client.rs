@@ -4,7 +4,7 @@
 //! several endpoints, the repeated request may go to another endpoint. All requests are repeated in this way, including
 //! writes.
 //!
-//! Five headers enable features of Meridian that S3 does not have. Other stores ignore them (ADR 0208):
+//! Five headers enable features of Meridian that S3 does not have. Other stores ignore them (docs/design/files.md):
 //!
 //! ```text
 //! x-meridian-move: true       CopyObject also removes the source, without moving bytes if it can. The result then

@@ -3,7 +3,7 @@
 //!
 //! The file layer sends S3 requests that are signed with the user's credentials (`client`). So policies, quotas,
 //! encryption and a bucket's home datacenter apply as for any other S3 client. A file is the same object that S3
-//! clients see (ADR 0206). Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory
+//! clients see. Requests reach the S3 gateway through a `Transport`: HTTP from a mount, or an in-memory
 //! connection inside a node. In the following diagram of the modules, "pure" means that a module does no I/O.
 //!
 //! ```text

@@ -7,7 +7,7 @@
 //!
 //! The console signs its requests in the browser, so the server keeps no session that a page of another site could
 //! abuse. A browser lets a page read only same-origin responses, so S3 is also served on the console's port, below
-//! `/ui/s3` (ADR 0189).
+//! `/ui/s3` (docs/design/operations.md).
 //!
 //! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
 //! console's origin (`isolate`).

@@ -154,7 +154,7 @@ impl Gateway {
     }
 
     /// Handles one request. The most frequent requests bypass the router, because the router's layers account for a
-    /// quarter of the CPU instructions of a blob read (ADR 0119).
+    /// quarter of the CPU instructions of a blob read.
     async fn respond(&self, request: Request) -> Response {
         end_with_unread_body(request, async |request| {
             let Some(call) = FrequentCall::of(request.method(), request.uri().path()) else {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each request becomes S3 requests that are signed with the user's keys and handled by the S3 gateway of this node
-//! (see `session`). Users and policies therefore apply exactly as in S3 (ADR 0212). Nothing that one user has read is
+//! (see `session`). Users and policies therefore apply exactly as in S3. Nothing that one user has read is
 //! kept for another user.
 //!
 //! ```text
@@ -17,7 +17,7 @@
 //!
 //! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; no request body is read
 //! before the keys are verified; a request that is refused has changed nothing, and a request that was carried out in
-//! part gets status 207 (`refused-changes-nothing`, ADR 0250).
+//! part gets status 207 (`refused-changes-nothing`, docs/design/files.md).
 
 mod conditions;
 mod content;

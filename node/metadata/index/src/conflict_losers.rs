@@ -1,4 +1,4 @@
-//! Writes that lost a conflict and can still be restored (docs/adr/0224).
+//! Writes that lost a conflict and can still be restored (docs/design/consistency.md).
 //!
 //! Every version that was overwritten or deleted waits in the reclaim queue until its bytes may be deleted. The version
 //! that lost a conflict (the loser) waits there too, but unlike the others, it is kept for a week.

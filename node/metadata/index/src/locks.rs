@@ -1,5 +1,5 @@
 //! The locks of a version (retention and legal hold): which of them are in force, and which removals they outlive
-//! (locks-outlive-unseen-removals, docs/adr/0242).
+//! (locks-outlive-unseen-removals, docs/design/consistency.md).
 //!
 //! A datacenter that sets a lock records this in the version's row, as a [`Guard`]. Every write records which log
 //! entries its datacenter had applied. So each datacenter can decide from the two rows alone whether a removal had seen

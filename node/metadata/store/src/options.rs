@@ -60,7 +60,7 @@ fn column(memory: &SharedMemory, write_buffer_bytes: usize) -> Options {
     table.set_block_size(BLOCK_BYTES);
     table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
     // Split the Bloom filter of each table into several blocks. As a single block, the filter of a large table would
-    // not fit a cache shard, and every lookup would read that block from the file again (ADR 0116).
+    // not fit a cache shard, and every lookup would read that block from the file again.
     table.set_partition_filters(true);
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     table.set_cache_index_and_filter_blocks(true);

@@ -8,7 +8,7 @@
 //!
 //! `meridian-cipher` encrypts bytes under a data key. The keys that seal data keys for SSE-S3 and SSE-KMS are not
 //! stored. Each of them is derived from the cluster key (a secret that all nodes share), a KMS key id and the version
-//! of that KMS key, so that every datacenter can read what another one wrote (docs/adr/0060).
+//! of that KMS key, so that every datacenter can read what another one wrote (docs/design/security.md).
 //!
 //! Invariants: a sealed data key is bound to its bucket, object key and encryption method, and can't be unsealed if any
 //! of them differs. A customer's key is neither stored nor logged. A client with a wrong customer key learns only that

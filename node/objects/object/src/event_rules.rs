@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A rule only names a webhook. The webhook's address is in each node's configuration, so that bucket owners can't make
-//! nodes send requests to arbitrary addresses (ADR 0215). This module sends nothing; `meridian-events` does.
+//! nodes send requests to arbitrary addresses. This module sends nothing; `meridian-events` does.
 //!
 //! Invariants: rule ids are unique in a bucket, because delivery progress is stored under them. A rule can name only
 //! events that Meridian sends. Each rule stores the time at which it was added, and editing the rule does not change

@@ -422,7 +422,7 @@ pub(crate) fn is_sealed_under(bucket: &BucketRow, version: u32) -> bool {
 }
 
 /// Returns the source's version id if clients can use that id in Meridian. An id with the same format as Meridian's own
-/// ids is dropped, because it would name another version (ADR 0158).
+/// ids is dropped, because it would name another version.
 fn kept_id(id: &str) -> Option<String> {
     match id.parse() {
         Ok(VersionName::Original(id)) => Some(id),

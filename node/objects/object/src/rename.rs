@@ -3,7 +3,7 @@
 //! A rename has three steps: the partition of the old key lends the object's chunks (the stored pieces of its bytes),
 //! the partition of the new key takes them, and the loan ends. The node that runs these steps is the coordinator. The
 //! bytes can stay in place only in buckets without versioning, and only for objects that were written in this
-//! datacenter (ADR 0226). All other objects are copied first, and the same steps then hand over the copy (ADR 0230).
+//! datacenter. All other objects are copied first, and the same steps then hand over the copy.
 //!
 //! Invariants: at any time, the complete object exists under at least one of its names. A version has at most one loan,
 //! so only one of several renames succeeds. The partition of the new key decides whether the rename succeeded. If the

@@ -1,4 +1,4 @@
-//! Restores a write that lost a conflict: its bytes are written again under the same key (docs/adr/0224).
+//! Restores a write that lost a conflict: its bytes are written again under the same key (docs/design/consistency.md).
 //!
 //! Invariants: the new write is encrypted at least as strongly as the write that lost; a failure changes nothing; the
 //! new write replaces only the object that was current when the restore began (`derived-follows-read`).

@@ -1,7 +1,7 @@
 //! Copying, moving and deleting files and whole directories.
 //!
-//! A directory is moved file by file. A file is renamed without copying its bytes if the store can do that (ADR 0226).
-//! Otherwise its bytes are copied first. In both cases the move of one file is atomic (ADR 0230). During the move,
+//! A directory is moved file by file. A file is renamed without copying its bytes if the store can do that.
+//! Otherwise its bytes are copied first. In both cases the move of one file is atomic. During the move,
 //! readers find some files in the old directory and some in the new one. Before the first file moves, the names, the
 //! encryption keys and the quota are checked for all files. If a file fails after all, the moved files return.
 //!

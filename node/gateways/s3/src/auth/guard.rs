@@ -53,7 +53,7 @@ const EXISTING_TAG: &str = "s3:existingobjecttag/";
 
 /// A client sends this header to bypass governance retention. The bypass needs a separate permission.
 const BYPASS_HEADER: &str = "x-amz-bypass-governance-retention";
-/// With this header, a copy request also deletes its source (docs/adr/0208).
+/// With this header, a copy request also deletes its source.
 pub(crate) const MOVE_HEADER: &str = "x-meridian-move";
 const LIST_RULE: Rule = Rule { action: "s3:ListBucket", need: Need::Bucket(Permission::Read) };
 const BYPASS_RULE: Rule = Rule { action: "s3:BypassGovernanceRetention", need: Need::Owner };

@@ -1,4 +1,4 @@
-//! The header `x-meridian-keep`: a write keeps the attributes of the object that it replaces (docs/adr/0255).
+//! The header `x-meridian-keep`: a write keeps the attributes of the object that it replaces (docs/design/files.md).
 //!
 //! The new version gets the encryption, tags, ACL, owner, storage class and HTTP headers of the current version. User
 //! metadata comes from the request, and so does each HTTP header that the request has. Object locks are not kept,

@@ -20,7 +20,7 @@ use crate::protocol::errors::{error, invalid_value};
 use crate::protocol::wire_values::{PAGE_MAX, etag, event_time, open_token, page_size, token, url_decode, url_encode};
 use crate::protocol::xml::Document;
 
-/// The request header that selects a listing with the POSIX attributes of each object (docs/adr/0208).
+/// The request header that selects a listing with the POSIX attributes of each object.
 const METADATA_HEADER: &str = "x-meridian-metadata";
 /// The user metadata that a listing with `METADATA_HEADER` shows. Other metadata is omitted, because reading it needs
 /// s3:GetObject, not only the permission to list the bucket.

@@ -1,5 +1,5 @@
 //! Handles RenameObject. Also handles two variants of CopyObject that copy no bytes: one renames an object, and the
-//! other changes an object's metadata in place (docs/adr/0208).
+//! other changes an object's metadata in place (docs/design/files.md).
 //!
 //! A standard CopyObject must create a copy and a new version, so a client must select these two variants explicitly,
 //! with the header `x-meridian-move` or `x-meridian-in-place`. Other S3 stores ignore these headers and make a normal

@@ -1,6 +1,6 @@
 //! Authorises ListBuckets. As in S3, the permission `s3:ListAllMyBuckets` shows all buckets of the caller's account.
 //! MinIO shows a caller without that permission the buckets that it may use. Imported users keep this behaviour through
-//! the action `LIST_USABLE_BUCKETS` (docs/adr/0259).
+//! the action `LIST_USABLE_BUCKETS` (docs/design/imports.md).
 
 use std::collections::HashSet;
 
