@@ -22,10 +22,10 @@ use meridian_wire::{PeerCertificates, call, fields};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
-use crate::backlog::LedBacklog;
 use crate::driver::Inner;
 use crate::needle_comparison::NEEDLES_LISTED_MAX;
 use crate::service::{ReplicationService, is_known};
+use crate::status::backlog::LedBacklog;
 
 /// The maximum number of concurrent comparison reads, over all callers.
 const READS_MAX: usize = 2;

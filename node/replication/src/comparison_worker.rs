@@ -27,8 +27,8 @@ use crate::comparison::DifferenceListing;
 use crate::comparison_service::correct_rows;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
+use crate::peers::sources::Source;
 use crate::reclaim::RECLAIM_LEVEL;
-use crate::sources::Source;
 use crate::unreadable_objects::UNREADABLE_LISTED_MAX;
 
 /// The longest time between two checks for due work.

@@ -8,6 +8,13 @@
 //! Invariant: an id is issued once (ids-issued-once). A new id is assigned by writing the new datacenter's row.
 //! `meridian dc add` does not use the id until every datacenter has the same version of that row.
 
+pub(crate) mod departures;
+pub(crate) mod forgetting;
+pub(crate) mod leaving;
+pub(crate) mod loss_confirmation;
+pub(crate) mod lost_bytes;
+pub(crate) mod rebuild;
+
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -28,7 +35,7 @@ use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
 use crate::full_copy::FullCopyProgress;
 use crate::nodes::NodeEntry;
-use crate::sources::Source;
+use crate::peers::sources::Source;
 
 /// The first feature level (the version of the formats that a release supports) that includes datacenter rows.
 pub(crate) const DATACENTERS_LEVEL: FeatureLevel = FeatureLevel(2);

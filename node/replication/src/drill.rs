@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use crate::ReplicationError;
 use crate::driver::{Inner, Replication};
-use crate::report::whole_through;
+use crate::status::report::whole_through;
 
 /// The longest time for which links stay closed without a renewal.
 pub const LINKS_CLOSED_MS_MAX: u32 = 60_000;

@@ -28,27 +28,28 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::arrival_traces::ArrivalTraces;
 use crate::comparison::ComparisonState;
-use crate::copies::{BudgetCounts, KnownCopies};
-use crate::copy_source::CopyViews;
-use crate::departures::Departures;
+use crate::datacenters::departures::Departures;
+use crate::datacenters::rebuild::RebuildState;
 use crate::drill::ClosedLinks;
-use crate::forward::Forwards;
 use crate::full_copy::CopyState;
+use crate::full_copy::copy_source::CopyViews;
+use crate::lanes::arrival_traces::ArrivalTraces;
 use crate::log_cuts::LogCuts;
-use crate::rebuild::RebuildState;
+use crate::peers::reported_members::ReportedMembers;
+use crate::peers::siblings::Siblings;
+use crate::peers::source_map::SourceMap;
+use crate::peers::sources::Source;
 use crate::reclaim::ReclaimState;
-use crate::report::{Observed, read_rates};
-use crate::reported_members::ReportedMembers;
-use crate::siblings::Siblings;
-use crate::source_map::SourceMap;
-use crate::sources::Source;
+use crate::requests::forward::Forwards;
+use crate::status::copies::{BudgetCounts, KnownCopies};
 use crate::status::follow_reports;
+use crate::status::report::{Observed, read_rates};
 use crate::verification::VerificationState;
 use crate::{
-    PeerDatacenter, PeerNode, ReplicationConfig, ReplicationError, blob_lane, closing, delete_sets, departures,
-    full_copy, handed_over_mirrors, metadata_lane, siblings, stable,
+    PeerDatacenter, PeerNode, ReplicationConfig, ReplicationError, datacenters::departures, full_copy,
+    lanes::blob_lane, lanes::delete_sets, lanes::handed_over_mirrors, lanes::metadata_lane, peers::siblings,
+    progress::closing, progress::stable,
 };
 
 /// How often this node's clock is compared with those of its peers.

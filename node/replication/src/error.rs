@@ -3,7 +3,7 @@
 
 use meridian_types::DatacenterId;
 
-use crate::bulk_client::BulkError;
+use crate::peers::bulk_client::BulkError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicationError {

@@ -11,6 +11,8 @@
 //! every call has a deadline; this module does not decide when a partition's cursor (its position in the log of another
 //! datacenter) moves.
 
+pub(crate) mod copy_source;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,11 +37,11 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::ReplicationError;
-use crate::copy_source::hash_of;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
-use crate::metadata_lane::open_batch;
-use crate::sources::{LaneState, Source};
+use crate::full_copy::copy_source::hash_of;
+use crate::lanes::metadata_lane::open_batch;
+use crate::peers::sources::{LaneState, Source};
 
 /// The first feature level (version of the stored formats) at which nodes understand the raft commands of a full copy.
 const COPY_LEVEL: FeatureLevel = FeatureLevel(2);

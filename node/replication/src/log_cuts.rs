@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use crate::driver::Inner;
 use crate::reclaim::in_words;
-use crate::report::kept_log;
+use crate::status::report::kept_log;
 
 /// From this feature level on, every node understands the command that cuts a log.
 const CUT_LEVEL: FeatureLevel = FeatureLevel(2);

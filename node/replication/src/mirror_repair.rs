@@ -13,9 +13,9 @@ use bytes::{Bytes, BytesMut};
 use meridian_types::{FileGeneration, VolumeId};
 use meridian_volume::{DamagedRange, damaged_parts};
 
-use crate::bulk_server::{RANGE_BYTES_MAX, range_path};
 use crate::driver::Inner;
-use crate::sources::{Link, Source};
+use crate::peers::sources::{Link, Source};
+use crate::service::bulk_server::{RANGE_BYTES_MAX, range_path};
 
 /// Deadline of one request.
 const DEADLINE: Duration = Duration::from_secs(60);

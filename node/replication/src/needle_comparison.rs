@@ -23,10 +23,10 @@ use meridian_wire::comparison::{CompareNeedlesReply, CompareNeedlesRequest};
 use tokio::time::Instant;
 
 use crate::comparison::DifferenceListing;
-use crate::delete_sets::take_deletes;
 use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
-use crate::sources::{Link, Source};
+use crate::lanes::delete_sets::take_deletes;
+use crate::peers::sources::{Link, Source};
 use crate::verification::fid_prefix;
 
 /// A part that differs is divided into this many parts.

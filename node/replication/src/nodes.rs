@@ -6,6 +6,8 @@
 //! Invariants: a node leaves only if the remaining nodes can satisfy all replica codes; a running node is never
 //! declared lost.
 
+pub(crate) mod inventory;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

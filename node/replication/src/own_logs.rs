@@ -22,7 +22,7 @@ use meridian_wire::{LocalNode, call, fields, replication_client};
 use tonic::transport::Channel;
 
 use crate::error::reason_of;
-use crate::metadata_lane::open_batch;
+use crate::lanes::metadata_lane::open_batch;
 use crate::{ReplicationConfig, ReplicationError};
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);

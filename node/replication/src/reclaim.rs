@@ -39,7 +39,7 @@ use crate::driver::{Inner, Replication};
 use crate::human_format::short_duration;
 use crate::log_cuts;
 use crate::reclaim_pace::{ReclaimPace, Speed};
-use crate::report::own_report;
+use crate::status::report::own_report;
 
 /// The lowest feature level (version of the formats that a release understands) that has the commands for reclaim.
 pub(crate) const RECLAIM_LEVEL: FeatureLevel = FeatureLevel(2);

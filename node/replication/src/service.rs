@@ -3,6 +3,9 @@
 //! Invariants: the caller is checked before anything else; every wait has an upper limit (`WAIT_MAX`, `AWAIT_MAX`),
 //! whatever the caller requests; a response never exceeds the size limits, such as `LOG_BATCH_SIZE_MAX`.
 
+pub(crate) mod bulk_server;
+pub(crate) mod port_body;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -33,7 +36,10 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::driver::{Inner, Replication};
-use crate::{ConflictQuery, ReplicationError, copy_source, drill, explain, forgetting, report, write_freezes};
+use crate::{
+    ConflictQuery, ReplicationError, datacenters::forgetting, drill, full_copy::copy_source, requests::write_freezes,
+    status::explain, status::report,
+};
 
 /// The longest time that a request for log entries (a pull) or for a volume list waits for changes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -346,9 +352,9 @@ impl ReplicationRpc for ReplicationService {
         let (inner, _) = self.inner(&shown, request.caller.as_ref())?;
         // Respond before the caller's deadline, so that the caller can distinguish an election from a cut link.
         let closed = tokio::time::timeout(inner.config.limits.call_deadline, inner.close_now()).await;
-        let closed =
-            closed.map_err(|_| Status::new(crate::wait::NOT_CLOSED, "a raft group has no leader, or is slow"))?;
-        let timestamp = closed.map_err(|error| Status::new(crate::wait::NOT_CLOSED, error.to_string()))?;
+        let closed = closed
+            .map_err(|_| Status::new(crate::progress::wait::NOT_CLOSED, "a raft group has no leader, or is slow"))?;
+        let timestamp = closed.map_err(|error| Status::new(crate::progress::wait::NOT_CLOSED, error.to_string()))?;
         Ok(Response::new(CloseReply { timestamp: timestamp.raw() }))
     }
 

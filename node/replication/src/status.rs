@@ -9,6 +9,20 @@
 //! age; the source never assumes more than the destination has reported (status-from-destination). Lag is measured at
 //! the time of the request, using this node's estimate of the source's clock.
 
+pub(crate) mod all_conflicts;
+pub(crate) mod backlog;
+pub(crate) mod catalog_gap;
+pub(crate) mod conflicts;
+pub(crate) mod copies;
+pub(crate) mod explain;
+pub(crate) mod exposure;
+pub(crate) mod figures;
+pub(crate) mod file_reports;
+pub(crate) mod health;
+pub(crate) mod parked;
+pub(crate) mod recent;
+pub(crate) mod report;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,17 +34,17 @@ use meridian_wire::call;
 use meridian_wire::replication::{SourceStatus, StatusReply, StatusRequest};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog_gap::missing_changes;
-use crate::copies::BudgetStatus;
+use crate::datacenters::rebuild::RebuildProgress;
 use crate::driver::{Inner, Replication};
-use crate::exposure::{backlog_of, exposed, sole_copies};
-use crate::file_reports::census_of;
 use crate::full_copy::FullCopyProgress;
-use crate::health::{Health, LagState, eta_ms, lag_state, missing_copies, silent_nodes, verdict};
-use crate::rebuild::RebuildProgress;
+use crate::peers::sources::Source;
 use crate::reclaim::ReclaimListing;
-use crate::report::report_of_datacenter;
-use crate::sources::Source;
+use crate::status::catalog_gap::missing_changes;
+use crate::status::copies::BudgetStatus;
+use crate::status::exposure::{backlog_of, exposed, sole_copies};
+use crate::status::file_reports::census_of;
+use crate::status::health::{Health, LagState, eta_ms, lag_state, missing_copies, silent_nodes, verdict};
+use crate::status::report::report_of_datacenter;
 
 /// How long the status screen waits for a datacenter's report before it shows the previous report, marked stale.
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);

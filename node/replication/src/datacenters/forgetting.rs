@@ -1,0 +1,734 @@
+//! Forgets a lost datacenter. The other datacenters are called survivors. First they agree on which data of the lost
+//! datacenter still exists in at least one survivor. Next, the writes whose bytes are lost are listed. Each affected
+//! key is reverted to its newest complete version; this is called a fall-back. After that, nothing waits for the lost
+//! datacenter any more.
+//!
+//! Each step is a separate request, so that the operator's command can show progress, and can save the list of lost
+//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The catalog (the
+//! partition for cluster-wide metadata) stores the state of the datacenter: *lost* from the first step on, and
+//! *forgotten* after the last step.
+//!
+//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`). The stable times are the times
+//! up to which every datacenter has all changes. Until every survivor has applied all fall-backs, they still include
+//! the lost datacenter and therefore do not advance (`forgotten-leaves-last`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::{join_all, try_join_all};
+use meridian_index::{
+    ChunkRef, DatacenterRow, DatacenterState, ForgottenAt, LostVersion, LostWriteRow, Operation, Outcome,
+    VersionSummary, lost_versions, queries, reverted_writes,
+};
+use meridian_replicator::{Difference, OriginCursor, Remains, Survivors};
+use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, Timestamp, VolumeId};
+use meridian_wire::common::PartitionPosition;
+use meridian_wire::replication::{MirrorCopy, RemainsReply, RemainsRequest};
+use meridian_wire::{call, fields};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::ReplicationError;
+use crate::datacenters::lost_bytes::LostBytes;
+use crate::driver::{Inner, Replication};
+use crate::error::reason_of;
+use crate::peers::sources::Source;
+use crate::service::await_watermark;
+
+/// The first feature level at which a fall-back records its lost write.
+const LOST_WRITES_LEVEL: FeatureLevel = FeatureLevel(3);
+/// The deadline for a survivor's report. It is long because the survivor reads every partition.
+const REMAINS_DEADLINE: Duration = Duration::from_secs(10);
+/// How long the search for lost writes waits until the writes of the other survivors have arrived here.
+const OTHERS_MAX: Duration = Duration::from_secs(30);
+/// How long a request waits for the other survivors to apply the log entries that this datacenter has. `HEADS_PAUSE` is
+/// the pause between two checks.
+const HEADS_MAX: Duration = Duration::from_secs(5);
+const HEADS_PAUSE: Duration = Duration::from_millis(200);
+/// The search for lost writes reads this many versions at a time. It returns its results in pages. A page ends after
+/// `PAGE_TIME`, or when it has `WRITES_IN_PAGE` lost writes.
+const ROWS_IN_STEP: usize = 10_000;
+const PAGE_TIME: Duration = Duration::from_secs(3);
+const WRITES_IN_PAGE: usize = 1000;
+/// How long a fall-back waits for a write freeze (a block on a bucket's writes) to be lifted. An unfinished deletion of
+/// a bucket, or an unfinished move of its home, can leave such a freeze.
+const FROZEN_MAX: Duration = Duration::from_secs(30);
+/// The maximum number of fall-backs that are proposed concurrently.
+const FALL_BACKS_AT_ONCE: usize = 64;
+
+/// The request for one step of removing or forgetting the datacenter `name`. Field names are part of the API.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DepartureRequest {
+    pub name: String,
+    /// The value of `next` from the previous page.
+    #[serde(default)]
+    pub after: Option<String>,
+    /// Only reports what would happen.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// All datacenters that are declared lost together, including `name`. Every member that is not in this list must
+    /// confirm that `name` is unreachable. The list is empty for a planned removal (`dc remove`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub also_lost: Vec<String>,
+    /// Lists the lost writes that the responding datacenter has already reverted, instead of searching for lost writes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reverted: bool,
+}
+
+impl DepartureRequest {
+    /// The request for one datacenter, starting at the first page.
+    pub fn of(name: &str) -> Self {
+        Self { name: name.to_owned(), ..Self::default() }
+    }
+}
+
+/// The progress of the survivors. Field names are part of the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DepartureProgress {
+    pub name: String,
+    /// `member`, `leaving`, `lost` or `forgotten`.
+    pub state: String,
+    /// What the next step waits for; empty if that step can run now.
+    pub waits_for: Vec<String>,
+    /// The survivors have every write that the datacenter acknowledged up to this time, in milliseconds since the Unix
+    /// epoch. Some later writes may be lost without a trace.
+    pub known_until_ms: u64,
+    /// The number of log entries that the lost datacenter had reported, but that no survivor received. It may have
+    /// written more entries after its last report.
+    pub unknown_writes: u64,
+    /// Bytes of the lost datacenter's volumes that survive on a single disk only.
+    #[serde(default)]
+    pub bytes_on_one_disk: u64,
+    /// Buckets whose home is the datacenter `name`. They accept no writes until they get another home.
+    #[serde(default)]
+    pub homes: Vec<String>,
+}
+
+/// A lost write: no survivor has all of its bytes. It is one line in the list that `meridian dc forget` produces.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostWriteListing {
+    pub bucket: String,
+    pub key: String,
+    /// `null`, or the id of the version.
+    pub version: String,
+    pub size: u64,
+    pub etag: String,
+    /// The datacenter that accepted the write. `written_ms` is the time of the write, in milliseconds since the Unix
+    /// epoch.
+    pub written_in: String,
+    pub written_ms: u64,
+    /// What clients find in place of the lost write: an older version, or nothing.
+    pub now: Option<OlderVersion>,
+}
+
+/// The version that a key falls back to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OlderVersion {
+    pub size: u64,
+    pub etag: String,
+    pub written_ms: u64,
+}
+
+/// A page of lost writes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostWritePage {
+    pub writes: Vec<LostWriteListing>,
+    /// The value to pass as `after` in the next request; `None` on the last page.
+    pub next: Option<String>,
+}
+
+/// The result of one page of fall-backs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FallBackPage {
+    pub replaced: u64,
+    pub next: Option<String>,
+}
+
+/// A position in the search for lost writes: a partition, and the last row that was read in it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Place {
+    partition: PartitionId,
+    row: Option<Vec<u8>>,
+}
+
+impl Place {
+    /// The place at which a request continues.
+    fn after(token: Option<&String>) -> Result<Self, ReplicationError> {
+        match token {
+            Some(text) => Self::from_text(text).ok_or_else(|| ReplicationError::BadToken { text: text.clone() }),
+            None => Ok(Self { partition: PartitionId(0), row: None }),
+        }
+    }
+
+    /// The place after `row`, or the start of the next partition if there is no further row.
+    fn next(&self, row: Option<Vec<u8>>) -> Self {
+        Self { partition: PartitionId(self.partition.0 + u16::from(row.is_none())), row }
+    }
+
+    fn to_text(&self) -> String {
+        let row = self.row.iter().flatten().map(|byte| format!("{byte:02x}"));
+        format!("{}:{}", self.partition.0, row.collect::<String>())
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        let (partition, row) = text.split_once(':')?;
+        let (digits, rest) = row.as_bytes().as_chunks::<2>();
+        let byte = |digits: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
+        let row = digits.iter().map(byte).collect::<Option<Vec<u8>>>().filter(|_| rest.is_empty())?;
+        Some(Self { partition: PartitionId(partition.parse().ok()?), row: (!row.is_empty()).then_some(row) })
+    }
+}
+
+impl Inner {
+    /// Reports which data of `datacenter` is stored in the local datacenter. Fails while the length of a mirror is not
+    /// known. If such a mirror were reported as empty, intact objects would count as lost.
+    pub(crate) async fn remains(&self, datacenter: DatacenterId) -> Result<Remains, String> {
+        let cursors = self.meta.partitions().map(|partition| async move {
+            let view = self.meta.read(partition).await.map_err(|error| error.to_string())?;
+            let cursor = queries::cursor(&view, datacenter).map_err(|error| error.to_string())?;
+            Ok::<_, String>((partition, cursor))
+        });
+        let cursors = try_join_all(cursors).await?;
+        let (mut mirrors, former) = (BTreeMap::new(), self.former_holders());
+        for (volume, node) in self.mirrors_held(datacenter) {
+            let nodes = former.get(&volume).into_iter().flatten().copied().chain([node]);
+            let length = self.longest_mirror(volume, nodes).map_err(|node| {
+                format!(
+                    "node {node} has a copy of volume {volume}, but has not reported it yet; start the node, or \
+                     remove the node if it is lost"
+                )
+            })?;
+            mirrors.insert(volume, length);
+        }
+        Ok(Remains {
+            is_given_up: self.departures.is_given_up(datacenter),
+            through: cursors.iter().map(|(_, cursor)| cursor.applied_through).min().unwrap_or(Timestamp::ZERO),
+            applied: cursors.into_iter().map(|(partition, cursor)| (partition, cursor.position)).collect(),
+            mirrors,
+        })
+    }
+
+    /// Queries one datacenter for the data that it has from `datacenter`.
+    pub(crate) async fn remains_at(&self, source: &Source, datacenter: DatacenterId) -> Result<Remains, String> {
+        let mut client = source.client();
+        let request = RemainsRequest { caller: self.config.local.caller(), datacenter: u32::from(datacenter.get()) };
+        let reply = call(REMAINS_DEADLINE, request, |request| async move { client.remains(request).await }).await;
+        from_wire(&reply.map_err(|status| reason_of(&status))?)
+    }
+
+    /// Queries each survivor for the data that it has from `datacenter`. The survivors are all datacenters except
+    /// `datacenter` and those that are lost. If a survivor delivers no report, the returned map contains the reason.
+    pub(crate) async fn survivors_of(&self, datacenter: DatacenterId) -> (Survivors, BTreeMap<DatacenterId, String>) {
+        self.survivors_without(datacenter, None).await
+    }
+
+    /// Like `survivors_of`, but the datacenter `gone` does not count as a survivor either.
+    pub(crate) async fn survivors_without(
+        &self,
+        datacenter: DatacenterId,
+        gone: Option<DatacenterId>,
+    ) -> (Survivors, BTreeMap<DatacenterId, String>) {
+        let survives = |id| id != datacenter && Some(id) != gone && self.state_of(id).is_accepted();
+        let others = self.sources.all().into_iter().filter(|source| survives(source.id()));
+        let requests = others.map(|source| async move { (source.id(), self.remains_at(&source, datacenter).await) });
+        let (own, others) = futures::join!(self.remains(datacenter), join_all(requests));
+        let (mut survivors, mut reasons) = (Survivors::default(), BTreeMap::new());
+        for (survivor, remains) in others.into_iter().chain([(self.own(), own)]).filter(|(id, _)| Some(*id) != gone) {
+            let remains = remains.map_err(|reason| reasons.insert(survivor, reason)).ok();
+            survivors.0.insert(survivor, remains);
+        }
+        (survivors, reasons)
+    }
+}
+
+impl Inner {
+    /// Whether the local copy of the log of `datacenter` is final. The copy is final if `datacenter` is forgotten, or
+    /// if it is lost and all survivors have the same entries of its log.
+    pub(crate) async fn has_final_log(&self, datacenter: DatacenterId) -> bool {
+        match self.state_of(datacenter) {
+            DatacenterState::Forgotten => true,
+            DatacenterState::Lost => self.survivors_of(datacenter).await.0.differences().is_empty(),
+            DatacenterState::Joining | DatacenterState::Member | DatacenterState::Leaving => false,
+        }
+    }
+}
+
+pub(crate) fn to_wire(remains: Remains) -> RemainsReply {
+    let applied = remains.applied.into_iter().map(PartitionPosition::from);
+    let mirrors = remains.mirrors.into_iter();
+    RemainsReply {
+        is_given_up: remains.is_given_up,
+        applied: applied.collect(),
+        applied_through: remains.through.raw(),
+        mirrors: mirrors
+            .map(|(volume, length_bytes)| MirrorCopy { volume: volume.get(), length_bytes, ..MirrorCopy::default() })
+            .collect(),
+    }
+}
+
+fn from_wire(reply: &RemainsReply) -> Result<Remains, String> {
+    let applied = reply.applied.iter().map(|position| position.try_into().map_err(|error: fields::FieldError| error));
+    let applied = applied.collect::<Result<BTreeMap<_, _>, _>>().map_err(|error| error.to_string())?;
+    let mirrors = reply.mirrors.iter().map(|copy| Ok((fields::volume("volume", copy.volume)?, copy.length_bytes)));
+    let mirrors = mirrors.collect::<Result<BTreeMap<VolumeId, u64>, fields::FieldError>>();
+    Ok(Remains {
+        is_given_up: reply.is_given_up,
+        applied,
+        through: Timestamp::from_raw(reply.applied_through),
+        mirrors: mirrors.map_err(|error| error.to_string())?,
+    })
+}
+
+impl Replication {
+    pub(crate) fn conflict(name: &str, reason: impl Into<String>) -> ReplicationError {
+        ReplicationError::BadDatacenter { name: name.to_owned(), reason: reason.into(), is_conflict: true }
+    }
+
+    /// Declares a datacenter lost. From now on the others accept nothing from it, and refuse its requests. A datacenter
+    /// in the state `leaving` can be declared lost even if it still responds. A datacenter in any other state must be
+    /// unreachable from every member, and each member has to confirm that. A dry run only returns what would be lost.
+    ///
+    /// # Errors
+    /// `NoSuchDatacenter`; `BadDatacenter` if the request names the local datacenter, or a datacenter that may still be
+    /// running.
+    pub async fn give_up_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
+        let name = request.name.as_str();
+        let (row, before) = self.row_of(name).await?;
+        if row.id == self.inner.own() {
+            return Err(Self::conflict(
+                name,
+                "a datacenter can't declare itself lost; send the request to another datacenter",
+            ));
+        }
+        if request.dry_run || !row.state.is_accepted() {
+            return self.departure(name).await;
+        }
+        // Check that the datacenter is really lost. A request from `dc remove` skips this check: the datacenter is then
+        // `leaving`, and `also_lost` is empty.
+        if row.state != DatacenterState::Leaving || !request.also_lost.is_empty() {
+            let also_lost = self.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
+            if let Some(reason) = self.inner.reason_to_keep((name, row.id), &also_lost).await {
+                return Err(Self::conflict(name, reason));
+            }
+        }
+        self.change_datacenter(DatacenterRow { state: DatacenterState::Lost, ..row }, before).await?;
+        self.departure(name).await
+    }
+
+    /// The progress of the survivors of a lost datacenter.
+    ///
+    /// # Errors
+    /// `NoSuchDatacenter`; the catalog can't be read.
+    pub async fn departure(&self, name: &str) -> Result<DepartureProgress, ReplicationError> {
+        let (row, _) = self.row_of(name).await?;
+        let (survivors, reasons) = self.inner.survivors_of(row.id).await;
+        let waits_for = match row.state {
+            DatacenterState::Forgotten => Vec::new(),
+            _ => survivors.differences().iter().map(|found| self.in_words(name, found, &reasons)).collect(),
+        };
+        if waits_for.is_empty() {
+            self.inner.departures.set_lengths(row.id, survivors.volume_lengths());
+        }
+        let known = survivors.known_through();
+        Ok(DepartureProgress {
+            name: name.to_owned(),
+            state: row.state.name().to_owned(),
+            waits_for,
+            known_until_ms: if known == Timestamp::ZERO { 0 } else { known.unix_ms() },
+            unknown_writes: self.unknown_writes(row.id, &survivors.ends()),
+            bytes_on_one_disk: survivors.bytes_on_one_disk(),
+            homes: self.homes_in(row.id).await?,
+        })
+    }
+
+    /// The buckets whose home is in a datacenter.
+    pub(crate) async fn homes_in(&self, datacenter: DatacenterId) -> Result<Vec<String>, ReplicationError> {
+        let buckets = queries::buckets(&self.read(PartitionId::CATALOG).await?)?;
+        let homes = buckets.into_iter().filter(|bucket| bucket.settings.home == Some(datacenter));
+        Ok(homes.map(|bucket| bucket.name.to_string()).collect())
+    }
+
+    /// Counts the log entries that `datacenter` had reported to this datacenter, but that no survivor has received.
+    fn unknown_writes(&self, datacenter: DatacenterId, ends: &BTreeMap<PartitionId, OriginCursor>) -> u64 {
+        let Some(source) = self.inner.sources.get(datacenter) else { return 0 };
+        let heads = source.facts.lock().heads.clone();
+        let end = |partition| ends.get(partition).map_or(0, |end| end.sequence.0);
+        heads.iter().map(|(partition, head)| head.saturating_sub(end(partition))).sum()
+    }
+
+    fn in_words(&self, lost: &str, found: &Difference, reasons: &BTreeMap<DatacenterId, String>) -> String {
+        match found {
+            Difference::Silent(datacenter) => {
+                let reason = reasons.get(datacenter).map_or("no report", String::as_str);
+                format!("{} does not respond: {reason}", self.name_of(*datacenter))
+            }
+            Difference::NotGivenUp(datacenter) => {
+                format!("{} is still applying what it received from {lost}", self.name_of(*datacenter))
+            }
+            Difference::Behind { datacenter, partition, entries } => {
+                format!("{} is missing {entries} writes of partition {partition}", self.name_of(*datacenter))
+            }
+        }
+    }
+
+    /// Lists the lost writes, one page at a time. A write is lost if no survivor has all of its bytes. A dry run uses
+    /// the lengths that the survivors' mirrors have now.
+    ///
+    /// # Errors
+    /// `BadDatacenter` if the survivors do not agree yet, or if a survivor does not respond during a dry run.
+    /// `BadToken` if `request.after` is not a valid page token.
+    pub async fn lost_writes(&self, request: &DepartureRequest) -> Result<LostWritePage, ReplicationError> {
+        let (found, next) = if request.reverted {
+            self.reverted_page(request).await?
+        } else {
+            let (found, next) = self.search(request).await?;
+            (found.iter().map(|(_, lost)| lost).filter(|lost| lost.is_write()).map(LostWriteRow::of).collect(), next)
+        };
+        let catalog = self.read(PartitionId::CATALOG).await?;
+        let mut writes = Vec::new();
+        for lost in found {
+            let bucket = queries::bucket_by_id(&catalog, lost.bucket)?;
+            let bucket = bucket.map_or_else(|| lost.bucket.to_string(), |row| row.name.to_string());
+            // The catalog also has the name of a datacenter that has just been forgotten.
+            let writer = queries::datacenter(&catalog, lost.stamp.datacenter)?;
+            let writer = writer.map_or_else(|| self.name_of(lost.stamp.datacenter), |row| row.name.to_string());
+            writes.push(Self::listing(bucket, writer, lost));
+        }
+        Ok(LostWritePage { writes, next })
+    }
+
+    /// Returns one page of the lost writes that were reverted in this datacenter, and the token of the next page.
+    async fn reverted_page(
+        &self,
+        request: &DepartureRequest,
+    ) -> Result<(Vec<LostWriteRow>, Option<String>), ReplicationError> {
+        let (row, _) = self.row_of(&request.name).await?;
+        let (mut place, mut found) = (Place::after(request.after.as_ref())?, Vec::new());
+        while place.partition.0 < self.inner.meta.partition_count() {
+            let room = WRITES_IN_PAGE - found.len();
+            if room == 0 {
+                return Ok((found, Some(place.to_text())));
+            }
+            let rows = reverted_writes(&self.read(place.partition).await?, row.id, place.row.as_deref(), room)?;
+            place = place.next(rows.last().filter(|_| rows.len() == room).map(|(key, _)| key.clone()));
+            found.extend(rows.into_iter().map(|(_, lost)| lost));
+        }
+        Ok((found, None))
+    }
+
+    /// For each lost write, reverts the key to its newest complete version. Processes one page per call. Call this
+    /// after the list from `lost_writes` has been saved.
+    ///
+    /// # Errors
+    /// The errors of `lost_writes`. Also fails if a partition did not commit a fall-back; repeat the request in that
+    /// case.
+    pub async fn fall_back(&self, request: &DepartureRequest) -> Result<FallBackPage, ReplicationError> {
+        let (row, _) = self.row_of(&request.name).await?;
+        if row.state != DatacenterState::Lost {
+            return Err(Self::conflict(&request.name, format!("it is {}, not lost", row.state)));
+        }
+        let (found, next) = self.search(request).await?;
+        Ok(FallBackPage { replaced: self.replace_all(row.id, found).await?, next })
+    }
+
+    /// Replaces versions that were lost with the datacenter `lost_with`. Returns how many keys were changed.
+    pub(crate) async fn replace_all(
+        &self,
+        lost_with: DatacenterId,
+        found: Vec<(PartitionId, LostVersion)>,
+    ) -> Result<u64, ReplicationError> {
+        let proposals = found.into_iter().map(|(partition, lost)| self.replace(partition, lost, lost_with));
+        let mut outcomes = futures::stream::iter(proposals).buffer_unordered(FALL_BACKS_AT_ONCE);
+        let mut replaced = 0;
+        while let Some(outcome) = outcomes.next().await {
+            replaced += u64::from(outcome?);
+        }
+        Ok(replaced)
+    }
+
+    /// Replaces one lost version. Returns false if the key has changed since it was read. If the lost datacenter was
+    /// about to delete the bucket or to move the bucket's home, the bucket may still be frozen. Such a freeze is lifted
+    /// in the background, and this function waits for that.
+    async fn replace(
+        &self,
+        partition: PartitionId,
+        lost: LostVersion,
+        lost_with: DatacenterId,
+    ) -> Result<bool, ReplicationError> {
+        let until = Instant::now() + FROZEN_MAX;
+        let failed =
+            |source| ReplicationError::Meta { what: "replace a lost write", datacenter: self.inner.own(), source };
+        let operation = if self.inner.control.feature_level() >= LOST_WRITES_LEVEL {
+            Operation::revert_lost(&lost, lost_with)
+        } else {
+            tracing::warn!(write = ?LostWriteRow::of(&lost), "a lost write can't be recorded at this feature level");
+            Operation::fall_back(&lost)
+        };
+        loop {
+            let request = meridian_env::entropy::request_id();
+            let outcome = self.inner.meta.propose(partition, request, operation.clone(), Timestamp::ZERO).await;
+            match outcome.map_err(failed)? {
+                Outcome::Stored { .. } => return Ok(true),
+                Outcome::NoSuchVersion | Outcome::BucketGone => return Ok(false),
+                Outcome::Frozen if Instant::now() < until => tokio::time::sleep(HEADS_PAUSE).await,
+                other => {
+                    let (name, reason) = (lost.key.to_string(), format!("the key can't be changed now: {other:?}"));
+                    return Err(ReplicationError::BadDatacenter { name, reason, is_conflict: false });
+                }
+            }
+        }
+    }
+
+    /// Forgets a lost datacenter. Every survivor must first have applied all fall-backs, and all entries that remain of
+    /// the lost datacenter's log.
+    ///
+    /// # Errors
+    /// `BadDatacenter` if the datacenter is not lost. Also fails if the catalog does not commit the change.
+    pub async fn forget_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
+        let name = request.name.as_str();
+        let (row, before) = self.row_of(name).await?;
+        match row.state {
+            DatacenterState::Forgotten => return self.departure(name).await,
+            DatacenterState::Lost => {}
+            state => return Err(Self::conflict(name, format!("it is {state}, not lost"))),
+        }
+        let mut progress = self.departure(name).await?;
+        if progress.waits_for.is_empty() {
+            if !request.dry_run {
+                self.complete_renames_of(name, row.id, None).await?;
+            }
+            progress.waits_for = self.behind_logs(row.id).await?;
+        }
+        if !progress.waits_for.is_empty() || request.dry_run {
+            return Ok(progress);
+        }
+        let ends = self.inner.survivors_of(row.id).await.0.ends();
+        let incarnation = ends.values().map(|end| end.incarnation).max().unwrap_or(Incarnation(0));
+        let forgotten = Some(ForgottenAt { incarnation, ends });
+        self.change_datacenter(DatacenterRow { state: DatacenterState::Forgotten, forgotten, ..row }, before).await?;
+        Ok(DepartureProgress { state: DatacenterState::Forgotten.name().to_owned(), ..progress })
+    }
+
+    /// Completes the unfinished renames of a lost datacenter. Once the datacenter is forgotten, the survivors take over
+    /// the deletion of its bytes. By then the bytes of a renamed object must belong to exactly one key, so the renames
+    /// are completed first (`one-owner-after-a-move`).
+    pub(crate) async fn complete_renames_of(
+        &self,
+        name: &str,
+        lost: DatacenterId,
+        between: Option<(Timestamp, Timestamp)>,
+    ) -> Result<(), ReplicationError> {
+        self.inner.complete_renames_of(lost, between).await.map_err(|reason| ReplicationError::BadDatacenter {
+            name: name.to_owned(),
+            reason: format!("its last renames can't be completed now: {reason}"),
+            is_conflict: false,
+        })
+    }
+
+    /// Lists the survivors that are behind the local datacenter in applying log entries, such as fall-backs. This check
+    /// covers the log of every survivor, because an interrupted command may have written fall-backs in another
+    /// datacenter.
+    pub(crate) async fn behind_logs(&self, lost: DatacenterId) -> Result<Vec<String>, ReplicationError> {
+        let own = self.inner.own();
+        let others = self.inner.sources.all().into_iter().map(|source| source.id());
+        let others = others.filter(|other| *other != lost && self.inner.state_of(*other).is_accepted());
+        let origins: Vec<DatacenterId> = others.chain([own]).collect();
+        let mut heads: BTreeMap<DatacenterId, BTreeMap<PartitionId, OriginCursor>> = BTreeMap::new();
+        for partition in self.inner.meta.partitions() {
+            let view = self.read(partition).await?;
+            for origin in &origins {
+                let position = match *origin == own {
+                    true => queries::log_head(&view, own)?.position,
+                    false => queries::cursor(&view, *origin)?.position,
+                };
+                heads.entry(*origin).or_default().insert(partition, OriginCursor::from(position));
+            }
+        }
+        // Wait within this request until the survivors have reached the log heads that were just read. Clients keep
+        // writing, so a repeated request would read newer heads and might never succeed.
+        let until = Instant::now() + HEADS_MAX;
+        loop {
+            let mut missing = BTreeSet::new();
+            for (origin, heads) in &heads {
+                missing.extend(self.behind_heads(lost, *origin, heads).await);
+            }
+            if missing.is_empty() || Instant::now() >= until {
+                return Ok(missing.into_iter().collect());
+            }
+            tokio::time::sleep(HEADS_PAUSE).await;
+        }
+    }
+
+    async fn behind_heads(
+        &self,
+        lost: DatacenterId,
+        origin: DatacenterId,
+        heads: &BTreeMap<PartitionId, OriginCursor>,
+    ) -> Vec<String> {
+        let (survivors, reasons) = self.inner.survivors_of(origin).await;
+        let others = survivors.0.iter().filter(|(survivor, _)| ![self.inner.own(), lost, origin].contains(survivor));
+        let missing = others.filter_map(|(survivor, remains)| {
+            let name = self.name_of(*survivor);
+            let Some(remains) = remains else {
+                let reason = reasons.get(survivor).map_or("no report", String::as_str);
+                return Some(format!("{name} does not respond: {reason}"));
+            };
+            let applied = |partition| remains.applied.get(partition).map(|position| OriginCursor::from(*position));
+            let is_behind = heads.iter().any(|(partition, head)| applied(partition).unwrap_or_default() < *head);
+            is_behind.then(|| format!("{name} has not received all corrections yet"))
+        });
+        missing.collect()
+    }
+
+    pub(crate) async fn read(&self, partition: PartitionId) -> Result<meridian_partitions::ReadView, ReplicationError> {
+        let view = self.inner.meta.read(partition).await;
+        let datacenter = self.inner.own();
+        view.map_err(|source| ReplicationError::Meta { what: "read a partition", datacenter, source })
+    }
+
+    /// Returns one page of lost versions, starting at `request.after`, and the token of the next page.
+    async fn search(
+        &self,
+        request: &DepartureRequest,
+    ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
+        let (row, _) = self.row_of(&request.name).await?;
+        let lengths = match request.dry_run {
+            true => self.lengths_now(&request.name, row.id).await?,
+            false => self.lengths_of(&request.name, row.id).await?,
+        };
+        let lost = self.lost_with(&request.name, row.id, &lengths).await?;
+        if request.after.is_none() {
+            self.await_others(&request.name, row.id).await?;
+            // After an unfinished rename, the old and the new name refer to the same bytes. Complete the renames before
+            // the search, so that no key falls back to a version whose bytes now belong to another name.
+            if !request.dry_run {
+                self.complete_renames_of(&request.name, row.id, None).await?;
+            }
+        }
+        self.search_page(&lost, request.after.as_ref()).await
+    }
+
+    /// Returns one page of the versions that have lost bytes, and the token of the next page. `after` is the token from
+    /// the previous page.
+    pub(crate) async fn search_page(
+        &self,
+        lost: &LostBytes,
+        after: Option<&String>,
+    ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
+        let is_lost = |chunk: &ChunkRef| lost.contains(chunk);
+        let mut place = Place::after(after)?;
+        let (until, mut found) = (Instant::now() + PAGE_TIME, Vec::new());
+        while place.partition.0 < self.inner.meta.partition_count() {
+            if found.len() >= WRITES_IN_PAGE || Instant::now() >= until {
+                return Ok((found, Some(place.to_text())));
+            }
+            let view = self.read(place.partition).await?;
+            let page = lost_versions(&view, place.row.as_deref(), ROWS_IN_STEP, &is_lost)?;
+            found.extend(page.versions.into_iter().map(|lost| (place.partition, lost)));
+            place = place.next(page.next);
+        }
+        Ok((found, None))
+    }
+
+    /// Waits until all writes that the other survivors have accepted so far have arrived here. The wait is needed
+    /// because a key may fall back to one of these writes.
+    pub(crate) async fn await_others(&self, lost: &str, datacenter: DatacenterId) -> Result<(), ReplicationError> {
+        let (inner, until) = (&self.inner, Instant::now() + OTHERS_MAX);
+        let others = inner.sources.all().into_iter();
+        let others = others.filter(|other| other.id() != datacenter && inner.state_of(other.id()).is_accepted());
+        let waits = others.map(|other| async move {
+            let name = other.peer.name.to_string();
+            let point = self.now_at(other.id(), &name, until).await?;
+            let left = until.saturating_duration_since(Instant::now());
+            let reason = match await_watermark(inner, other.id(), point, left, true).await {
+                Ok(reply) if reply.met => return Ok(()),
+                Ok(reply) => reply.reason,
+                Err(status) => reason_of(&status),
+            };
+            Err(Self::conflict(lost, format!("the writes of {name} have not all arrived here yet: {reason}")))
+        });
+        try_join_all(waits).await.map(drop)
+    }
+
+    /// The surviving length of each volume of a datacenter.
+    async fn lengths_of(
+        &self,
+        name: &str,
+        datacenter: DatacenterId,
+    ) -> Result<Arc<BTreeMap<VolumeId, u64>>, ReplicationError> {
+        if let Some(lengths) = self.inner.departures.lengths(datacenter) {
+            return Ok(lengths);
+        }
+        // The lengths are not cached after a restart, or if another node served the earlier steps. `departure` computes
+        // them again.
+        let progress = self.departure(name).await?;
+        self.inner.departures.lengths(datacenter).ok_or_else(|| Self::conflict(name, progress.waits_for.join("; ")))
+    }
+
+    /// For each volume of a datacenter, the current length of its longest mirror. Used for dry runs, where the volumes
+    /// may still grow.
+    async fn lengths_now(
+        &self,
+        name: &str,
+        datacenter: DatacenterId,
+    ) -> Result<Arc<BTreeMap<VolumeId, u64>>, ReplicationError> {
+        let (survivors, reasons) = self.inner.survivors_of(datacenter).await;
+        match reasons.into_iter().next() {
+            Some((silent, reason)) => {
+                Err(Self::conflict(name, format!("{} does not respond: {reason}", self.name_of(silent))))
+            }
+            None => Ok(Arc::new(survivors.volume_lengths())),
+        }
+    }
+
+    fn listing(bucket: String, written_in: String, row: LostWriteRow) -> LostWriteListing {
+        let VersionSummary { size, etag, written_ms } = row.lost;
+        LostWriteListing {
+            bucket,
+            key: row.key.to_string(),
+            version: row.version.to_string(),
+            size,
+            etag,
+            written_in,
+            written_ms,
+            now: row.now.map(|now| OlderVersion { size: now.size, etag: now.etag, written_ms: now.written_ms }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_types::{EntryHash, LogPosition, Sequence};
+
+    use super::*;
+
+    #[test]
+    fn page_tokens_round_trip_and_invalid_tokens_are_refused() {
+        for place in [
+            Place { partition: PartitionId(3), row: Some(vec![111, 0, 255]) },
+            Place { partition: PartitionId(0), row: None },
+        ] {
+            assert_eq!(Place::from_text(&place.to_text()), Some(place));
+        }
+        for wrong in ["", "3", "x:00", "3:0", "70000:"] {
+            assert_eq!(Place::from_text(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn survivor_reports_round_trip_through_the_wire_format() {
+        let origin = DatacenterId::new(1).unwrap();
+        let position =
+            LogPosition { origin, incarnation: Incarnation(2), sequence: Sequence(7), hash: EntryHash([3; 16]) };
+        let remains = Remains {
+            is_given_up: true,
+            applied: [(PartitionId(0), position), (PartitionId::CATALOG, position)].into(),
+            through: Timestamp::from_raw(99),
+            mirrors: [(VolumeId::from_raw(0x101).unwrap(), 4096)].into(),
+        };
+        assert_eq!(from_wire(&to_wire(remains.clone())), Ok(remains));
+    }
+}

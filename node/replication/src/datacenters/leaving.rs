@@ -1,0 +1,189 @@
+//! A leaving datacenter accepts no more writes, and is removed when all of its data is stored elsewhere.
+//!
+//! Three kinds of data have to move. First, other datacenters mirror the leaving datacenter's own volumes, even those
+//! whose replica code requires no remote copy. Second, the mirrors that the leaving datacenter holds are moved
+//! elsewhere (`Control::renew_mirror_sets`). Third, its mirrors of the volumes of forgotten datacenters are copied
+//! (`Survivors::further_mirrors`). The other datacenters then forget the leaving datacenter with the same procedure as
+//! for a lost datacenter (`forgetting`). In this case, the procedure finds no lost writes.
+//!
+//! Invariants: every count of writes or bytes comes from the report of the datacenter that stores the bytes
+//! (status-from-destination); the data counts as stored elsewhere only after every node of the leaving datacenter
+//! refuses new writes and has finished the writes that it had accepted.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use meridian_index::DatacenterState;
+use meridian_types::DatacenterId;
+use meridian_wire::call;
+use meridian_wire::replication::DatacentersRequest;
+use serde::{Deserialize, Serialize};
+
+use crate::ReplicationError;
+use crate::driver::{Inner, Replication};
+use crate::error::reason_of;
+use crate::human_format::short_bytes;
+
+/// A datacenter that leaves. Field names are part of the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeavingDatacenter {
+    pub name: String,
+    pub state: String,
+    /// The number of writes that no other datacenter has yet. `bytes_left` counts the bytes that are not copied yet.
+    pub writes_left: u64,
+    pub bytes_left: u64,
+    /// Bytes that the leaving datacenter still mirrors for other datacenters, including forgotten ones.
+    pub mirrored_bytes: u64,
+    /// What the removal waits for, as text; empty when everything is stored elsewhere.
+    pub waits_for: Vec<String>,
+}
+
+/// A request to start or cancel the departure of a datacenter.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LeaveRequest {
+    pub name: String,
+    #[serde(default)]
+    pub cancel: bool,
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+impl Replication {
+    /// Marks a datacenter as leaving, or cancels that. A repeated call returns the progress.
+    ///
+    /// # Errors
+    /// `NoSuchDatacenter`; `BadDatacenter` if the datacenter is the last member, or is already lost or forgotten.
+    pub async fn leave_datacenter(&self, request: &LeaveRequest) -> Result<LeavingDatacenter, ReplicationError> {
+        let (name, (row, _)) = (request.name.as_str(), self.row_of(&request.name).await?);
+        let refused =
+            |reason: String| ReplicationError::BadDatacenter { name: name.to_owned(), reason, is_conflict: true };
+        if !row.state.is_accepted() {
+            return Err(refused(format!(
+                "it is {}; `meridian dc forget {name} --lost` takes the last steps",
+                row.state
+            )));
+        }
+        let others = self
+            .inner
+            .sources
+            .all()
+            .into_iter()
+            .filter(|source| source.id() != row.id && self.inner.state_of(source.id()) == DatacenterState::Member);
+        let has_others = others.count() > 0 || row.id != self.inner.own();
+        if !has_others && !request.cancel {
+            return Err(refused("it is the last member of the cluster".to_owned()));
+        }
+        if !request.dry_run {
+            let state = if request.cancel { DatacenterState::Member } else { DatacenterState::Leaving };
+            self.set_datacenter_state(name, state).await?;
+        }
+        let mut leaving = Vec::new();
+        if !request.dry_run && !request.cancel {
+            // The counts in the replication status are final only after all writes have ended. So check for running
+            // writes before reading the status.
+            leaving = self.inner.nodes_that_write(row.id).await;
+        }
+        self.leaving(name, row.id, leaving).await
+    }
+
+    async fn leaving(
+        &self,
+        name: &str,
+        id: DatacenterId,
+        mut waits_for: Vec<String>,
+    ) -> Result<LeavingDatacenter, ReplicationError> {
+        let screen = self.status().await; // renews the reports of the others
+        let exposure = screen.exposure.iter().find(|row| row.datacenter == name);
+        let missing = exposure.map_or(0, |row| row.missing.iter().map(|to| to.bytes).sum::<u64>());
+        let (writes_left, bytes_left) =
+            exposure.map_or((0, 0), |row| (row.writes_without_copy, missing + row.unmirrored_bytes));
+        let mirrored_bytes = self.mirrored_in(id).await + self.inherited_by(id, &mut waits_for).await?;
+        // A datacenter that is being rebuilt may not know yet which of its data only the leaving datacenter has.
+        let rebuilt = screen.datacenters.iter().filter(|row| row.rebuild.is_some());
+        waits_for.extend(rebuilt.map(|row| format!("{} is being rebuilt; see `meridian status`", row.name)));
+        if exposure.is_none_or(|row| row.stale) {
+            waits_for.push(format!("{name} does not respond; if it will not return: meridian dc forget {name} --lost"));
+        }
+        if writes_left > 0 || bytes_left > 0 {
+            waits_for.push(format!("{writes_left} writes and {} are only in {name}", short_bytes(bytes_left)));
+        }
+        // The figures above come from watermarks and plans. This one comes from the files (`count-what-exists`).
+        if let Some(row) = exposure.filter(|row| row.only_here_bytes > 0) {
+            waits_for.push(format!("{} can't be read without {name}", short_bytes(row.only_here_bytes)));
+        }
+        let assumed = exposure.into_iter().flat_map(|row| &row.assumed_copies);
+        waits_for.extend(assumed.map(|other| format!("{other} can't be reached, so its copies can't be counted")));
+        if mirrored_bytes > 0 {
+            waits_for
+                .push(format!("{name} still mirrors {} of data for other datacenters", short_bytes(mirrored_bytes)));
+        }
+        if let [first, others @ ..] = &self.homes_in(id).await?[..] {
+            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+            waits_for.push(format!(
+                "{name} is the home of bucket {first}{more}; choose another home: meridian bucket set {first} --home …"
+            ));
+        }
+        let state = self.inner.state_of(id).name().to_owned();
+        Ok(LeavingDatacenter { name: name.to_owned(), state, writes_left, bytes_left, mirrored_bytes, waits_for })
+    }
+
+    /// The bytes of forgotten datacenters that `datacenter` must still hand over. A datacenter that does not report its
+    /// mirrors is added to `waits_for`.
+    async fn inherited_by(
+        &self,
+        datacenter: DatacenterId,
+        waits_for: &mut Vec<String>,
+    ) -> Result<u64, ReplicationError> {
+        let mut leaving = self.inner.leaving_datacenters();
+        leaving.insert(datacenter); // in a dry run it is still a member
+        let forgotten = self.forgotten_datacenters().await?;
+        let reports = join_all(forgotten.into_iter().map(|owner| self.inner.survivors_of(owner))).await;
+        let silent: BTreeMap<_, _> = reports.iter().flat_map(|(_, reasons)| reasons).collect();
+        waits_for.extend(silent.into_iter().map(|(id, why)| format!("{} does not respond: {why}", self.name_of(*id))));
+        Ok(reports.iter().map(|(survivors, _)| survivors.bytes_to_hand_over(&leaving)).sum())
+    }
+
+    /// The bytes that the other datacenters mirror to `datacenter`, according to their own reports.
+    async fn mirrored_in(&self, datacenter: DatacenterId) -> u64 {
+        let own = crate::status::report::own_report(&self.inner).await;
+        let reports = self.inner.observed.cached.lock();
+        // The last report of a forgotten datacenter is still cached. Its mirrors are counted by `inherited_by`.
+        let others = reports.iter().filter(|(other, _)| **other != datacenter && self.inner.sources.contains(**other));
+        let others = others.map(|(_, report)| report);
+        let all = others.chain((self.inner.own() != datacenter).then_some(&own));
+        let to = u32::from(datacenter.get());
+        all.flat_map(|report| &report.mirrored_to).filter(|bytes| bytes.datacenter == to).map(|to| to.bytes).sum()
+    }
+}
+
+impl Inner {
+    /// Returns one message for each node of the leaving datacenter that may still commit a client's write.
+    async fn nodes_that_write(&self, leaving: DatacenterId) -> Vec<String> {
+        let finishes = |node: &str| format!("{node} is finishing the writes that it has accepted");
+        if leaving == self.own() {
+            // Checking this node is enough here. The last steps of the removal always run in another datacenter, which
+            // queries all nodes of the leaving datacenter.
+            let is_done = self.departures.takes_no_writes();
+            return if is_done { Vec::new() } else { vec![finishes(self.config.datacenter_name.as_str())] };
+        }
+        let Some(source) = self.sources.get(leaving) else { return Vec::new() };
+        let source = &source;
+        let requests = source.links_in_turn().into_iter().map(|link| async move {
+            let (mut client, request) = (link.client(), DatacentersRequest { caller: self.config.local.caller() });
+            let deadline = self.config.limits.call_deadline;
+            let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
+            let name = source.node_name(link.node).unwrap_or_default();
+            match reply {
+                Ok(reply) if reply.takes_no_writes => None,
+                Ok(_) => Some(finishes(&name)),
+                Err(status) => Some(format!(
+                    "{name} may still take writes, and does not respond: {}; start it, or remove it with \
+                     `meridian node remove`",
+                    reason_of(&status)
+                )),
+            }
+        });
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+}

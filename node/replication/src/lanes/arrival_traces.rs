@@ -1,0 +1,94 @@
+//! Trace spans for sampled writes that arrive from other datacenters. Each write has two spans. The first, "entry
+//! arrives", lasts until the write's log entry is applied. The second, "bytes arrive", lasts until its bytes have
+//! arrived too. The log entry carries the trace context of the original write.
+//!
+//! Invariants: An entry is decoded and measured only if a tracer is set and the entry has a trace context. The number
+//! of writes that are traced at the same time is limited.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use meridian_replicator::{Batch, LogEntry};
+use meridian_traces::{Span, Tracer};
+use meridian_types::{PartitionId, Timestamp};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::Replication;
+use crate::driver::Inner;
+use crate::peers::sources::Source;
+
+/// The maximum number of open "bytes arrive" spans. Further writes get no such span.
+const WAITS_MAX: usize = 64;
+/// At most this many entries of one batch get spans.
+const ENTRIES_IN_BATCH_MAX: usize = 16;
+/// The longest wait for bytes, and the pause between checks.
+const BYTES_WAIT: Duration = Duration::from_secs(60);
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What a node needs for these spans.
+pub(crate) struct ArrivalTraces {
+    tracer: OnceLock<Tracer>,
+    places: Arc<Semaphore>,
+}
+
+impl Default for ArrivalTraces {
+    fn default() -> Self {
+        Self { tracer: OnceLock::new(), places: Arc::new(Semaphore::new(WAITS_MAX)) }
+    }
+}
+
+impl Replication {
+    /// Starts recording spans for sampled writes that arrive from other datacenters. Calls after the first have no
+    /// effect.
+    pub fn trace_arrivals(&self, tracer: Tracer) {
+        let _ = self.inner.arrival_traces.tracer.set(tracer);
+    }
+}
+
+impl ArrivalTraces {
+    /// Begins the spans of a batch that is about to be applied.
+    pub fn begin(&self, partition: PartitionId, batch: &Batch) -> Arrivals {
+        let Some(tracer) = self.tracer.get().filter(|tracer| tracer.is_on()) else { return Arrivals::default() };
+        let traced = batch.entries.iter().filter(|entry| LogEntry::is_traced(entry)).take(ENTRIES_IN_BATCH_MAX);
+        let spans = traced.filter_map(|entry| {
+            let entry = LogEntry::decode(entry).ok()?;
+            let mut span = tracer.continued("entry arrives", entry.trace?);
+            span.set_number("meridian.partition", partition.0.into());
+            Some((span, entry.stamp.timestamp))
+        });
+        Arrivals(spans.collect())
+    }
+}
+
+/// The spans of one batch, with the times of their writes.
+#[derive(Default)]
+pub(crate) struct Arrivals(Vec<(Span, Timestamp)>);
+
+impl Arrivals {
+    /// Call this after the batch has been applied. Ends the spans of the batch, and begins a "bytes arrive" span for
+    /// each write.
+    pub fn applied(self, inner: &Arc<Inner>, source: &Arc<Source>) {
+        for (span, written) in self.0 {
+            let Ok(place) = Arc::clone(&inner.arrival_traces.places).try_acquire_owned() else { continue };
+            let mut bytes = span.parent().child("bytes arrive");
+            let (inner, source) = (Arc::clone(inner), Arc::clone(source));
+            tokio::spawn(async move {
+                let began = Instant::now();
+                while inner.watermarks(&source).1 < written {
+                    if began.elapsed() > BYTES_WAIT || *inner.stopping.borrow() {
+                        bytes.fail("the bytes have not arrived in time");
+                        break;
+                    }
+                    tokio::time::sleep(LOOK_INTERVAL).await;
+                }
+                drop((bytes, place));
+            });
+        }
+    }
+
+    /// Marks the spans as failed, because the batch could not be applied.
+    pub fn failed(self, reason: &str) {
+        self.0.into_iter().for_each(|(mut span, _)| span.fail(reason));
+    }
+}

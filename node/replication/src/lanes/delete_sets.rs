@@ -1,0 +1,192 @@
+//! Replicates the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
+//! replicas of the volume's own datacenter.
+//!
+//! A delete marks one record (needle) of a volume as deleted. The deletes of a volume are a set that only grows
+//! (`deletes-travel-first`). Each node asks all nodes that hold replicas how many deletes each volume has. It then
+//! fetches the deletes that it has not applied yet. After a restart a node fetches all deletes again, which is
+//! harmless, because applying a delete twice changes nothing. So a copy has every delete soon after a network partition
+//! ends, however long the partition lasted.
+//!
+//! Invariants: the deletes of a volume are requested only from the datacenter that owns the volume; a failed fetch is
+//! retried; nothing is fetched while nothing has changed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::future::join_all;
+use meridian_types::{DatacenterId, FileGeneration, VolumeId};
+use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, decode_deletes};
+
+use crate::driver::Inner;
+use crate::peers::bulk_client::BulkClient;
+use crate::peers::sources::Source;
+use crate::service::bulk_server::{delete_counts_path, deletes_path};
+
+/// The pause between two rounds is this value times the number of queried nodes, and at least `ROUND_MIN`.
+const ROUND_PER_NODE: Duration = Duration::from_millis(20);
+const ROUND_MIN: Duration = Duration::from_secs(1);
+/// Deadline of one request.
+const DEADLINE: Duration = Duration::from_secs(20);
+/// The maximum size of a list of counts. It is enough for four million volumes on one node.
+const COUNTS_SIZE_MAX: usize = 64 << 20;
+const COUNT_SIZE: usize = 16;
+const TOKEN_SIZE: usize = 8;
+
+/// Encodes a list with the number of deletes of each volume on this node, except for mirrors. The list is preceded by a
+/// token, which is a hash of the list. `known` is the token of the list that the requesting node already has. If the
+/// two tokens are equal, the list is unchanged and only the token is encoded.
+pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
+    let own = || counts.iter().filter(|counted| !counted.mirror);
+    let token = own().fold(1u64, |token, counted| {
+        let DeleteCount { volume, generation, count, .. } = counted;
+        [u64::from(volume.get()), u64::from(generation.0), *count]
+            .into_iter()
+            .fold(token, |token, word| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+    });
+    let mut encoded = BytesMut::new();
+    encoded.put_u64_le(token);
+    for DeleteCount { volume, generation, count, .. } in own().filter(|_| token != known) {
+        encoded.put_u32_le(volume.get());
+        encoded.put_u32_le(generation.0);
+        encoded.put_u64_le(*count);
+    }
+    encoded.freeze()
+}
+
+/// Decodes the output of `encode_counts`: the token, and the number of deletes of each volume. Returns `None` if the
+/// bytes are malformed, or if a volume does not belong to `owner`.
+fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCount>)> {
+    let (token, rest) = bytes.split_first_chunk::<TOKEN_SIZE>()?;
+    let (entries, rest) = rest.as_chunks::<COUNT_SIZE>();
+    let decode = |entry: &[u8; COUNT_SIZE]| {
+        let small = |at: usize| u32::from_le_bytes(entry[at..at + 4].try_into().expect("four bytes"));
+        let volume = VolumeId::from_raw(small(0)).ok().filter(|volume| volume.datacenter() == owner)?;
+        let count = u64::from_le_bytes(entry[8..].try_into().expect("eight bytes"));
+        Some(DeleteCount { volume, generation: FileGeneration(small(4)), mirror: false, count })
+    };
+    let counts = entries.iter().map(decode).collect::<Option<Vec<_>>>()?;
+    rest.is_empty().then_some((u64::from_le_bytes(*token), counts))
+}
+
+/// Another node that holds replicas. The local node fetches deletes from it.
+struct Holder {
+    owner: DatacenterId,
+    bulk: Arc<BulkClient>,
+    /// The token of the last list of counts that was processed completely, with all its deletes fetched.
+    known: u64,
+    /// How many deletes of each volume were fetched from the holder since the local node started.
+    taken: BTreeMap<(VolumeId, FileGeneration), u64>,
+}
+
+/// Keeps fetching the deletes of a source datacenter's volumes until the driver stops.
+pub(crate) async fn follow_source(inner: Arc<Inner>, source: Arc<Source>) {
+    let links = || source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect();
+    follow(&inner, source.id(), links).await;
+}
+
+/// Keeps fetching deletes from the other nodes of this datacenter until the driver stops.
+pub(crate) async fn follow_siblings(inner: Arc<Inner>) {
+    let links = || inner.siblings.iter().map(|sibling| Arc::clone(&sibling.bulk)).collect();
+    follow(&inner, inner.own(), links).await;
+}
+
+/// Keeps fetching deletes from the nodes of the datacenter `owner`. `links` returns a client for each of the nodes that
+/// are currently to be queried.
+async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<BulkClient>>) {
+    let mut holders: Vec<Holder> = Vec::new();
+    loop {
+        let links = links();
+        holders.retain(|holder| links.iter().any(|bulk| Arc::ptr_eq(bulk, &holder.bulk)));
+        for bulk in links {
+            if !holders.iter().any(|holder| Arc::ptr_eq(&bulk, &holder.bulk)) {
+                holders.push(Holder { owner, bulk, known: 0, taken: BTreeMap::new() });
+            }
+        }
+        tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * holders.len() as u32)).await;
+        for outcome in join_all(holders.iter_mut().map(|holder| holder.query(inner))).await {
+            if let Err(reason) = outcome {
+                tracing::debug!(%owner, reason, "can't fetch the deletes of volumes; will retry");
+            }
+        }
+    }
+}
+
+impl Holder {
+    async fn query(&mut self, inner: &Inner) -> Result<(), String> {
+        let path = delete_counts_path(self.known);
+        let bytes = self.bulk.get(&path, COUNTS_SIZE_MAX, DEADLINE).await.map_err(|error| error.to_string())?;
+        let (token, counts) = decode_counts(&bytes, self.owner).ok_or("a list of deletes does not decode")?;
+        if token == self.known {
+            return Ok(());
+        }
+        let mut failed = None;
+        for DeleteCount { volume, generation, count, .. } in counts {
+            let taken = self.taken.get(&(volume, generation)).copied().unwrap_or(0);
+            let is_here = || inner.volumes.state(volume).is_some_and(|state| state.header.generation == generation);
+            if taken >= count || !is_here() {
+                continue;
+            }
+            match take_deletes(inner, &self.bulk, volume, generation, taken).await {
+                Ok(_) => {
+                    self.taken.insert((volume, generation), count);
+                }
+                Err(reason) => failed = Some(format!("volume {volume}: {reason}")),
+            }
+        }
+        self.known = if failed.is_none() { token } else { 0 };
+        failed.map_or(Ok(()), Err)
+    }
+}
+
+/// Fetches the deletes of a volume from another node, except for the first `skip` deletes, and applies them durably.
+/// Returns how many deletes of this volume the other node has.
+pub(crate) async fn take_deletes(
+    inner: &Inner,
+    bulk: &BulkClient,
+    volume: VolumeId,
+    generation: FileGeneration,
+    skip: u64,
+) -> Result<u64, String> {
+    let mut reached = skip;
+    loop {
+        let path = deletes_path(volume, generation, usize::try_from(reached).unwrap_or(usize::MAX));
+        let bytes = bulk.get(&path, DELETES_IN_MESSAGE_MAX * COUNT_SIZE, DEADLINE).await;
+        let deletes = decode_deletes(&bytes.map_err(|error| error.to_string())?).ok_or("invalid delete list")?;
+        let count = deletes.len();
+        if count > 0 {
+            inner.volumes.delete_all(volume, &deletes).await.map_err(|error| error.to_string())?;
+        }
+        reached += count as u64;
+        if count < DELETES_IN_MESSAGE_MAX {
+            return Ok(reached);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delete_counts_exclude_mirrors_and_are_sent_only_when_changed() {
+        let counted = |raw, mirror, count| DeleteCount {
+            volume: VolumeId::from_raw(raw).unwrap(),
+            generation: FileGeneration(3),
+            mirror,
+            count,
+        };
+        let owner = DatacenterId::new(1).unwrap();
+        let counts = [counted(0x101, false, 7), counted(0x102, true, 9), counted(0x201, false, 1)];
+        let first = encode_counts(&counts, 0);
+        let (token, decoded) = decode_counts(&first, owner).unwrap();
+        assert_eq!(decoded, [counts[0], counts[2]]);
+        assert_eq!(encode_counts(&counts, token).len(), TOKEN_SIZE);
+        let later = encode_counts(&[counted(0x101, false, 8), counts[2]], token);
+        assert_eq!(decode_counts(&later, owner).unwrap().1[0].count, 8);
+        assert_eq!(decode_counts(&first, DatacenterId::new(2).unwrap()), None, "volumes of another datacenter");
+        assert_eq!(decode_counts(&first[..first.len() - 1], owner), None);
+        assert_ne!(encode_counts(&[], 0)[..], [0; TOKEN_SIZE], "token 0 is reserved for 'no list known'");
+    }
+}

@@ -1,0 +1,356 @@
+//! Copies a volume of another datacenter (the source) into its local mirror, range by range, up to the volume's
+//! committed length. A needle (a blob in the volume) counts as replicated only when it is verified and durable. When
+//! the mirror has caught up, the fetch sends a request that waits at the source for the next append. New bytes then
+//! arrive after one network transit instead of a round trip.
+//!
+//! `blob_lane` decides which volumes are fetched.
+//!
+//! Invariants: Each volume has at most one request in flight. The requests of a link stay within its byte budget
+//! (`LinkBudget`). At most `mirror_waits_max` requests per source wait for bytes that are not written yet. A range that
+//! repeatedly fails its checks is *parked*: it is reported and retried slowly (ask-replicas-before-parking). Meanwhile
+//! the data watermark (W_data), the time up to which this datacenter has all writes of the source with their bytes,
+//! does not advance (closed-before-watermark). After a restart, the node no longer knows which ranges were parked, but
+//! no range is skipped. A mirror is written in order, so the fetch resumes at the failing range and soon parks it
+//! again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use meridian_types::{FileGeneration, NodeId, VolumeId};
+use meridian_volume::{VOLUME_HEADER_SIZE, VolumeError};
+use parking_lot::Mutex;
+use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
+
+use crate::driver::Inner;
+use crate::lanes::delete_sets;
+use crate::peers::link_limits::Backoff;
+use crate::peers::sources::{Link, Source};
+use crate::service::bulk_server::{RANGE_BYTES_MAX, range_path};
+
+/// Deadline of one range. Bytes that arrive before a stall are kept, so a slow link still makes progress.
+const RANGE_DEADLINE: Duration = Duration::from_secs(300);
+/// How long a request waits at the source for the next bytes. A broken link is detected soon after this time.
+const WAIT: Duration = Duration::from_secs(4);
+/// The maximum size of the response to a waiting request. Any further bytes are fetched as an ordinary range.
+const WAIT_BYTES: usize = 256 << 10;
+/// After this many empty responses the fetch ends. `blob_lane` starts it again when the source's list of volumes shows
+/// new bytes.
+const EMPTY_RESPONSES_MAX: u32 = 3;
+
+/// The targets of the mirrors of one source. A target is the length that a mirror must reach. A target can grow while
+/// its fetch is running.
+#[derive(Clone, Default)]
+pub(crate) struct Targets(Arc<Mutex<BTreeMap<VolumeId, Target>>>);
+
+#[derive(Default)]
+struct Target {
+    committed: u64,
+    sealed: bool,
+    fetching: bool,
+    /// The mirror was assigned to another node.
+    left: bool,
+}
+
+/// The state of a volume at its source.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reached {
+    pub committed: u64,
+    pub sealed: bool,
+}
+
+impl Targets {
+    /// Updates the target of a volume. `have` is the current length of the mirror. Returns true if the caller must
+    /// start a fetch.
+    pub fn start(&self, volume: VolumeId, have: u64, reached: Reached) -> bool {
+        let mut targets = self.0.lock();
+        let target = targets.entry(volume).or_default();
+        if reached.sealed {
+            // A sealed volume accepts no appends, so its length is final. That length can be below the earlier target
+            // if the source has lost bytes (`lost-node-seals`).
+            target.committed = reached.committed;
+        } else if !target.sealed {
+            target.committed = target.committed.max(reached.committed);
+        }
+        target.sealed |= reached.sealed;
+        target.left = false;
+        let starts = !target.fetching && have < target.committed;
+        target.fetching |= starts;
+        starts
+    }
+
+    /// Ends a running fetch, because the mirror is now on another node.
+    pub fn leave(&self, volume: VolumeId) {
+        if let Some(target) = self.0.lock().get_mut(&volume) {
+            target.left = true;
+        }
+    }
+
+    fn raise(&self, volume: VolumeId, committed: u64) {
+        if let Some(target) = self.0.lock().get_mut(&volume).filter(|target| !target.sealed) {
+            target.committed = target.committed.max(committed);
+        }
+    }
+
+    /// Returns the next step for a mirror of `have` bytes. With `may_wait`, a mirror that has reached its target waits
+    /// for more bytes; otherwise its fetch ends.
+    fn next(&self, volume: VolumeId, have: u64, may_wait: bool) -> Next {
+        let mut targets = self.0.lock();
+        let target = targets.get_mut(&volume).expect("a fetch has a target");
+        if have < target.committed && !target.left {
+            return Next::Fetch { to: target.committed };
+        }
+        if may_wait && !target.sealed && !target.left {
+            return Next::Wait;
+        }
+        target.fetching = false; // cleared under the lock, so that `start` sees that the fetch has ended
+        Next::End
+    }
+
+    fn end(&self, volume: VolumeId) {
+        if let Some(target) = self.0.lock().get_mut(&volume) {
+            target.fetching = false;
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    Fetch { to: u64 },
+    Wait,
+    End,
+}
+
+/// The fetch of one mirror.
+pub(crate) struct MirrorFetch {
+    pub inner: Arc<Inner>,
+    pub source: Arc<Source>,
+    pub targets: Targets,
+    pub volume: VolumeId,
+    pub generation: FileGeneration,
+    /// The volume's primary node at the source. It is tried first, because it has all appends.
+    pub primary: NodeId,
+    /// The number of attempts that failed, or in which the node did not have the committed bytes. After each such
+    /// attempt, the fetch tries another node, which may have a replica (ask-replicas-before-parking).
+    pub failed_attempts: AtomicUsize,
+}
+
+struct FetchFailure {
+    reason: String,
+    /// The bytes arrived and failed their checks.
+    corrupt: bool,
+}
+
+impl MirrorFetch {
+    pub async fn run(self, mut have: u64) {
+        let mut running = Running { targets: self.targets.clone(), volume: self.volume, ended: false };
+        let limits = &self.inner.config.limits;
+        let source = Arc::clone(&self.source);
+        let mut waiting: Option<SemaphorePermit<'_>> = None;
+        let mut backoff = Backoff::new(limits.backoff_min, limits.backoff_max);
+        let (mut failed_checks, mut quiet_replies) = (0, 0);
+        let mut has_deletes = have > VOLUME_HEADER_SIZE;
+        loop {
+            if waiting.is_none() {
+                waiting = source.waits.try_acquire().ok(); // the permit is kept until this fetch ends
+            }
+            let may_wait = waiting.is_some() && quiet_replies < EMPTY_RESPONSES_MAX;
+            let next = self.targets.next(self.volume, have, may_wait);
+            let began = Instant::now();
+            let (to, outcome) = match next {
+                Next::End => {
+                    running.ended = true;
+                    self.source.update(|facts| facts.nothing_fails(self.volume, self.generation));
+                    return;
+                }
+                // Fetch the deletes before the bytes. A deleted needle may read as zeros, and would otherwise look
+                // damaged (deletes-travel-first).
+                Next::Fetch { to } if !has_deletes => match self.take_deletes().await {
+                    Ok(()) => {
+                        has_deletes = true;
+                        continue;
+                    }
+                    Err(failure) => (to, Err(failure)),
+                },
+                Next::Fetch { to } => (to, self.fetch_range(have, to).await),
+                Next::Wait => (have, self.take(have, WAIT_BYTES, WAIT).await.map(|(_, reached)| reached)),
+            };
+            match outcome {
+                Ok(reached) => {
+                    quiet_replies = match next {
+                        _ if reached > have => 0,
+                        // The source returned early, because it is stopping or the volume will not grow any more. End
+                        // the fetch. The next volume list starts it again if necessary.
+                        Next::Wait if began.elapsed() < WAIT / 2 => EMPTY_RESPONSES_MAX,
+                        _ => quiet_replies + 1,
+                    };
+                    have = reached;
+                    failed_checks = 0;
+                    backoff.reset();
+                    self.source.update(|facts| facts.fetched(self.volume, self.generation, have));
+                }
+                Err(failure) => {
+                    failed_checks += u32::from(failure.corrupt);
+                    has_deletes &= !failure.corrupt;
+                    let FetchFailure { reason, .. } = failure;
+                    tracing::warn!(volume = %self.volume, offset = have, reason, "a mirror's range failed");
+                    self.source.update(|facts| {
+                        facts.retrying.insert(self.volume, reason.clone());
+                        if failed_checks >= limits.mirror_attempts_max {
+                            facts.parked_from.entry(self.volume).or_insert(have);
+                            facts.watermark.park(self.volume, self.generation, have..to);
+                            facts.parked.insert(self.volume, reason);
+                        }
+                    });
+                    self.source.pause(&mut backoff).await;
+                }
+            }
+        }
+    }
+
+    /// The node to fetch from next. It belongs to the source, or to the relay if there is one. A relay is a third
+    /// datacenter that serves the source's bytes from its own mirror.
+    fn link(&self, failed_attempts: usize) -> Arc<Link> {
+        match self.source.mirror_relay() {
+            Some(relay) => relay.link(self.volume, failed_attempts),
+            None => self.source.link_of_or_another(self.primary, failed_attempts),
+        }
+    }
+
+    /// Fetches the list of the volume's deleted needles. Uses the same node that will serve the next bytes.
+    async fn take_deletes(&self) -> Result<(), FetchFailure> {
+        let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
+        let link = self.link(failed_attempts);
+        let taken = delete_sets::take_deletes(&self.inner, &link.mirrors, self.volume, self.generation, 0).await;
+        taken.map(drop).map_err(|reason| {
+            self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
+            FetchFailure { reason: format!("can't fetch its deletes: {reason}"), corrupt: false }
+        })
+    }
+
+    /// Fetches a range that is known to be committed.
+    async fn fetch_range(&self, have: u64, target: u64) -> Result<u64, FetchFailure> {
+        let mut length = self.source.range_size.lock().bytes().min(self.source.rate.range_bytes_max());
+        loop {
+            let known = usize::try_from(target - have).unwrap_or(usize::MAX).min(length);
+            // Request more than is known to exist: bytes appended since then need no further round trip. A relay may
+            // not have the requested bytes yet, so the request allows a relay to wait for them.
+            let wait = if self.source.mirror_relay().is_some() { WAIT } else { Duration::ZERO };
+            let (received, reached) = self.take(have, known.max(WAIT_BYTES.min(length)), wait).await?;
+            if reached > have {
+                return Ok(reached);
+            }
+            // The response held no whole needle. If the response had the expected length, the needle may be larger than
+            // the requested range, so retry once with the maximum range size. A short response indicates a slow link,
+            // not corruption.
+            let corrupt = received >= known;
+            if received == 0 {
+                // The primary node did not respond, so the request went to a secondary replica. That replica does not
+                // know yet that the bytes are committed.
+                self.failed_attempts.fetch_add(1, Ordering::Relaxed);
+            }
+            if !corrupt || length >= RANGE_BYTES_MAX {
+                return Err(FetchFailure { reason: format!("{received} bytes hold no whole needle"), corrupt });
+            }
+            length = RANGE_BYTES_MAX;
+        }
+    }
+
+    /// Sends one request and appends the response to the mirror. Returns how many bytes arrived, and the mirror's new
+    /// durable length.
+    async fn take(&self, have: u64, wanted: usize, wait: Duration) -> Result<(usize, u64), FetchFailure> {
+        let _share = self.source.budget.reserve(wanted).await;
+        self.source.rate.admit().await;
+        let path = range_path(self.volume, self.generation, have, wanted, wait);
+        let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
+        let mirrors = Arc::clone(&self.link(failed_attempts).mirrors);
+        let began = Instant::now();
+        let range = mirrors.get_range(&path, wanted, wait, RANGE_DEADLINE).await;
+        let range = range.map_err(|error| {
+            self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
+            FetchFailure { reason: error.to_string(), corrupt: false }
+        })?;
+        let received = range.bytes.len();
+        if wait.is_zero() {
+            self.source.range_size.lock().took(received, began.elapsed().as_millis() as u64);
+        }
+        self.source.rate.spend(received);
+        if received == 0 {
+            return Ok((0, have));
+        }
+        if let Some(committed) = range.committed {
+            self.targets.raise(self.volume, committed);
+        }
+        let append = self.inner.volumes.mirror_append(self.volume, self.generation, have, range.bytes);
+        let reached = append.await.map_err(|error| {
+            let corrupt = matches!(error, VolumeError::CorruptNeedle { .. });
+            if corrupt {
+                // Another replica may have an intact copy of the needle.
+                self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
+            }
+            FetchFailure { reason: error.to_string(), corrupt }
+        })?;
+        Ok((received, reached.max(have)))
+    }
+}
+
+/// Dropping this guard marks the fetch as ended. Another fetch of the volume can then start, even if this
+/// one was cancelled or panicked.
+struct Running {
+    targets: Targets,
+    volume: VolumeId,
+    /// `Targets::next` has already marked the fetch as ended. The guard must not do so again, because another fetch of
+    /// the volume may have started since.
+    ended: bool,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.targets.end(self.volume);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_is_fetched_up_to_its_target() {
+        let volume = VolumeId::from_raw(0x101).unwrap();
+        let targets = Targets::default();
+        let at = |committed, sealed| Reached { committed, sealed };
+        assert!(!targets.start(volume, 64, at(64, false)), "nothing to fetch");
+        assert!(targets.start(volume, 64, at(100, false)));
+        assert!(!targets.start(volume, 64, at(200, false)), "a second fetch of the volume was started");
+        assert_eq!(targets.next(volume, 64, true), Next::Fetch { to: 200 });
+        assert_eq!(targets.next(volume, 200, true), Next::Wait);
+        targets.raise(volume, 300);
+        assert_eq!(targets.next(volume, 200, true), Next::Fetch { to: 300 });
+        assert_eq!(targets.next(volume, 300, false), Next::End);
+        assert!(targets.start(volume, 300, at(301, true)), "a finished fetch was not restarted");
+        assert_eq!(targets.next(volume, 301, true), Next::End, "a sealed volume does not grow");
+        let lost = VolumeId::from_raw(0x201).unwrap();
+        assert!(targets.start(lost, 64, at(400, false)));
+        assert!(!targets.start(lost, 64, at(300, true)));
+        assert_eq!(targets.next(lost, 300, true), Next::End, "the fetch must end at the sealed length");
+    }
+
+    #[test]
+    fn a_fetch_ends_when_its_mirror_is_assigned_to_another_node() {
+        let volume = VolumeId::from_raw(0x101).unwrap();
+        let targets = Targets::default();
+        let reached = Reached { committed: 200, sealed: false };
+        targets.leave(volume); // a volume without a target
+        assert!(targets.start(volume, 64, reached));
+        targets.leave(volume);
+        assert_eq!(targets.next(volume, 64, true), Next::End, "with bytes to fetch");
+        assert!(targets.start(volume, 64, reached), "the fetch was not restarted after the mirror came back");
+        assert_eq!(targets.next(volume, 200, true), Next::Wait);
+        targets.leave(volume);
+        assert_eq!(targets.next(volume, 200, true), Next::End);
+    }
+}

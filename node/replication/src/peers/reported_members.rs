@@ -1,0 +1,106 @@
+//! The members (datacenters) of the cluster, as reported by other datacenters. Normally the catalog, the partition that
+//! stores buckets and users, records the members. The reported list is used until this datacenter has copied the
+//! catalog.
+//!
+//! A datacenter that is new or has lost its disks initially knows only the members that `node.toml` names. That file
+//! may be outdated: members may have been forgotten or added after it was written. The catalogs of the other
+//! datacenters record such changes, so these catalogs are read before any partition is copied.
+//!
+//! Invariants: if any member has declared a datacenter lost or forgotten, this node does not copy from that datacenter
+//! and does not wait for it. No copy begins until this node is connected to every reported member
+//! (silent-member-counts-zero).
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use meridian_index::{DatacenterRow, merge_datacenter};
+use meridian_types::DatacenterId;
+use parking_lot::Mutex;
+
+use crate::driver::{Inner, Replication};
+use crate::peers::sources::Source;
+
+/// The merged datacenter rows from all catalogs that this node has read.
+#[derive(Default)]
+pub(crate) struct ReportedMembers(Mutex<BTreeMap<DatacenterId, DatacenterRow>>);
+
+impl ReportedMembers {
+    fn take(&self, rows: &[DatacenterRow]) {
+        let mut known = self.0.lock();
+        for row in rows {
+            let merged = merge_datacenter(known.get(&row.id), row);
+            known.insert(row.id, merged);
+        }
+    }
+
+    fn is_given_up(&self, datacenter: DatacenterId) -> bool {
+        self.0.lock().get(&datacenter).is_some_and(|row| !row.state.is_accepted())
+    }
+
+    /// The name of a reported member for which `is_connected` returns false.
+    fn unconnected(&self, is_connected: impl Fn(DatacenterId) -> bool) -> Option<String> {
+        let known = self.0.lock();
+        let mut members = known.values().filter(|row| row.state.is_accepted());
+        members.find(|row| !is_connected(row.id)).map(|row| row.name.to_string())
+    }
+}
+
+impl Inner {
+    /// Whether a datacenter was declared lost or forgotten, according to the local catalog or another member's catalog.
+    pub fn is_given_up(&self, datacenter: DatacenterId) -> bool {
+        !self.state_of(datacenter).is_accepted() || self.reported_members.is_given_up(datacenter)
+    }
+
+    /// Reads the list of members from the catalog of one member.
+    ///
+    /// # Errors
+    /// The member does not respond, or its catalog names a member to which this node is not connected yet.
+    pub async fn learn_members_from(&self, source: &Source) -> Result<(), String> {
+        let rows = self.rows_at(source).await;
+        let rows = rows.map_err(|reason| format!("can't get the member list from {}: {reason}", source.peer.name))?;
+        self.reported_members.take(&rows);
+        let is_connected = |id| id == self.own() || self.sources.contains(id);
+        match self.reported_members.unconnected(is_connected) {
+            Some(name) => Err(format!("{name} joined the cluster later, and this node is not connected to it yet")),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the member lists of all members except `silent`, to learn whether `silent` was declared lost or forgotten.
+    pub async fn learn_fate_of(&self, silent: DatacenterId) {
+        let others = self.sources.all().into_iter().filter(|source| source.id() != silent);
+        join_all(others.map(|source| async move { drop(self.learn_members_from(&source).await) })).await;
+    }
+}
+
+impl Replication {
+    /// The members that other datacenters reported while this datacenter was copying the catalog.
+    pub fn reported_members(&self) -> Vec<DatacenterRow> {
+        self.inner.reported_members.0.lock().values().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_index::DatacenterState;
+    use meridian_types::{Stamp, Timestamp};
+
+    use super::*;
+
+    fn row(id: u8, state: DatacenterState, changed: u64) -> DatacenterRow {
+        let (id, name) = (DatacenterId::new(id).unwrap(), format!("dc-{id}").parse().unwrap());
+        let changed = Stamp::new(Timestamp::from_raw(changed), DatacenterId::new(1).unwrap());
+        DatacenterRow { id, name, state, nodes: Vec::new(), forgotten: None, changed }
+    }
+
+    #[test]
+    fn one_report_suffices_to_learn_that_a_datacenter_was_forgotten_or_added() {
+        let members = ReportedMembers::default();
+        members.take(&[row(3, DatacenterState::Forgotten, 5)]);
+        members.take(&[row(3, DatacenterState::Member, 9), row(4, DatacenterState::Member, 9)]);
+        let [c, d] = [3, 4].map(|id| DatacenterId::new(id).unwrap());
+        assert!(members.is_given_up(c) && !members.is_given_up(d));
+        assert_eq!(members.unconnected(|_| false).as_deref(), Some("dc-4"));
+        assert_eq!(members.unconnected(|id| id == d), None);
+    }
+}

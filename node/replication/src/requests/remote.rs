@@ -1,0 +1,365 @@
+//! Calls to other datacenters on behalf of object operations. These calls fetch bytes that are not stored here, and
+//! freeze writes to a bucket that is being deleted.
+//!
+//! Invariants: the node that receives a fetch returns only bytes that it stores itself, and never forwards the request.
+//! A write freeze succeeds only if every other member datacenter confirms it. Otherwise the error names the unreachable
+//! member.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::{Buf, Bytes};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::StatusCode;
+use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
+use meridian_object::{
+    BudgetEvent, RemoteBuckets, RemoteBytes, RemoteError, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
+};
+use meridian_replicator::{KnownCopy, Turn, WritePressure};
+use meridian_types::{
+    BucketId, CausalToken, DatacenterId, DatacenterName, FeatureLevel, Fid, LogPosition, PartitionId, Timestamp,
+};
+use meridian_wire::common::PartitionPosition;
+use meridian_wire::replication::{WriteFreezeOutcomeRequest, WriteFreezeRequest};
+use meridian_wire::{FieldError, call};
+use parking_lot::Mutex;
+
+use crate::driver::Replication;
+use crate::error::reason_of;
+use crate::peers::bulk_client::{BulkClient, BulkError};
+use crate::peers::siblings::Sibling;
+use crate::peers::sources::{LaneState, Link, Source};
+use crate::service::bulk_server::{PREFIX_LENGTH_SIZE, is_prefix, needle_path, prefix_path};
+use crate::{full_copy, progress::causal_token, requests::write_freezes};
+
+/// Deadline of one request for bytes that another node stores. A request reads at most one chunk of an object (4 MiB).
+const FETCH_DEADLINE: Duration = Duration::from_secs(20);
+/// How long to wait for a node that may hold the bytes, before the next node is queried as well.
+const HEDGE_AFTER: Duration = Duration::from_millis(300);
+
+/// How long a read waits for missing bytes to arrive in the local mirror. After this time, the read requests the bytes
+/// from other nodes. The mirror receives its bytes on the blob lane, the replication channel for volume bytes. The wait
+/// is usually enough, because the source datacenter sends the bytes before the row that refers to them.
+const MIRROR_HEAD_START: Duration = Duration::from_millis(10);
+
+#[async_trait]
+impl RemoteBytes for Replication {
+    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
+        tokio::select! {
+            biased;
+            bytes = self.arrival(fid, range.clone()) => Ok(bytes),
+            response = self.fetch_from_holders(fid, range) => {
+                self.inner.observed.count_proxied(self.inner.monotonic_ms(), response.is_ok());
+                response
+            }
+        }
+    }
+
+    async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
+        let limit = size_max as usize + PREFIX_LENGTH_SIZE;
+        let response =
+            self.query_holders(fid, &prefix_path(fid, size_max), limit, &|bytes| is_prefix(bytes, size_max)).await;
+        self.inner.observed.count_proxied(self.inner.monotonic_ms(), response.is_ok());
+        let mut bytes = response?;
+        let length = bytes.get_u32_le();
+        Ok((bytes, length))
+    }
+
+    async fn delete_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
+        self.delete_needle_at_owner(fid).await
+    }
+
+    fn missing_metadata(&self) -> Option<String> {
+        full_copy::missing_metadata(&self.inner)
+    }
+
+    fn write_refusal(&self) -> Option<String> {
+        self.inner.write_refusal()
+    }
+
+    async fn before_append(&self, size: usize) {
+        let inner = &self.inner;
+        let turn = inner.pressure.lock().enter(inner.monotonic_ms(), size);
+        let mut waiting = Waiting { pressure: &inner.pressure, turn: Some(turn) };
+        loop {
+            let wait_ms = inner.pressure.lock().wait_ms(inner.monotonic_ms(), &turn);
+            let Some(wait_ms) = wait_ms else {
+                waiting.turn = None;
+                return;
+            };
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+    }
+
+    async fn await_seen(&self, wanted: &CausalToken) -> Result<(), RemoteError> {
+        causal_token::await_seen(&self.inner, wanted).await
+    }
+
+    async fn await_copies(
+        &self,
+        through: Timestamp,
+        holders: &BTreeSet<DatacenterId>,
+        needed: usize,
+    ) -> Result<(), RemoteError> {
+        self.copies(through, holders, needed).await
+    }
+
+    fn known_copies(&self) -> Vec<KnownCopy> {
+        self.copies_known()
+    }
+
+    async fn await_any_copy(
+        &self,
+        through: Timestamp,
+        among: Option<&BTreeSet<DatacenterId>>,
+    ) -> Result<(), RemoteError> {
+        self.any_copy(through, among).await
+    }
+
+    fn count_budget(&self, bucket: BucketId, event: BudgetEvent) {
+        self.count_budget_event(bucket, event);
+    }
+}
+
+/// A chunk whose append is delayed in the queue of `WritePressure`, because another datacenter does not keep up. If the
+/// client disconnects, the chunk is removed from the queue.
+struct Waiting<'a> {
+    pressure: &'a Mutex<WritePressure>,
+    turn: Option<Turn>,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if let Some(turn) = self.turn.take() {
+            self.pressure.lock().leave(&turn);
+        }
+    }
+}
+
+impl Replication {
+    /// Waits until the needle (the stored blob that `fid` identifies) has arrived in the local mirror. Never returns if
+    /// its volume has no mirror here.
+    async fn arrival(&self, fid: Fid, range: Range<u32>) -> Bytes {
+        let volumes = &self.inner.volumes;
+        let mut changed = volumes.changed();
+        loop {
+            changed.borrow_and_update();
+            if !volumes.state(fid.volume).is_some_and(|state| state.mirror) {
+                return std::future::pending().await;
+            }
+            if let Ok(bytes) = volumes.read(fid, range.clone()).await {
+                return bytes;
+            }
+            if changed.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Whether this node has a mirror of the needle's volume and the blob lane works. If so, the needle may already be
+    /// in transit.
+    fn is_followed(&self, fid: Fid) -> bool {
+        let source = self.inner.sources.get(fid.volume.datacenter());
+        let lane_works = source.is_some_and(|source| source.facts.lock().blob_lane == LaneState::Responding);
+        lane_works && self.inner.volumes.state(fid.volume).is_some_and(|state| state.mirror)
+    }
+
+    async fn fetch_from_holders(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
+        if self.is_followed(fid) {
+            tokio::time::sleep(MIRROR_HEAD_START).await;
+        }
+        let length = (range.end - range.start) as usize;
+        let path = needle_path(fid, range.start, range.end);
+        self.query_holders(fid, &path, length, &|bytes| bytes.len() == length).await
+    }
+
+    /// Requests at most `limit` bytes from the possible holders of the needle, in order. When a holder is slow, the
+    /// next one is queried in parallel.
+    async fn query_holders(
+        &self,
+        fid: Fid,
+        path: &str,
+        limit: usize,
+        is_whole: &(dyn Fn(&Bytes) -> bool + Sync),
+    ) -> Result<Bytes, RemoteError> {
+        let mut waiting = self.holders(fid);
+        let mut requests = FuturesUnordered::new();
+        let mut unreachable = Vec::new();
+        loop {
+            if let Some(holder) = waiting.pop_front() {
+                requests.push(async move { (holder.bulk().get(path, limit, FETCH_DEADLINE).await, holder) });
+            }
+            let (response, holder) = tokio::select! {
+                responded = requests.next() => match responded {
+                    Some(responded) => responded,
+                    None => break, // all have responded
+                },
+                () = tokio::time::sleep(HEDGE_AFTER), if !waiting.is_empty() => continue, // slow: query the next one
+            };
+            match response {
+                Ok(bytes) if is_whole(&bytes) => return Ok(bytes),
+                Ok(bytes) => tracing::warn!(?fid, got = bytes.len(), limit, "a proxied read has the wrong length"),
+                Err(BulkError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
+                Err(error) => {
+                    if let Holder::Here(sibling) = &holder {
+                        sibling.failed();
+                    }
+                    unreachable.push((holder.name(), error.to_string()));
+                }
+            }
+        }
+        if unreachable.is_empty() {
+            return Err(RemoteError::NotFound { reason: format!("no datacenter has the needle {fid:?}") });
+        }
+        let (names, reasons): (Vec<String>, Vec<String>) = unreachable.into_iter().unzip();
+        Err(RemoteError::Unreachable { datacenter: names.join(", "), reason: reasons.join("; ") })
+    }
+}
+
+#[async_trait]
+impl RemoteBuckets for Replication {
+    fn feature_level(&self) -> FeatureLevel {
+        self.log_feature_level()
+    }
+
+    async fn write_freeze(
+        &self,
+        bucket: BucketId,
+        attempt: WriteFreezeAttempt,
+        step: WriteFreezeStep,
+    ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
+        // Wait for all calls, even if one fails. When a write freeze is lifted, an unreachable member must not keep the
+        // other members frozen.
+        let sources = self.inner.sources.all();
+        let requests = sources.iter().map(|source| self.write_freeze_at(source, bucket, attempt, step));
+        futures::future::join_all(requests).await.into_iter().collect()
+    }
+
+    async fn write_freeze_outcome(
+        &self,
+        bucket: BucketId,
+        attempt: WriteFreezeAttempt,
+    ) -> Result<WriteFreezeOutcome, RemoteError> {
+        let unreachable = |datacenter: String, reason| RemoteError::Unreachable { datacenter, reason };
+        if self.inner.has_final_log(attempt.datacenter).await {
+            // The datacenter that started this write freeze is gone, and the local copy of its log is final. So the
+            // outcome can be determined locally: an attempt that is not committed by now will never commit.
+            let outcome = meridian_object::write_freeze_outcome(&self.inner.meta, bucket, attempt).await;
+            return outcome.map_err(|error| unreachable(format!("{}", attempt.datacenter), error.to_string()));
+        }
+        let Some(source) = self.inner.sources.get(attempt.datacenter) else {
+            return Err(unreachable(format!("{}", attempt.datacenter), "it is not a known peer".to_owned()));
+        };
+        let request = WriteFreezeOutcomeRequest {
+            caller: self.inner.config.local.caller(),
+            bucket: Bytes::copy_from_slice(&bucket.0),
+            attempt: Bytes::copy_from_slice(&attempt.attempt.0),
+        };
+        let mut client = source.client();
+        let deadline = self.inner.config.limits.call_deadline;
+        let reply = call(deadline, request, |request| async move { client.fence_outcome(request).await }).await;
+        let outcome = reply.and_then(|reply| Ok(write_freezes::outcome_from_wire(&reply)?));
+        outcome.map_err(|status| unreachable(source.peer.name.to_string(), reason_of(&status)))
+    }
+
+    fn members(&self) -> Vec<(DatacenterId, DatacenterName)> {
+        self.other_datacenters()
+    }
+
+    fn others_count(&self) -> usize {
+        self.inner.sources.ids().len()
+    }
+}
+
+/// A node that may hold the bytes.
+enum Holder {
+    Here(Arc<Sibling>),
+    There(Arc<Source>, Arc<Link>),
+}
+
+impl Holder {
+    fn bulk(&self) -> Arc<BulkClient> {
+        match self {
+            Holder::Here(sibling) => Arc::clone(&sibling.bulk),
+            Holder::There(_, link) => Arc::clone(&link.bulk),
+        }
+    }
+
+    fn name(&self) -> String {
+        match self {
+            Holder::Here(sibling) => sibling.name.to_string(),
+            Holder::There(source, _) => source.peer.name.to_string(),
+        }
+    }
+}
+
+impl Replication {
+    /// The nodes to query for a needle, in order. First come the nodes of this datacenter that hold the volume, then
+    /// the volume's primary in the datacenter that owns the volume, then the other remote nodes. Datacenters and nodes
+    /// that do not respond come last, so that they do not delay the read. Querying a node without the volume is cheap,
+    /// because it responds at once.
+    fn holders(&self, fid: Fid) -> VecDeque<Holder> {
+        let inner = &self.inner;
+        let volume = inner.control.volume(fid.volume);
+        let replicas = volume.iter().flat_map(|volume| inner.siblings.holders(volume));
+        let former = inner.control.replaced_files().into_iter().filter(|file| file.volume == fid.volume);
+        let mirrors = inner.control.mirror_node(fid.volume).into_iter().chain(former.map(|file| file.node));
+        let mirrors = mirrors.filter_map(|node| inner.siblings.get(node));
+        let (silent, responding): (Vec<_>, Vec<_>) = replicas.chain(mirrors).partition(|sibling| sibling.is_failing());
+        let mut others = inner.sources.all();
+        others.sort_by_cached_key(|source| {
+            let failing =
+                source.choice.lock().is_silent() || matches!(source.facts.lock().blob_lane, LaneState::Failing { .. });
+            (failing, source.id() != fid.volume.datacenter())
+        });
+        let there = others.into_iter().flat_map(|source| {
+            let primary = source.facts.lock().primaries.get(&fid.volume).copied();
+            let mut links = source.links_in_turn();
+            links.sort_by_key(|link| Some(link.node) != primary);
+            links.into_iter().map(move |link| Holder::There(Arc::clone(&source), link))
+        });
+        let responding = responding.into_iter().map(Holder::Here);
+        let silent = silent.into_iter().map(Holder::Here);
+        responding.chain(there).chain(silent).collect()
+    }
+
+    async fn write_freeze_at(
+        &self,
+        source: &Source,
+        bucket: BucketId,
+        attempt: WriteFreezeAttempt,
+        step: WriteFreezeStep,
+    ) -> Result<WriteFreezeReport, RemoteError> {
+        let unreachable =
+            |reason: String| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
+        let request = WriteFreezeRequest {
+            caller: self.inner.config.local.caller(),
+            bucket: Bytes::copy_from_slice(&bucket.0),
+            raised: step == WriteFreezeStep::Raise,
+            attempt: Bytes::copy_from_slice(&attempt.attempt.0),
+            home: write_freezes::step_home(step),
+        };
+        let mut client = source.client();
+        let deadline = self.inner.config.limits.call_deadline;
+        let reply = call(deadline, request, |request| async move { client.fence_bucket(request).await })
+            .await
+            .map_err(|status| unreachable(reason_of(&status)))?;
+        let read = |positions: &[PartitionPosition]| {
+            let read = positions.iter().map(write_freeze_position).collect::<Result<Vec<_>, _>>();
+            read.map_err(|error| unreachable(error.to_string()))
+        };
+        let positions = read(&reply.positions)?.into_iter().map(|(_, position)| position).collect();
+        let applied = read(&reply.applied)?;
+        Ok(WriteFreezeReport { datacenter: source.id(), empty: reply.empty, positions, applied })
+    }
+}
+
+fn write_freeze_position(position: &PartitionPosition) -> Result<(DatacenterId, WriteFreezePosition), FieldError> {
+    let (partition, position) = <(PartitionId, LogPosition)>::try_from(position)?;
+    let LogPosition { origin, incarnation, sequence, hash } = position;
+    Ok((origin, WriteFreezePosition { partition, incarnation, sequence, hash }))
+}
