@@ -86,7 +86,7 @@ pub struct ReplicationLimits {
     /// The time before reclaim looks again at a row that it had to leave in its queue.
     pub reclaim_retry: Duration,
     /// A request for a mirror range may wait at the source until its bytes are written. This is the maximum number of
-    /// such waiting requests. Must be below `BULK_CONNECTIONS_MAX`.
+    /// such waiting requests. Must be below the 8 connections of a `PeerClient`.
     pub mirror_waits_max: usize,
     /// How many times the fetched bytes of a mirror range may fail verification before the range is parked. A parked
     /// range is listed for the operator and is still retried.

@@ -1,9 +1,8 @@
 //! Errors of the replication driver, which runs all replication of a node. The failure of a single replication call is
 //! not returned as an error. It is recorded in the state of the link to the datacenter that was called.
 
+use meridian_replicas::PeerError;
 use meridian_types::DatacenterId;
-
-use crate::peers::bulk_client::BulkError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicationError {
@@ -28,7 +27,7 @@ pub enum ReplicationError {
     #[error("the link to a peer: {0}")]
     Channel(#[from] meridian_wire::ChannelError),
     #[error("the bulk link to a peer: {0}")]
-    Bulk(#[from] BulkError),
+    Bulk(#[from] PeerError),
     #[error("{what} of datacenter {datacenter}: {source}")]
     Meta { what: &'static str, datacenter: DatacenterId, source: meridian_partitions::MetaError },
     #[error("read the replication state: {0}")]

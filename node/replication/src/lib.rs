@@ -61,7 +61,6 @@ pub use human_format::{short_bytes, short_count, short_duration};
 pub use nodes::inventory::{CopyListing, NodeListing, VolumeListing};
 pub use nodes::{AddedNode, NodeEntry, RemovedNode};
 pub use own_logs::{KeptLog, KeptVolumes, OwnLogs};
-pub use peers::bulk_client::{BulkClient, BulkError};
 pub use progress::stable::StableStatus;
 pub use progress::wait::{OriginPoint, WaitFailure, WaitReport, WaitRequest};
 pub use reclaim::ReclaimListing;

@@ -1,6 +1,5 @@
 //! The other nodes and datacenters, as this node sees them.
 
-pub(crate) mod bulk_client;
 pub(crate) mod link_limits;
 pub(crate) mod relay;
 pub(crate) mod reported_members;

@@ -1,47 +1,272 @@
-//! The client for calls to one peer node. It uses HTTP/1.1 over the cluster's mutual TLS, and every body has a
-//! Content-Length. A body can consist of several pieces, which are written to the socket without being concatenated
-//! first.
+//! The client for the bulk port of one other node. It uses HTTP/1.1 over the cluster's mutual TLS, because bodies with
+//! a Content-Length cost a quarter as much as gRPC streams. The pieces of a request body are written to the socket
+//! without being concatenated first.
 //!
-//! Invariants: a client has at most `CONNECTIONS_MAX` connections; every call has a deadline; a response that exceeds
-//! the call's size limit is refused.
+//! Invariants: a client has at most `CONNECTIONS_MAX` pooled connections; every call has a deadline; a response that
+//! exceeds the call's size limit is refused and is not buffered.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::{Request, StatusCode, header};
+use http::{Method, Request, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
+use meridian_wire::Dialer;
 use meridian_wire::tls::Identity;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-use crate::error::{PeerError, Refusal};
+use crate::error::PeerError;
 
-/// Maximum number of connections in one pool. `peers` keeps two pools per node: for appends, and for other calls.
+/// In the response to a range request, this header gives the committed length of the volume.
+pub const COMMITTED_HEADER: &str = "meridian-committed";
+/// The maximum number of connections in one pool. Calls that must not wait for each other use separate clients.
 const CONNECTIONS_MAX: usize = 8;
-/// Limit for establishing a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum size of an error response, in bytes.
-const REFUSAL_SIZE_MAX: usize = 16 << 10;
+/// How long a node may take to begin its response to a read or a delete. The node only has to access its disk, so a
+/// longer delay indicates a broken link.
+const HEAD_MAX: Duration = Duration::from_secs(3);
+/// How long the body of such a response may make no progress.
+const STALL_MAX: Duration = Duration::from_secs(10);
+/// The maximum size of an error response, and the number of its bytes that an error shows.
+const REFUSAL_SIZE_MAX: usize = 64 << 10;
+const REASON_LENGTH_MAX: usize = 300;
+
+/// A pool of connections to one peer node.
+pub struct PeerClient {
+    address: String,
+    server_name: ServerName<'static>,
+    dialer: Dialer,
+    identity: Identity,
+    connect_timeout: Duration,
+    idle: Mutex<Vec<SendRequest<Pieces>>>,
+    permits: Semaphore,
+}
+
+/// Bytes of a volume's file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FetchedRange {
+    pub bytes: Bytes,
+    /// The committed length of the volume when the bytes were read, if the node reported it.
+    pub committed: Option<u64>,
+}
+
+/// One request.
+struct Wanted<'a> {
+    method: Method,
+    path: &'a str,
+    body: &'a [Bytes],
+    limit: usize,
+    /// How long the response may take to begin. With `None`, only the deadline of the call limits the response.
+    head_max: Option<Duration>,
+    /// Whether a partial body is returned when the transfer stalls.
+    partial_is_useful: bool,
+}
+
+impl<'a> Wanted<'a> {
+    fn get(path: &'a str, limit: usize) -> Self {
+        Self { method: Method::GET, path, body: &[], limit, head_max: Some(HEAD_MAX), partial_is_useful: false }
+    }
+}
+
+impl PeerClient {
+    /// Connects only when the first call is made.
+    ///
+    /// # Errors
+    /// `Name` when the server name is not valid.
+    pub fn new(
+        address: String,
+        server_name: String,
+        (dialer, identity): (&Dialer, &Identity),
+        connect_timeout: Duration,
+    ) -> Result<Self, PeerError> {
+        let name = ServerName::try_from(server_name.clone()).map_err(|_| PeerError::Name { name: server_name })?;
+        Ok(Self {
+            address,
+            server_name: name,
+            dialer: dialer.clone(),
+            identity: identity.clone(),
+            connect_timeout,
+            idle: Mutex::new(Vec::new()),
+            permits: Semaphore::new(CONNECTIONS_MAX),
+        })
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// POSTs `body` and returns the whole response body, which must not be longer than `limit` bytes.
+    ///
+    /// # Errors
+    /// `Refused` if the peer has refused the call. After any other error it is unknown whether the peer performed the
+    /// call.
+    pub(crate) async fn post(
+        &self,
+        path: &str,
+        body: &[Bytes],
+        limit: usize,
+        deadline: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let wanted = Wanted { method: Method::POST, body, head_max: None, ..Wanted::get(path, limit) };
+        Ok(self.fetch(wanted, deadline).await?.bytes)
+    }
+
+    /// GETs `path` and returns the whole body, which must not be longer than `limit` bytes.
+    pub async fn get(&self, path: &str, limit: usize, deadline: Duration) -> Result<Bytes, PeerError> {
+        Ok(self.fetch(Wanted::get(path, limit), deadline).await?.bytes)
+    }
+
+    /// DELETEs `path`.
+    pub async fn delete(&self, path: &str, deadline: Duration) -> Result<(), PeerError> {
+        self.fetch(Wanted { method: Method::DELETE, ..Wanted::get(path, 0) }, deadline).await.map(drop)
+    }
+
+    /// GETs a range of a volume. `wait` is the `wait_ms` parameter in `path`: how long the node may wait for new bytes.
+    /// If the body stalls after some bytes have arrived, these bytes are returned.
+    pub async fn get_range(
+        &self,
+        path: &str,
+        limit: usize,
+        wait: Duration,
+        deadline: Duration,
+    ) -> Result<FetchedRange, PeerError> {
+        let wanted = Wanted { head_max: Some(wait + HEAD_MAX), partial_is_useful: true, ..Wanted::get(path, limit) };
+        self.fetch(wanted, deadline).await
+    }
+
+    async fn fetch(&self, wanted: Wanted<'_>, deadline: Duration) -> Result<FetchedRange, PeerError> {
+        let exchange = async {
+            let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
+            let mut connection = self.connection().await?;
+            let (status, range, is_whole) = self.exchange(&mut connection, &wanted).await?;
+            let address = || self.address.clone();
+            let outcome = if status.is_success() {
+                Ok(range)
+            } else if status == StatusCode::CONFLICT
+                && wanted.method == Method::POST
+                && let Ok(refusal) = serde_json::from_slice(&range.bytes)
+            {
+                Err(PeerError::Refused { address: address(), refusal })
+            } else {
+                let reason = String::from_utf8_lossy(&range.bytes[..range.bytes.len().min(REASON_LENGTH_MAX)]);
+                return Err(PeerError::Status { address: address(), status, reason: reason.into_owned() });
+            };
+            if is_whole && !connection.is_closed() {
+                self.idle.lock().push(connection); // the permits limit the size of this pool
+            }
+            outcome
+        };
+        let result = tokio::time::timeout(deadline, exchange).await.unwrap_or_else(|_| Err(self.late(deadline)));
+        if matches!(result, Err(PeerError::Deadline { .. })) {
+            self.idle.lock().clear(); // the idle connections are probably dead too
+        }
+        result
+    }
+
+    fn late(&self, after: Duration) -> PeerError {
+        PeerError::Deadline { address: self.address.clone(), after_ms: after.as_millis() }
+    }
+
+    fn broke(&self, source: hyper::Error) -> PeerError {
+        PeerError::Exchange { address: self.address.clone(), source }
+    }
+
+    async fn within<T>(&self, limit: Option<Duration>, step: impl Future<Output = T>) -> Result<T, PeerError> {
+        match limit {
+            Some(limit) => tokio::time::timeout(limit, step).await.map_err(|_| self.late(limit)),
+            None => Ok(step.await),
+        }
+    }
+
+    async fn connection(&self) -> Result<SendRequest<Pieces>, PeerError> {
+        while let Some(mut connection) = { self.idle.lock().pop() } {
+            if connection.ready().await.is_ok() {
+                return Ok(connection);
+            }
+        }
+        self.dial().await
+    }
+
+    /// Opens a new connection outside the pool, for requests with bodies of type `B`.
+    pub async fn dial<B>(&self) -> Result<SendRequest<B>, PeerError>
+    where
+        B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+    {
+        let connect = async {
+            let pipe = self.dialer.connect(&self.address).await?;
+            self.identity.connect_bulk(self.server_name.clone(), pipe).await
+        };
+        let stream = tokio::time::timeout(self.connect_timeout, connect)
+            .await
+            .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
+            .map_err(|source| PeerError::Connect { address: self.address.clone(), source })?;
+        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.broke(error))?;
+        tokio::spawn(async move {
+            if let Err(error) = driver.await {
+                tracing::debug!(%error, "a bulk connection ended");
+            }
+        });
+        Ok(sender)
+    }
+
+    /// Returns the status and the body of the response, and whether the body is complete.
+    async fn exchange(
+        &self,
+        connection: &mut SendRequest<Pieces>,
+        wanted: &Wanted<'_>,
+    ) -> Result<(StatusCode, FetchedRange, bool), PeerError> {
+        let request = Request::builder()
+            .method(wanted.method.clone())
+            .uri(wanted.path)
+            .header(header::HOST, self.address.as_str())
+            .body(Pieces::new(wanted.body))
+            .expect("paths are made of words and numbers");
+        let response = self.within(wanted.head_max, connection.send_request(request)).await?;
+        let response = response.map_err(|error| self.broke(error))?;
+        let status = response.status();
+        let committed = response.headers().get(COMMITTED_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let mut body = response.into_body();
+        let limit = if status.is_success() { wanted.limit } else { REFUSAL_SIZE_MAX };
+        let announced = body.size_hint().exact().unwrap_or(0);
+        let too_long = |got: u64| PeerError::TooLong { address: self.address.clone(), got, limit };
+        if announced > limit as u64 {
+            return Err(too_long(announced));
+        }
+        let mut bytes = BytesMut::with_capacity(announced as usize);
+        let is_whole = loop {
+            let frame = match self.within(wanted.head_max.and(Some(STALL_MAX)), body.frame()).await {
+                Ok(Some(frame)) => frame.map_err(|error| self.broke(error))?,
+                Ok(None) => break true,
+                Err(_) if status.is_success() && wanted.partial_is_useful && !bytes.is_empty() => break false,
+                Err(late) => return Err(late),
+            };
+            if let Ok(data) = frame.into_data() {
+                if bytes.len() + data.len() > limit {
+                    return Err(too_long((bytes.len() + data.len()) as u64));
+                }
+                bytes.extend_from_slice(&data);
+            }
+        };
+        Ok((status, FetchedRange { bytes: bytes.freeze(), committed }, is_whole))
+    }
+}
 
 /// A request body that consists of several pieces. Its total length is known in advance.
 #[derive(Debug, Default)]
-pub(crate) struct Pieces {
+struct Pieces {
     pieces: VecDeque<Bytes>,
     left: u64,
 }
 
 impl Pieces {
-    pub(crate) fn new(pieces: &[Bytes]) -> Self {
+    fn new(pieces: &[Bytes]) -> Self {
         let left = pieces.iter().map(|piece| piece.len() as u64).sum();
         Self { pieces: pieces.iter().cloned().collect(), left }
     }
@@ -65,132 +290,3 @@ impl Body for Pieces {
         SizeHint::with_exact(self.left)
     }
 }
-
-/// A pool of connections to one peer node.
-pub(crate) struct PeerClient {
-    address: String,
-    server_name: ServerName<'static>,
-    identity: Identity,
-    idle: Mutex<Vec<SendRequest<Pieces>>>,
-    permits: Semaphore,
-}
-
-impl PeerClient {
-    /// # Errors
-    /// `Name` when the server name is invalid.
-    pub(crate) fn new(address: String, server_name: String, identity: &Identity) -> Result<Self, PeerError> {
-        let name = ServerName::try_from(server_name.clone()).map_err(|_| PeerError::Name { name: server_name })?;
-        Ok(Self {
-            address,
-            server_name: name,
-            identity: identity.clone(),
-            idle: Mutex::new(Vec::new()),
-            permits: Semaphore::new(CONNECTIONS_MAX),
-        })
-    }
-
-    pub(crate) fn address(&self) -> &str {
-        &self.address
-    }
-
-    /// Sends a POST request and returns the whole response body, which may have at most `size_max` bytes.
-    ///
-    /// # Errors
-    /// `Refused` if the peer has refused the call. After any other error it is unknown whether the peer performed the
-    /// call.
-    pub(crate) async fn call(
-        &self,
-        path: &str,
-        body: Pieces,
-        size_max: usize,
-        deadline: Duration,
-    ) -> Result<Bytes, PeerError> {
-        let exchange = async {
-            let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
-            let mut connection = self.connection().await?;
-            let response = self.exchange(&mut connection, path, body, size_max).await?;
-            if !connection.is_closed() {
-                // The idle list needs no limit of its own, because the permits limit the connections.
-                self.idle.lock().push(connection);
-            }
-            response.map_err(|refusal| PeerError::Refused { address: self.address.clone(), refusal })
-        };
-        let late = || PeerError::Deadline { address: self.address.clone(), after_ms: deadline.as_millis() };
-        let result = tokio::time::timeout(deadline, exchange).await.unwrap_or_else(|_| Err(late()));
-        if matches!(result, Err(PeerError::Deadline { .. })) {
-            self.idle.lock().clear(); // the other idle connections are probably dead as well
-        }
-        result
-    }
-
-    async fn connection(&self) -> Result<SendRequest<Pieces>, PeerError> {
-        while let Some(mut connection) = { self.idle.lock().pop() } {
-            if connection.ready().await.is_ok() {
-                return Ok(connection);
-            }
-        }
-        let connect = async {
-            let tcp = TcpStream::connect(&self.address).await?;
-            tcp.set_nodelay(true)?;
-            self.identity.connect_bulk(self.server_name.clone(), tcp).await
-        };
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect)
-            .await
-            .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
-            .map_err(|source| PeerError::Connect { address: self.address.clone(), source })?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.broke(error))?;
-        tokio::spawn(async move {
-            if let Err(error) = driver.await {
-                tracing::debug!(%error, "a connection between replicas ended");
-            }
-        });
-        Ok(sender)
-    }
-
-    async fn exchange(
-        &self,
-        connection: &mut SendRequest<Pieces>,
-        path: &str,
-        body: Pieces,
-        size_max: usize,
-    ) -> Result<Result<Bytes, Refusal>, PeerError> {
-        let request = Request::post(path)
-            .header(header::HOST, self.address.as_str())
-            .body(body)
-            .expect("paths are made of words and numbers");
-        let response = connection.send_request(request).await.map_err(|error| self.broke(error))?;
-        let status = response.status();
-        let size_max = if status.is_success() { size_max } else { REFUSAL_SIZE_MAX };
-        let mut body = response.into_body();
-        let announced = body.size_hint().exact().unwrap_or(0);
-        let mut bytes = BytesMut::with_capacity(announced.min(size_max as u64) as usize);
-        while let Some(frame) = body.frame().await {
-            if let Ok(data) = frame.map_err(|error| self.broke(error))?.into_data() {
-                if bytes.len() + data.len() > size_max {
-                    return Err(self.unexpected_response(format!("more than {size_max} bytes")));
-                }
-                bytes.extend_from_slice(&data);
-            }
-        }
-        if status.is_success() {
-            return Ok(Ok(bytes.freeze()));
-        }
-        if status == StatusCode::CONFLICT
-            && let Ok(refusal) = serde_json::from_slice(&bytes)
-        {
-            return Ok(Err(refusal));
-        }
-        Err(self.unexpected_response(format!("status {status}")))
-    }
-
-    fn broke(&self, source: hyper::Error) -> PeerError {
-        PeerError::Exchange { address: self.address.clone(), source }
-    }
-
-    pub(crate) fn unexpected_response(&self, reason: String) -> PeerError {
-        PeerError::Response { address: self.address.clone(), reason }
-    }
-}
-
-/// One client, shared by all calls to the same peer node.
-pub(crate) type SharedClient = Arc<PeerClient>;

@@ -78,6 +78,10 @@ pub enum PeerError {
     Refused { address: String, refusal: Refusal },
     #[error("{address} sent a response that can't be decoded: {reason}")]
     Response { address: String, reason: String },
+    #[error("{address} returned {status}: {reason}")]
+    Status { address: String, status: http::StatusCode, reason: String },
+    #[error("{address} sent {got} bytes, at most {limit} were requested")]
+    TooLong { address: String, got: u64, limit: usize },
     #[error("{name:?} is not a valid server name")]
     Name { name: String },
 }

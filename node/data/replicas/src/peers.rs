@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_types::{NodeId, VolumeId};
-use meridian_wire::LocalNode;
 use meridian_wire::tls::Identity;
+use meridian_wire::{Dialer, LocalNode};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::call::{Call, Verb};
-use crate::client::{PeerClient, Pieces, SharedClient};
+use crate::client::PeerClient;
 use crate::directory::{Placement, ReplicaDirectory};
 use crate::error::PeerError;
 
@@ -26,6 +26,8 @@ pub(crate) const SMALL_RESPONSE_SIZE_MAX: usize = 64 << 10;
 /// For this long after a failure, a node gets no new volumes, and reads try it last. This is long enough for gossip to
 /// detect a lasting failure.
 const SUSPECT_FOR: Duration = Duration::from_secs(10);
+/// Limit for establishing a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Lane {
@@ -38,7 +40,7 @@ pub(crate) struct Peers {
     pub(crate) local: LocalNode,
     identity: Option<Identity>,
     directory: OnceLock<Arc<dyn ReplicaDirectory>>,
-    clients: Mutex<HashMap<(NodeId, Lane), (String, SharedClient)>>,
+    clients: Mutex<HashMap<(NodeId, Lane), (String, Arc<PeerClient>)>>,
     /// Nodes that recently did not respond or failed an append, with the time of the failure. There is at most one
     /// entry for each node of the datacenter.
     suspects: Mutex<HashMap<NodeId, Instant>>,
@@ -73,7 +75,7 @@ impl Peers {
         self.directory()?.volume(volume)
     }
 
-    fn client(&self, node: NodeId, lane: Lane) -> Result<SharedClient, PeerError> {
+    fn client(&self, node: NodeId, lane: Lane) -> Result<Arc<PeerClient>, PeerError> {
         let address = self.directory().and_then(|directory| directory.node(node));
         let address = address.ok_or(PeerError::UnknownNode(node))?;
         let identity = self.identity.as_ref().ok_or(PeerError::NoIdentity)?;
@@ -84,7 +86,8 @@ impl Peers {
         {
             return Ok(Arc::clone(client));
         }
-        let client = Arc::new(PeerClient::new(address.bulk, address.server_name.clone(), identity)?);
+        let dialing = (&Dialer::default(), identity);
+        let client = Arc::new(PeerClient::new(address.bulk, address.server_name.clone(), dialing, CONNECT_TIMEOUT)?);
         clients.insert((node, lane), (address.server_name, Arc::clone(&client)));
         Ok(client)
     }
@@ -144,7 +147,7 @@ impl Peers {
             epoch: placement.epoch,
             verb,
         };
-        let response = client.call(&call.path(), Pieces::new(body), size_max, deadline).await;
+        let response = client.post(&call.path(), body, size_max, deadline).await;
         self.note(node, &response);
         response
     }

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
+use meridian_replicas::PeerClient;
 use meridian_types::{DatacenterId, FileGeneration, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, decode_deletes};
 
 use crate::driver::Inner;
-use crate::peers::bulk_client::BulkClient;
 use crate::peers::sources::Source;
 use crate::service::bulk_server::{delete_counts_path, deletes_path};
 
@@ -73,7 +73,7 @@ fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCo
 /// Another node that holds replicas. The local node fetches deletes from it.
 struct Holder {
     owner: DatacenterId,
-    bulk: Arc<BulkClient>,
+    bulk: Arc<PeerClient>,
     /// The token of the last list of counts that was processed completely, with all its deletes fetched.
     known: u64,
     /// How many deletes of each volume were fetched from the holder since the local node started.
@@ -94,7 +94,7 @@ pub(crate) async fn follow_siblings(inner: Arc<Inner>) {
 
 /// Keeps fetching deletes from the nodes of the datacenter `owner`. `links` returns a client for each of the nodes that
 /// are currently to be queried.
-async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<BulkClient>>) {
+async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<PeerClient>>) {
     let mut holders: Vec<Holder> = Vec::new();
     loop {
         let links = links();
@@ -144,7 +144,7 @@ impl Holder {
 /// Returns how many deletes of this volume the other node has.
 pub(crate) async fn take_deletes(
     inner: &Inner,
-    bulk: &BulkClient,
+    bulk: &PeerClient,
     volume: VolumeId,
     generation: FileGeneration,
     skip: u64,

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_control::VolumeRecord;
+use meridian_replicas::PeerClient;
 use meridian_types::{Epoch, FileGeneration, NodeId, NodeName, ReplicaCode, Timestamp, VolumeId};
 use meridian_wire::comparison::comparison_client::ComparisonClient;
 use meridian_wire::replication::replication_client::ReplicationClient;
@@ -25,7 +26,6 @@ use tonic::transport::Channel;
 
 use crate::driver::Inner;
 use crate::error::reason_of;
-use crate::peers::bulk_client::BulkClient;
 use crate::peers::sources::ClockOffset;
 use crate::{PeerNode, ReplicationConfig, ReplicationError};
 
@@ -61,7 +61,7 @@ pub struct Sibling {
     pub node: NodeId,
     pub name: NodeName,
     peer: PeerNode,
-    pub bulk: Arc<BulkClient>,
+    pub bulk: Arc<PeerClient>,
     channel: Channel,
     /// The files on that node, once it has reported them.
     volumes: Mutex<Option<Volumes>>,
@@ -78,7 +78,7 @@ impl Sibling {
         let ReplicationConfig { datacenter_name, timings, dialer, .. } = config;
         let name = server_name(&peer.name, datacenter_name);
         let channel = dialer.channel(&peer.grpc, identity, &name, timings)?;
-        let bulk = BulkClient::new(peer.bulk.clone(), name, (dialer, identity), timings.connect_timeout)?;
+        let bulk = PeerClient::new(peer.bulk.clone(), name, (dialer, identity), timings.connect_timeout)?;
         Ok(Self {
             node: peer.node,
             name: peer.name.clone(),

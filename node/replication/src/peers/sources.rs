@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use meridian_env::HybridClock;
+use meridian_replicas::PeerClient;
 use meridian_replicator::{DataWatermark, RangeSize, RelayChoice, StreamState};
 use meridian_topology::{Group, Member, partition_groups};
 use meridian_types::{DatacenterId, DatacenterName, FileGeneration, NodeId, PartitionId, Timestamp, VolumeId};
@@ -23,7 +24,6 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore, watch};
 use tonic::transport::Channel;
 
-use crate::peers::bulk_client::BulkClient;
 use crate::peers::link_limits::{Backoff, LinkBudget, LinkRate};
 use crate::peers::relay::{KnownVolumes, MirrorRelay};
 use crate::{PeerDatacenter, PeerNode, ReplicationError, ReplicationLimits};
@@ -34,9 +34,9 @@ pub struct Link {
     pub peer: PeerNode,
     channel: Channel,
     /// For reads on behalf of waiting clients.
-    pub bulk: Arc<BulkClient>,
+    pub bulk: Arc<PeerClient>,
     /// Separate connections for mirror fetches. A fetch may wait at the remote node, and must not delay client reads.
-    pub mirrors: Arc<BulkClient>,
+    pub mirrors: Arc<PeerClient>,
     /// Set if the last call got no response. Nodes without this flag are tried first.
     failing: AtomicBool,
 }
@@ -112,7 +112,7 @@ impl Dialing {
         let Self { identity, dialer, timings } = self;
         let name = server_name(&peer.name, datacenter);
         let channel = dialer.channel(&peer.grpc, identity, &name, timings)?;
-        let bulk = || BulkClient::new(peer.bulk.clone(), name.clone(), (dialer, identity), timings.connect_timeout);
+        let bulk = || PeerClient::new(peer.bulk.clone(), name.clone(), (dialer, identity), timings.connect_timeout);
         Ok(Link {
             node: peer.node,
             peer: peer.clone(),

@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use http::StatusCode;
 use meridian_object::RemoteError;
+use meridian_replicas::{PeerClient, PeerError};
 use meridian_types::Fid;
 use meridian_volume::VolumeError;
 
 use crate::driver::{Inner, Replication};
-use crate::peers::bulk_client::{BulkClient, BulkError};
 use crate::peers::sources::Source;
 use crate::service::bulk_server::delete_path;
 
@@ -77,7 +77,7 @@ impl Inner {
         }
         let Some(sibling) = self.siblings.get(node) else { return Err(format!("node {node} is not known here")) };
         match sibling.bulk.delete(&delete_path(fid), DELETE_DEADLINE).await {
-            Ok(()) | Err(BulkError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
+            Ok(()) | Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -85,19 +85,19 @@ impl Inner {
 
 async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
     let path = delete_path(fid);
-    let delete = |bulk: Arc<BulkClient>| {
+    let delete = |bulk: Arc<PeerClient>| {
         let path = &path;
         async move { bulk.delete(path, DELETE_DEADLINE).await }
     };
     combine(join_all(source.links_in_turn().into_iter().map(|link| delete(Arc::clone(&link.bulk)))).await)
 }
 
-fn combine(responses: Vec<Result<(), BulkError>>) -> DeleteOutcome {
+fn combine(responses: Vec<Result<(), PeerError>>) -> DeleteOutcome {
     let mut combined = DeleteOutcome::default();
     for response in responses {
         match response {
             Ok(()) => combined.deleted = true,
-            Err(BulkError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
+            Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
             Err(error) => combined.failed = Some(error.to_string()),
         }
     }

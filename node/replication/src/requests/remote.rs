@@ -19,6 +19,7 @@ use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
     BudgetEvent, RemoteBuckets, RemoteBytes, RemoteError, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
 };
+use meridian_replicas::{PeerClient, PeerError};
 use meridian_replicator::{KnownCopy, Turn, WritePressure};
 use meridian_types::{
     BucketId, CausalToken, DatacenterId, DatacenterName, FeatureLevel, Fid, LogPosition, PartitionId, Timestamp,
@@ -30,7 +31,6 @@ use parking_lot::Mutex;
 
 use crate::driver::Replication;
 use crate::error::reason_of;
-use crate::peers::bulk_client::{BulkClient, BulkError};
 use crate::peers::siblings::Sibling;
 use crate::peers::sources::{LaneState, Link, Source};
 use crate::service::bulk_server::{PREFIX_LENGTH_SIZE, is_prefix, needle_path, prefix_path};
@@ -203,7 +203,7 @@ impl Replication {
             match response {
                 Ok(bytes) if is_whole(&bytes) => return Ok(bytes),
                 Ok(bytes) => tracing::warn!(?fid, got = bytes.len(), limit, "a proxied read has the wrong length"),
-                Err(BulkError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
+                Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
                 Err(error) => {
                     if let Holder::Here(sibling) = &holder {
                         sibling.failed();
@@ -282,7 +282,7 @@ enum Holder {
 }
 
 impl Holder {
-    fn bulk(&self) -> Arc<BulkClient> {
+    fn bulk(&self) -> Arc<PeerClient> {
         match self {
             Holder::Here(sibling) => Arc::clone(&sibling.bulk),
             Holder::There(_, link) => Arc::clone(&link.bulk),

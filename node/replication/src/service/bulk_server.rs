@@ -43,7 +43,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
-use meridian_replicas::{PATH_PREFIX, PeerHandler};
+use meridian_replicas::{COMMITTED_HEADER, PATH_PREFIX, PeerHandler};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Fid, FileGeneration, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, VolumeError, VolumeSet, VolumeStatus, encode_deletes};
@@ -70,8 +70,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The longest time that a range request waits for bytes, even if its `wait_ms` is larger.
 pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// In the response to a range request, this header gives the committed length of the volume.
-pub const COMMITTED_HEADER: &str = "meridian-committed";
 /// The largest range of a volume in one response.
 pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
 
