@@ -183,3 +183,21 @@ async fn mirrored_data_survives_power_cuts_once_acknowledged() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_operations_of_a_layout_suffice_to_build_another_copy() {
+    let clock = clock();
+    let source: Arc<dyn meridian_volume::VolumeLayout> = source(&SimulatedDisk::new(), &clock, 3).await;
+    let mirror = open(&SimulatedDisk::new(), &clock);
+    let (files, copy) = (meridian_volume::GrowingFiles::of(&mirror), &*mirror as &dyn meridian_volume::VolumeLayout);
+    source.delete(fid(1, 0)).await.unwrap();
+
+    files.create_mirror(header(1)).unwrap();
+    copy.delete_all(volume(1), &source.deletes(volume(1), GENERATION, 0, 10).await.unwrap()).await.unwrap();
+    let stream = source.stream(volume(1), GENERATION, 0, 1 << 20).await.unwrap();
+    files.mirror_append(volume(1), GENERATION, 0, stream).await.unwrap();
+
+    assert_eq!(copy.read_prefix(fid(1, 2), 10).await.unwrap(), (source.read(fid(1, 2), 0..10).await.unwrap(), 3000));
+    assert!(matches!(copy.read(fid(1, 0), 0..10).await, Err(VolumeError::NoSuchNeedle(_))));
+    assert_eq!(copy.delete_counts()[0].count, 1);
+}
