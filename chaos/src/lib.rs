@@ -20,48 +20,15 @@
 //! Invariants: a seed determines everything, so a failure can be repeated; the oracle learns only from proposals and
 //! responses, never from the rows that it checks.
 
-mod blob_lane;
-mod boots;
-mod bucket_deletion;
-mod checkers;
-mod comparing;
-mod datacenter;
-mod delivery;
-mod elections;
-mod faults;
-mod forgetting;
-mod full_copy;
-mod gateway;
 mod group;
-mod healing;
-mod homes;
-mod importing;
-mod left_write_freezes;
 pub mod link_proxy;
-mod loss;
-mod lost_disks;
-mod metadata_lane;
-mod network;
 mod node;
 mod oracle;
 mod planted;
-mod power;
-mod proposer;
-mod reclaim;
-mod renames;
-mod repair;
-mod replicas;
 mod rng;
 mod run;
-mod sealing;
-mod session;
-mod stable;
+mod scenarios;
 mod tally;
-mod unused_needles;
-mod volume;
-mod watermarks;
-mod webhooks;
-mod workload;
 mod world;
 
 pub use planted::{PlantedBug, ShellMistake};

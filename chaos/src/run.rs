@@ -5,10 +5,10 @@
 
 use std::fmt;
 
-use crate::healing::LIVENESS_MS_MAX;
 use crate::planted::PlantedBug;
 use crate::tally::Tally;
 use crate::world::World;
+use crate::world::healing::LIVENESS_MS_MAX;
 use crate::{Checked, Violation};
 
 /// Duration of the phase with faults, in virtual milliseconds.
@@ -93,19 +93,19 @@ impl World {
 }
 
 fn drive(world: &mut World) -> Checked<u64> {
-    crate::boots::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::lost_disks::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::repair::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::loss::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::full_copy::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::forgetting::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::webhooks::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::importing::run(world.seed, world.plant(), &mut world.tally)?;
-    crate::renames::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::boots::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::lost_disks::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::repair::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::loss::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::full_copy::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::forgetting::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::webhooks::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::importing::run(world.seed, world.plant(), &mut world.tally)?;
+    crate::scenarios::renames::run(world.seed, world.plant(), &mut world.tally)?;
     while !world.converged {
         if world.now_ms > SAFETY_MS + LIVENESS_MS_MAX || !world.step()? {
             let running =
-                world.operations.iter().filter(|operation| operation.state == crate::workload::State::Running);
+                world.operations.iter().filter(|operation| operation.state == crate::world::workload::State::Running);
             let (count, first) = (running.clone().count(), running.clone().next());
             let lag = world.lag(SAFETY_MS)?;
             let what = format!("after {LIVENESS_MS_MAX} ms without faults: {lag:?}, {count} still running: {first:?}");

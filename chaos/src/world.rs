@@ -5,26 +5,52 @@
 //! millisecond are processed in the order in which they were scheduled; every event is mixed into `trace`, a hash of
 //! the whole run.
 
+pub(crate) mod blob_lane;
+pub(crate) mod bucket_deletion;
+pub(crate) mod checkers;
+pub(crate) mod comparing;
+pub(crate) mod datacenter;
+pub(crate) mod delivery;
+pub(crate) mod elections;
+pub(crate) mod faults;
+pub(crate) mod gateway;
+pub(crate) mod healing;
+pub(crate) mod homes;
+pub(crate) mod left_write_freezes;
+pub(crate) mod metadata_lane;
+pub(crate) mod network;
+pub(crate) mod power;
+pub(crate) mod proposer;
+pub(crate) mod reclaim;
+pub(crate) mod replicas;
+pub(crate) mod sealing;
+pub(crate) mod session;
+pub(crate) mod stable;
+pub(crate) mod unused_needles;
+pub(crate) mod volume;
+pub(crate) mod watermarks;
+pub(crate) mod workload;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use meridian_types::{BucketId, ObjectKey, Timestamp, VolumeId};
 
-use crate::bucket_deletion::{Deletion, INCARNATIONS, MORTAL_NAME, WriteFreezeJob};
-use crate::comparing::Comparing;
-use crate::datacenter::{Datacenter, DiskCopy, Place};
-use crate::faults::Fault;
-use crate::homes::{HOMELY_NAME, Homes};
-use crate::network::{Message, Network};
 use crate::node::START_UNIX_MS;
 use crate::oracle::Oracle;
 use crate::planted::{PlantedBug, ShellMistake, Sown};
-use crate::replicas::Step as ReplicaStep;
 use crate::rng::{Rng, mix};
 use crate::run::Options;
-use crate::session::{Session, Step as SessionStep};
 use crate::tally::Tally;
-use crate::workload::{KEYS, Operation};
+use crate::world::bucket_deletion::{Deletion, INCARNATIONS, MORTAL_NAME, WriteFreezeJob};
+use crate::world::comparing::Comparing;
+use crate::world::datacenter::{Datacenter, DiskCopy, Place};
+use crate::world::faults::Fault;
+use crate::world::homes::{HOMELY_NAME, Homes};
+use crate::world::network::{Message, Network};
+use crate::world::replicas::Step as ReplicaStep;
+use crate::world::session::{Session, Step as SessionStep};
+use crate::world::workload::{KEYS, Operation};
 use crate::{Checked, DATACENTERS};
 
 /// A future event.

@@ -15,59 +15,30 @@
 //! - Bytes are verified before they are returned. Bytes that fail their checksum are reported as damaged and stay in
 //!   the file. The only exception is a torn write that a crash left at the end of the file. Such a write is cut off.
 
-mod ahead;
-mod appender;
-mod batch_layout;
-mod check;
-mod delete_sets;
-mod deletes;
 mod error;
-mod file_header;
-mod finding;
-mod gap;
+mod format;
 mod handles;
-mod hole_punch;
-mod index;
-mod index_rebuild;
-mod journal;
 mod layout;
-mod live_needles;
-mod mirror;
-mod missing_file;
-mod needle;
-mod open;
-mod overview;
-mod packed_file;
-mod packing;
-mod reader;
-mod repair;
-mod replica_file;
-mod scan;
 mod set;
-mod sorted_index;
-mod sorting;
-mod state;
 mod status;
-mod unknown_needles;
 mod volume;
-mod window;
 
-pub use check::{CheckedPart, VolumeCheck};
-pub use delete_sets::DeleteCount;
-pub use deletes::{DELETES_IN_MESSAGE_MAX, decode_deletes, encode_deletes};
 pub use error::VolumeError;
-pub use file_header::VOLUME_HEADER_SIZE;
+pub use format::deletes::{DELETES_IN_MESSAGE_MAX, decode_deletes, encode_deletes};
+pub use format::file_header::VOLUME_HEADER_SIZE;
+pub use format::needle::{BLOCK_SIZE, NEEDLE_HEADER_SIZE, NEEDLE_SPAN_MAX};
 pub use handles::{FileChecks, GrowingFiles, NeedleLists, VolumeStates};
-pub use hole_punch::HolePunch;
 pub use layout::VolumeLayout;
-pub use live_needles::NeedleSum;
-pub use needle::{BLOCK_SIZE, NEEDLE_HEADER_SIZE, NEEDLE_SPAN_MAX};
-pub use packing::Packing;
-pub use repair::{REPAIR_SIZE_MAX, damaged_parts};
-pub use replica_file::{Batch, NewNeedle, PlacedNeedles, ReplicaFile};
 pub use set::VolumeSet;
+pub use set::check::{CheckedPart, VolumeCheck};
+pub use set::delete_sets::DeleteCount;
+pub use set::live_needles::NeedleSum;
+pub use set::unknown_needles::{UnknownNeedle, UnknownNeedles};
 pub use status::{
     Appended, DamagedRange, FenceReport, ReplicaRole, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus,
 };
-pub use unknown_needles::{UnknownNeedle, UnknownNeedles};
 pub use volume::DISK_RESERVE_BYTES;
+pub use volume::hole_punch::HolePunch;
+pub use volume::packing::Packing;
+pub use volume::repair::{REPAIR_SIZE_MAX, damaged_parts};
+pub use volume::replica_file::{Batch, NewNeedle, PlacedNeedles, ReplicaFile};

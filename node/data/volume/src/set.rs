@@ -9,6 +9,12 @@
 //! Invariants: A volume has one appender thread if it accepts appends and is the only replica in its datacenter (role
 //! `Sole`). A volume is in the set only when its files are durable.
 
+pub(crate) mod check;
+pub(crate) mod delete_sets;
+pub(crate) mod live_needles;
+pub(crate) mod missing_file;
+pub(crate) mod unknown_needles;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -22,15 +28,15 @@ use meridian_types::{Cookie, Epoch, Fid, FileGeneration, NeedleKey, Timestamp, V
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::appender::Appender;
-use crate::hole_punch::HolePunch;
-use crate::overview::Changes;
-use crate::reader::{self, blocking};
-use crate::replica_file::ReplicaFile;
-use crate::state::Phase;
+use crate::VolumeError;
+use crate::format::state::Phase;
 use crate::status::{Appended, FenceReport, ReplicaRole, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus};
-use crate::volume::{Files, Volume, has_room};
-use crate::{VolumeError, mirror, open, repair};
+use crate::volume::appender::Appender;
+use crate::volume::hole_punch::HolePunch;
+use crate::volume::overview::Changes;
+use crate::volume::reader::{self, blocking};
+use crate::volume::replica_file::ReplicaFile;
+use crate::volume::{Files, Volume, has_room, mirror, open, repair};
 
 /// How long a delete on a secondary waits for the committed length to advance. The primary reports the committed length
 /// within 100 ms.

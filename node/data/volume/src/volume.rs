@@ -17,6 +17,20 @@
 //! - A failed volume stays failed: it acknowledges nothing more (failed-sync-is-final). Only a volume that failed on a
 //!   full disk can be sealed and used again.
 
+pub(crate) mod appender;
+pub(crate) mod batch_layout;
+pub(crate) mod finding;
+pub(crate) mod hole_punch;
+pub(crate) mod index_rebuild;
+pub(crate) mod mirror;
+pub(crate) mod open;
+pub(crate) mod overview;
+pub(crate) mod packing;
+pub(crate) mod reader;
+pub(crate) mod repair;
+pub(crate) mod replica_file;
+pub(crate) mod sorting;
+
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,16 +40,16 @@ use meridian_env::{Disk, DiskError, DiskFile};
 use meridian_types::{Epoch, FileGeneration, NeedleKey, ReplicaCode, Timestamp, VolumeId};
 use parking_lot::{Mutex, RwLock};
 
-use crate::ahead::Ahead;
-use crate::deletes::{Delete, DeleteJournal};
-use crate::file_header::VOLUME_HEADER_SIZE;
-use crate::index::Index;
-use crate::journal::{Entry, IndexJournal, as_gap};
-use crate::needle::FileIdentity;
-use crate::overview::Changes;
-use crate::packed_file::{PackedNames, VolumeFile};
-use crate::replica_file::Pending;
-use crate::state::{Phase, VolumeState};
+use crate::format::ahead::Ahead;
+use crate::format::deletes::{Delete, DeleteJournal};
+use crate::format::file_header::VOLUME_HEADER_SIZE;
+use crate::format::index::Index;
+use crate::format::journal::{Entry, IndexJournal, as_gap};
+use crate::format::needle::FileIdentity;
+use crate::format::packed_file::{PackedNames, VolumeFile};
+use crate::format::state::{Phase, VolumeState};
+use crate::volume::overview::Changes;
+use crate::volume::replica_file::Pending;
 use crate::{DamagedRange, FenceReport, ReplicaRole, VolumeError, VolumeHeader, VolumeSpace, VolumeStatus};
 
 /// The maximum number of damaged ranges that are listed for one volume.

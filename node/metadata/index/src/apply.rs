@@ -17,6 +17,7 @@ mod kms_keys;
 mod local;
 mod locks;
 mod log_cut;
+pub(crate) mod machine;
 mod moves;
 mod objects;
 mod reclaim;
@@ -32,10 +33,10 @@ use bytes::Bytes;
 use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_types::{DatacenterId, Incarnation, Plant, Stamp, Timestamp, TraceContext};
 
+use crate::apply::machine::{IndexMachine, MachineError};
 use crate::command::{Command, Response};
 use crate::keys;
 use crate::kv::Overlay;
-use crate::machine::{IndexMachine, MachineError};
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{PartitionState, Row};
 

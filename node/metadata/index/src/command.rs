@@ -20,22 +20,22 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::encoding::MutationError;
-use crate::attributes::{Attributes, Change};
-use crate::catalog_rows::{BucketRow, BucketSettings, SettingChange};
-use crate::chunks::ChunkRef;
-use crate::compared_rows::ComparedRow;
-use crate::copy_rows::{CopiedPart, CopyPhase, CopyReason, CopyRow};
-use crate::datacenter_rows::{DatacenterRefusal, DatacenterRow};
-use crate::events::EventMove;
-use crate::kms_rows::{KmsKeyChange, KmsKeyRow};
-use crate::moves::{LoanDecision, LoanName};
-use crate::old_names::OldName;
-use crate::reclaim::ReclaimName;
+use crate::log::events::EventMove;
+use crate::queries::compared_rows::ComparedRow;
+use crate::queries::copy_rows::{CopiedPart, CopyPhase, CopyReason, CopyRow};
+use crate::queries::kms_rows::{KmsKeyChange, KmsKeyRow};
+use crate::queries::moves::{LoanDecision, LoanName};
+use crate::queries::old_names::OldName;
+use crate::queries::reclaim::ReclaimName;
+use crate::rows::attributes::{Attributes, Change};
+use crate::rows::catalog_rows::{BucketRow, BucketSettings, SettingChange};
+use crate::rows::chunks::ChunkRef;
+use crate::rows::datacenter_rows::{DatacenterRefusal, DatacenterRow};
+use crate::rows::user_rows::{GroupChange, GroupRow, UserChange, UserRefusal, UserRow};
 use crate::rows::{
     BucketHome, Checksum, ObjectBody, ObjectVersion, Original, Part, Row, UploadChecksum, VersionId, VersionKind,
     VersionMode, WriteFreezeAttempt, row,
 };
-use crate::user_rows::{GroupChange, GroupRow, UserChange, UserRefusal, UserRow};
 
 /// A command in the raft log of a partition (or the catalog).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -6,6 +6,24 @@
 //! All functions take a view that must not change during the call; the caller uses raft's read index to ensure that the
 //! view is recent enough. Invariants: nothing here writes; a damaged row is an error, never treated as missing.
 
+pub(crate) mod compared_rows;
+pub(crate) mod conflict_losers;
+pub(crate) mod copy_rows;
+pub(crate) mod derived;
+pub(crate) mod kms_rows;
+pub(crate) mod list;
+pub(crate) mod lost_versions;
+pub(crate) mod lost_writes;
+pub(crate) mod moves;
+pub(crate) mod needle_owners;
+pub(crate) mod object_chunks;
+pub(crate) mod old_names;
+pub(crate) mod reclaim;
+pub(crate) mod sealed_keys;
+pub(crate) mod usage;
+pub(crate) mod version_list;
+pub(crate) mod write_freeze_outcome;
+
 use std::borrow::Borrow;
 
 use bytes::Bytes;
@@ -14,32 +32,34 @@ use meridian_types::{
     BucketId, BucketName, DatacenterId, EntryHash, Incarnation, LogPosition, ObjectKey, Sequence, Stamp, UploadId,
 };
 
-use crate::catalog_rows::{BucketRow, StoredBucket};
-pub use crate::conflict_losers::kept_loser;
-use crate::copy_rows::CopyPhase;
-pub use crate::copy_rows::{copied_logs, copied_rows, copy_row};
-use crate::datacenter_rows::DatacenterRow;
 use crate::error::IndexError;
-pub use crate::events::{event_backlog, event_progress, events_behind, events_since};
 use crate::keys;
 use crate::kv::{KvRead, Step};
-pub use crate::list::{ListPage, ListQuery, list};
-pub use crate::locks::{guards_locks, may_share_chunks};
-use crate::moves::OldMoves;
-pub use crate::moves::{loan, open_loans};
-pub use crate::old_names::{has_renames_before, old_names, old_names_planted, open_renames, removed_at, removed_names};
-pub use crate::reclaim::{
+pub use crate::log::events::{event_backlog, event_progress, events_behind, events_since};
+pub use crate::queries::conflict_losers::kept_loser;
+use crate::queries::copy_rows::CopyPhase;
+pub use crate::queries::copy_rows::{copied_logs, copied_rows, copy_row};
+pub use crate::queries::list::{ListPage, ListQuery, list};
+use crate::queries::moves::OldMoves;
+pub use crate::queries::moves::{loan, open_loans};
+pub use crate::queries::old_names::{
+    has_renames_before, old_names, old_names_planted, open_renames, removed_at, removed_names,
+};
+pub use crate::queries::reclaim::{
     Reclaimable, Superseded, has_separate_tombstones, horizon, reclaimable, reclaimable_after, reclaimable_planted,
     released, removed_ranges, superseded_after, trimmable, trimmed_count, visit_chunks,
 };
+pub use crate::queries::usage::{bucket_usage, is_usage_counted, miscounted, usage};
+pub use crate::queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
+pub use crate::queries::write_freeze_outcome::{is_deleted, open_write_freezes, write_freeze_outcome};
+use crate::rows::catalog_rows::{BucketRow, StoredBucket};
+use crate::rows::datacenter_rows::DatacenterRow;
+pub use crate::rows::locks::{guards_locks, may_share_chunks};
+use crate::rows::user_rows::{GroupRow, MemberKind, UserRow};
 use crate::rows::{
     ConflictRow, ObjectVersion, Part, PartitionState, Row, StableRow, UploadRow, VersionId, VersionKind,
     WriteFreezeRow, imported_place, row,
 };
-pub use crate::usage::{bucket_usage, is_usage_counted, miscounted, usage};
-use crate::user_rows::{GroupRow, MemberKind, UserRow};
-pub use crate::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
-pub use crate::write_freeze_outcome::{is_deleted, open_write_freezes, write_freeze_outcome};
 
 row!(Cursor, Cursor, 1);
 

@@ -9,6 +9,18 @@
 //! an object's bytes) is referenced by exactly one row (reclaim-after-all-members); a one-chunk object without headers
 //! takes at most 150 bytes in addition to its key.
 
+pub(crate) mod attributes;
+pub(crate) mod catalog_rows;
+pub(crate) mod chunks;
+pub(crate) mod datacenter_rows;
+pub(crate) mod encryption;
+pub(crate) mod etag;
+pub(crate) mod listed;
+pub(crate) mod locks;
+pub(crate) mod merge;
+pub(crate) mod stored_annotations;
+pub(crate) mod user_rows;
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -20,10 +32,10 @@ use meridian_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::attributes::{Annotations, Attributes};
-use crate::catalog_rows::{BucketRow, SettingName};
-use crate::chunks::ChunkRef;
-use crate::lost_versions::FALL_BACK_DATACENTER;
+use crate::queries::lost_versions::FALL_BACK_DATACENTER;
+use crate::rows::attributes::{Annotations, Attributes};
+use crate::rows::catalog_rows::{BucketRow, SettingName};
+use crate::rows::chunks::ChunkRef;
 
 /// A part of a completed multipart object. A read with `partNumber` uses the sizes of the parts to find its byte range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +77,7 @@ pub struct ObjectBody {
     /// In bytes; the sum of all chunks.
     pub size: u64,
     /// Hex MD5, or `md5-n` of a multipart object; no quotes.
-    #[serde(with = "crate::etag")]
+    #[serde(with = "crate::rows::etag")]
     pub etag: String,
     pub attributes: Attributes,
     pub chunks: Vec<ChunkRef>,
@@ -73,7 +85,7 @@ pub struct ObjectBody {
     pub parts: Vec<PartSize>,
     pub checksums: Vec<Checksum>,
     /// Changes of the object's attributes since the object was written.
-    #[serde(with = "crate::stored_annotations")]
+    #[serde(with = "crate::rows::stored_annotations")]
     pub annotations: Option<Box<Annotations>>,
 }
 
@@ -90,7 +102,7 @@ pub struct Part {
     /// Bytes.
     pub size: u64,
     /// Hex MD5 of the part; no quotes.
-    #[serde(with = "crate::etag")]
+    #[serde(with = "crate::rows::etag")]
     pub etag: String,
     pub chunks: Vec<ChunkRef>,
     /// The time when it was stored: its `LastModified`.
@@ -446,7 +458,7 @@ impl ConflictRow {
 pub enum LostWrite {
     Object {
         size: u64,
-        #[serde(with = "crate::etag")]
+        #[serde(with = "crate::rows::etag")]
         etag: String,
     },
     Delete,

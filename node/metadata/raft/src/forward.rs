@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::network::{decode_body, encode_body};
+use crate::group::network::{decode_body, encode_body};
 
 /// Handles the requests of other nodes for one group of this node.
 #[async_trait]

@@ -4,6 +4,13 @@
 //! committed and applied here. An outcome that is not known is reported as `Unknown`, never as a refusal
 //! (retry-under-request-id).
 
+pub(crate) mod leadership;
+pub(crate) mod member_changes;
+pub(crate) mod members;
+pub(crate) mod network;
+pub(crate) mod preferred_leader;
+pub(crate) mod trim;
+
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,12 +26,12 @@ use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError,
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{oneshot, watch};
 
-use crate::copies::Copies;
 use crate::error::{ProposeError, ReadError};
-use crate::leadership::Leadership;
-use crate::member_changes::{self, MemberChange, MemberPlan};
-use crate::members::GroupMembers;
-use crate::types::{Command, Raft, Reply, TypeConfig};
+use crate::group::leadership::Leadership;
+use crate::group::member_changes::{MemberChange, MemberPlan};
+use crate::group::members::GroupMembers;
+use crate::storage::copies::Copies;
+use crate::storage::types::{Command, Raft, Reply, TypeConfig};
 
 /// One raft group on this node. Cheap to clone. A `Group` keeps the store open, so drop the `Group` when the host,
 /// which runs all groups of this node, shuts down.

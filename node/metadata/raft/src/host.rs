@@ -4,6 +4,8 @@
 //! replica's rows are deleted only after the group has committed a membership without this node. After `shutdown`, no
 //! task of a group holds a reference to the store (the node's RocksDB database).
 
+pub(crate) mod service;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,23 +24,23 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tonic::transport::Channel;
 
-use crate::copies::Copies;
 use crate::error::RaftError;
 use crate::forward::ForwardHandler;
 use crate::group::Group;
+use crate::group::leadership::{self, Leadership};
+use crate::group::member_changes::{self, MemberPlan};
+use crate::group::members::GroupMembers;
+use crate::group::network::Network;
+use crate::group::preferred_leader::{self, HAND_OVER_MAX};
+use crate::group::trim::{self, LogSize, TrimLimits};
 use crate::held_views::HeldViews;
-use crate::leadership::{self, Leadership};
-use crate::log_store::LogStore;
-use crate::member_changes::{self, MemberPlan};
-use crate::members::GroupMembers;
-use crate::network::Network;
-use crate::preferred_leader::{self, HAND_OVER_MAX};
-use crate::record::{LEFT_ROW, decode_left};
+use crate::host::service::RaftService;
 use crate::route::Route;
-use crate::service::RaftService;
-use crate::state::{Progress, StateMachine};
-use crate::trim::{self, LogSize, TrimLimits};
-use crate::types::Raft;
+use crate::storage::copies::Copies;
+use crate::storage::log_store::LogStore;
+use crate::storage::record::{LEFT_ROW, decode_left};
+use crate::storage::state::{Progress, StateMachine};
+use crate::storage::types::Raft;
 
 /// The most proposals that may be queued for one group.
 const PROPOSALS_QUEUED_MAX: u64 = 8192;
@@ -478,7 +480,10 @@ impl RaftHost {
     }
 }
 
-async fn is_only_voter(raft: &Raft, id: u64) -> Result<bool, openraft::errors::Fatal<crate::types::TypeConfig>> {
+async fn is_only_voter(
+    raft: &Raft,
+    id: u64,
+) -> Result<bool, openraft::errors::Fatal<crate::storage::types::TypeConfig>> {
     raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([id])).await
 }
 

@@ -13,42 +13,25 @@
 //! `allow_log_reversion` stays off, so it is an error if a follower's log has lost entries that the follower
 //! acknowledged (rollback-detected).
 
-mod copies;
 mod error;
 mod forward;
 mod group;
 mod held_views;
 mod host;
-mod leadership;
-mod log_store;
-mod member_changes;
-mod members;
-mod network;
-mod preferred_leader;
-mod recent;
-mod record;
 mod remote_view;
 mod route;
 mod salvage;
-mod service;
-mod snapshot;
-mod state;
-mod stopped_replica;
-mod trim;
-mod types;
+mod storage;
 
 pub use error::{ForwardError, ProposeError, RaftError, ReadError};
 pub use forward::{ForwardHandler, decode_forwarded, encode_forwarded};
+pub use group::leadership::Leadership;
+pub use group::member_changes::{JoiningReplica, MemberChange};
+pub use group::members::GroupMembers;
 pub use group::{Group, ProposalReceiver};
+pub use host::service::RaftService;
 pub use host::{HostConfig, PeerChannels, RaftHost};
-pub use leadership::Leadership;
-pub use member_changes::{JoiningReplica, MemberChange};
-pub use members::GroupMembers;
 pub use remote_view::{ReadView, RemoteView};
 pub use route::{Forwarded, Route};
 pub use salvage::{SalvageSources, salvage_replica};
-pub use service::RaftService;
-pub use stopped_replica::StoppedReplica;
-
-#[cfg(test)]
-mod suite_tests;
+pub use storage::stopped_replica::StoppedReplica;

@@ -27,9 +27,9 @@ use tonic::transport::Channel;
 
 use crate::error::{ForwardError, ReadError};
 use crate::group::Group;
+use crate::group::leadership::Leadership;
+use crate::group::members::GroupMembers;
 use crate::host::PeerChannels;
-use crate::leadership::Leadership;
-use crate::members::GroupMembers;
 use crate::remote_view::{ReadView, RemoteView};
 
 /// The deadline of one request to a leader. It is long enough for a busy node to respond, and shorter than a client's

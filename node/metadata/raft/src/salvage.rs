@@ -19,12 +19,12 @@ use tokio::runtime::Handle;
 
 use crate::error::RaftError;
 use crate::host::PeerChannels;
-use crate::record::{
+use crate::remote_view::RemoteView;
+use crate::storage::record::{
     APPLIED_ROW, COMMITTED_ROW, LEFT_ROW, PURGED_ROW, VOTE_ROW, decode_applied, decode_committed, decode_entry,
     decode_vote, encode_committed, encode_purged, entry_row, entry_rows_from,
 };
-use crate::remote_view::RemoteView;
-use crate::types::LogId;
+use crate::storage::types::LogId;
 
 const OPEN_DEADLINE: Duration = Duration::from_secs(3);
 /// How often each node is asked for its replica. It may be starting, or may have to catch up first.

@@ -19,20 +19,21 @@ use meridian_replicator::{Cursor, OriginCursor};
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Sequence, Stamp, Timestamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::apply::users::{is_valid_group, is_valid_user};
-use crate::catalog_rows::StoredBucket;
 use crate::command::Response;
-use crate::copy_rows::{CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copy_row};
-use crate::datacenter_rows::DatacenterRow;
-use crate::keys;
-use crate::kms_rows::KmsKeyRow;
 use crate::kv::KvRead;
-use crate::machine::MachineError;
-use crate::moves::MovedRow;
-use crate::old_names::{RenameRow, are_valid};
-use crate::queries;
+use crate::queries::copy_rows::{
+    CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copy_row,
+};
+use crate::queries::kms_rows::KmsKeyRow;
+use crate::queries::moves::MovedRow;
+use crate::queries::old_names::{RenameRow, are_valid};
+use crate::rows::catalog_rows::StoredBucket;
+use crate::rows::datacenter_rows::DatacenterRow;
+use crate::rows::user_rows::{GroupRow, UserRow};
 use crate::rows::{ConflictRow, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, WriteFreezeRow};
-use crate::user_rows::{GroupRow, UserRow};
+use crate::{keys, queries};
 
 /// A row of another datacenter, decoded.
 enum Copied {

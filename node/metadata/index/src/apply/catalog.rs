@@ -10,13 +10,12 @@
 use meridian_types::{BucketId, BucketName, Plant, Stamp};
 
 use crate::apply::Apply;
-use crate::catalog_rows::{BucketRow, BucketSettings, BucketState, SettingChange, SettingStamp, StoredBucket};
+use crate::apply::machine::MachineError;
 use crate::command::{Mutation, Operation, Outcome};
-use crate::keys;
-use crate::machine::MachineError;
-use crate::merge::{LostSetting, merge_bucket};
-use crate::queries;
+use crate::rows::catalog_rows::{BucketRow, BucketSettings, BucketState, SettingChange, SettingStamp, StoredBucket};
+use crate::rows::merge::{LostSetting, merge_bucket};
 use crate::rows::{ConflictRow, Row, WriteFreezeAttempt};
+use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn create_bucket(

@@ -15,15 +15,14 @@
 use meridian_types::{BucketId, ObjectKey, Plant, Sound, Timestamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::command::Correction;
-use crate::compared_rows::{ComparedRow, Stored};
-use crate::keys;
 use crate::kv::KvRead;
-use crate::logged::newest_kept;
-use crate::machine::MachineError;
-use crate::merge::{Merge, merge};
-use crate::queries;
+use crate::log::logged::newest_kept;
+use crate::queries::compared_rows::{ComparedRow, Stored};
+use crate::rows::merge::{Merge, merge};
 use crate::rows::{ObjectVersion, VersionKind};
+use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn correct(&mut self, corrections: Vec<Correction>) -> Result<(), MachineError> {

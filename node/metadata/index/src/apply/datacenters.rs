@@ -9,12 +9,11 @@
 use meridian_types::{Plant, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::command::{Mutation, Outcome};
-use crate::datacenter_rows::{DatacenterRefusal, DatacenterRow, DatacenterState, merge_datacenter};
-use crate::keys;
-use crate::machine::MachineError;
-use crate::queries;
 use crate::rows::Row;
+use crate::rows::datacenter_rows::{DatacenterRefusal, DatacenterRow, DatacenterState, merge_datacenter};
+use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn change_datacenter(

@@ -1,4 +1,4 @@
-//! Applies the changes that Meridian derives from a version that it has read. The module `crate::derived` describes how
+//! Applies the changes that Meridian derives from a version that it has read. The module `crate::queries::derived` describes how
 //! they are ordered.
 //!
 //! Invariants (`derived-follows-read`): each operation names the version by its stamp, and changes nothing if the key
@@ -10,20 +10,19 @@ use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
-use crate::chunks::ChunkRef;
 use crate::command::{Condition, Mutation, Outcome, Wanted};
-use crate::derived::{Undoable, directly_after, position_of, stranded, undoable};
-use crate::keys;
 use crate::kv::KvRead;
-use crate::locks::Bypass;
-use crate::lost_versions::replacement;
-use crate::machine::MachineError;
-use crate::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
-use crate::queries;
+use crate::queries::derived::{Undoable, directly_after, position_of, stranded, undoable};
+use crate::queries::lost_versions::replacement;
+use crate::queries::moves::{CopyLoan, LoanRow, MovedRow, is_moved};
+use crate::rows::chunks::ChunkRef;
+use crate::rows::locks::Bypass;
 use crate::rows::{
     IMPORTED_PLACES_END, ObjectBody, ObjectVersion, Original, ReclaimRow, Row, VersionId, VersionKind, VersionMode,
 };
+use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {
     /// Deletes the current object, which must have the stamp `read`.

@@ -7,11 +7,10 @@ use meridian_replicator::DeliveryProgress;
 use meridian_types::Plant;
 
 use crate::apply::Apply;
-use crate::events::EventMove;
-use crate::keys;
-use crate::machine::MachineError;
-use crate::queries;
+use crate::apply::machine::MachineError;
+use crate::log::events::EventMove;
 use crate::rows::Row;
+use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn move_events(&mut self, moves: Vec<EventMove>) -> Result<(), MachineError> {

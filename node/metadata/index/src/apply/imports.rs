@@ -10,12 +10,12 @@
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, row_meets};
 use crate::command::{Condition, Mutation, Outcome};
-use crate::locks::Bypass;
-use crate::lost_versions::replacement;
-use crate::machine::MachineError;
 use crate::queries;
+use crate::queries::lost_versions::replacement;
+use crate::rows::locks::Bypass;
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
 
 impl<P: Plant> Apply<'_, '_, P> {

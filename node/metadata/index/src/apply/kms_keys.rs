@@ -3,12 +3,12 @@
 use meridian_types::{Plant, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::command::{Mutation, Outcome};
 use crate::keys;
-use crate::kms_rows::{KmsKeyChange, KmsKeyRow, kms_key_row};
-use crate::machine::MachineError;
+use crate::queries::kms_rows::{KmsKeyChange, KmsKeyRow, kms_key_row};
 use crate::rows::Row;
-use crate::user_rows::UserRefusal;
+use crate::rows::user_rows::UserRefusal;
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn change_kms_key(

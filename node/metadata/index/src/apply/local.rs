@@ -12,14 +12,13 @@ use meridian_types::{Plant, Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::apply::Apply;
+use crate::apply::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
 use crate::apply::objects::{New, Source};
 use crate::apply::uploads::Choice;
-use crate::catalog_rows::SettingChange;
 use crate::command::{Operation, Outcome, Proposal};
-use crate::keys;
-use crate::machine::{MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX};
-use crate::queries;
+use crate::rows::catalog_rows::SettingChange;
 use crate::rows::{Row, UploadRow, VersionKind, VersionMode, row};
+use crate::{keys, queries};
 
 /// How many of the oldest remembered outcomes a retry reads to find one with a stamp.
 const OLDEST_OUTCOMES_READ_MAX: u64 = 1024;

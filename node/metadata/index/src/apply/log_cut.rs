@@ -15,13 +15,13 @@ use meridian_replicator::{Cursor, LogEntry, OriginCursor};
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Stamp, Timestamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::apply::reclaim::ENTRIES_TRIMMED_MAX;
 use crate::apply::stable::removed_row;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::Step;
-use crate::lost_versions::FALL_BACK_DATACENTER;
-use crate::machine::MachineError;
+use crate::queries::lost_versions::FALL_BACK_DATACENTER;
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{Row, VersionKind};
 

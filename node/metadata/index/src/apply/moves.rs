@@ -1,4 +1,4 @@
-//! Applies the steps of a rename that moves no bytes. The module `crate::moves` describes the protocol. The partition
+//! Applies the steps of a rename that moves no bytes. The module `crate::queries::moves` describes the protocol. The partition
 //! of the old key lends the object's chunks (the stored pieces of its bytes) to the partition of the new key. That
 //! partition takes them. The loan then ends with the removal of the old name.
 //!
@@ -10,20 +10,20 @@ use meridian_replicator::OriginCursor;
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::apply::objects::{New, Source};
-use crate::chunks::ChunkRef;
 use crate::command::{Condition, Mutation, Outcome};
 use crate::error::IndexError;
-use crate::keys;
 use crate::kv::KvRead;
-use crate::locks::Bypass;
-use crate::lost_versions::FALL_BACK_DATACENTER;
-use crate::machine::MachineError;
-use crate::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten};
-use crate::moves::{is_moved, loan};
-use crate::old_names::{OldName, RenameRow, old_names};
-use crate::queries;
+use crate::queries::lost_versions::FALL_BACK_DATACENTER;
+use crate::queries::moves::{
+    CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten, is_moved, loan,
+};
+use crate::queries::old_names::{OldName, RenameRow, old_names};
+use crate::rows::chunks::ChunkRef;
+use crate::rows::locks::Bypass;
 use crate::rows::{ObjectBody, ObjectVersion, Row, VersionId, VersionKind, VersionMode};
+use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn lend_chunks(

@@ -8,14 +8,13 @@ use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
 
 use crate::apply::Apply;
-use crate::attributes::{Change, Retention, RetentionMode};
+use crate::apply::machine::MachineError;
 use crate::command::{Condition, Mutation, Outcome, Wanted};
-use crate::keys;
-use crate::locks::{Bypass, guards_locks};
-use crate::machine::MachineError;
-use crate::old_names::OldName;
-use crate::queries;
+use crate::queries::old_names::OldName;
+use crate::rows::attributes::{Change, Retention, RetentionMode};
+use crate::rows::locks::{Bypass, guards_locks};
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
+use crate::{keys, queries};
 
 /// What a mutation writes under a key.
 pub(super) struct New {

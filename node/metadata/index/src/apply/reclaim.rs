@@ -12,15 +12,15 @@ use meridian_replicator::{Cursor, LogEntry, OriginCursor};
 use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Timestamp};
 
 use crate::apply::Apply;
-use crate::chunks::ChunkRef;
+use crate::apply::machine::MachineError;
 use crate::error::IndexError;
-use crate::events::EventHold;
 use crate::keys;
 use crate::kv::Step;
-use crate::machine::MachineError;
+use crate::log::events::EventHold;
+use crate::queries::reclaim::{ReclaimName, Superseded};
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::reclaim::{ReclaimName, Superseded};
 use crate::rows::Row;
+use crate::rows::chunks::ChunkRef;
 
 /// The maximum number of log entries that one command removes.
 pub const ENTRIES_TRIMMED_MAX: usize = 4096;

@@ -16,16 +16,15 @@ use meridian_replicator::{Batch, CheckedBatch, Cursor, LogEntry, LogHead, Origin
 use meridian_types::{BucketId, EntryHash, ObjectKey, Plant, Planted, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
 use crate::apply::users::{is_valid_group, is_valid_user};
-use crate::catalog_rows::StoredBucket;
 use crate::command::{Mutation, RemoteOutcome};
-use crate::derived;
 use crate::keys;
-use crate::logged::version_of;
-use crate::machine::MachineError;
-use crate::old_names::are_valid;
-use crate::queries::{self, LOG_HASH_LENGTH};
+use crate::log::logged::version_of;
+use crate::queries::old_names::are_valid;
+use crate::queries::{self, LOG_HASH_LENGTH, derived};
+use crate::rows::catalog_rows::StoredBucket;
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 
 impl<P: Plant> Apply<'_, '_, P> {

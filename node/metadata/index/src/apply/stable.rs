@@ -17,12 +17,12 @@ use meridian_replicator::{LogEntry, StableTimes};
 use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Plant, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::command::Mutation;
-use crate::copy_rows::CopyPhase;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::Step;
-use crate::machine::MachineError;
+use crate::queries::copy_rows::CopyPhase;
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{Row, StableRow, VersionId, VersionKind, VersionMode};
 

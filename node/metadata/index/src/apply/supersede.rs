@@ -11,12 +11,12 @@
 use meridian_types::{BucketId, ObjectKey, Plant, Stamp, UploadId};
 
 use crate::apply::Apply;
+use crate::apply::machine::{CONFLICTS_KEPT_MAX, MachineError};
 use crate::apply::usage::size_of;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::locks::guards_locks;
-use crate::machine::{CONFLICTS_KEPT_MAX, MachineError};
-use crate::merge::{Merge, merge};
+use crate::rows::locks::guards_locks;
+use crate::rows::merge::{Merge, merge};
 use crate::rows::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
 
 impl<P: Plant> Apply<'_, '_, P> {

@@ -14,13 +14,12 @@ use meridian_types::limits::{CHUNKS_IN_ROW_MAX, PART_NUMBER_MAX, PART_SIZE_MIN};
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp, UploadId};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::apply::objects::New;
-use crate::attributes::Attributes;
 use crate::command::{Condition, Outcome, PartChoice};
-use crate::keys;
-use crate::machine::MachineError;
-use crate::queries;
+use crate::rows::attributes::Attributes;
 use crate::rows::{Checksum, ObjectBody, Part, PartSize, Row, UploadRow, VersionKind, VersionMode};
+use crate::{keys, queries};
 
 const MD5_LENGTH: usize = 16;
 

@@ -9,11 +9,10 @@ use std::collections::btree_map::Entry;
 use meridian_types::{BucketId, ObjectKey, Plant, Planted};
 
 use crate::apply::Apply;
-use crate::keys;
-use crate::machine::MachineError;
-use crate::queries;
+use crate::apply::machine::MachineError;
+use crate::queries::usage::{Counted, Stored, Usage, bucket_usage, count_rows, counted_below};
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind};
-use crate::usage::{Counted, Stored, Usage, bucket_usage, count_rows, counted_below};
+use crate::{keys, queries};
 
 /// The maximum number of rows that one command counts. Counting this many rows takes a few milliseconds, during which
 /// the partition applies nothing else.

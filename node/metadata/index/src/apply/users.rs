@@ -10,16 +10,15 @@
 use meridian_types::{Plant, Stamp};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::command::{Mutation, Outcome};
-use crate::keys;
-use crate::machine::MachineError;
-use crate::merge::{merge_group, merge_user};
-use crate::queries;
 use crate::rows::Row;
-use crate::user_rows::{
+use crate::rows::merge::{merge_group, merge_user};
+use crate::rows::user_rows::{
     AccessKey, GroupChange, GroupRow, MemberKind, Profile, REGISTERS_MAX, Register, Registers, UserChange, UserRefusal,
     UserRow, UserState, present,
 };
+use crate::{keys, queries};
 
 type Refused<T> = Result<Result<T, UserRefusal>, MachineError>;
 

@@ -17,13 +17,12 @@
 use meridian_types::{BucketId, Plant, Planted};
 
 use crate::apply::Apply;
+use crate::apply::machine::MachineError;
 use crate::command::Outcome;
-use crate::keys;
 use crate::kv::KvRead;
-use crate::machine::MachineError;
-use crate::queries;
+use crate::queries::write_freeze_outcome::held_write_freezes;
 use crate::rows::{BucketHome, Row, WriteFreezeAttempt, WriteFreezeRow};
-use crate::write_freeze_outcome::held_write_freezes;
+use crate::{keys, queries};
 
 /// The maximum number of attempts that may hold the write freeze of one bucket at once. Finished attempts lift their
 /// freezes within seconds, so a greater number means that something is wrong.

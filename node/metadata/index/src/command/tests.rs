@@ -9,12 +9,12 @@ use super::{
     Command, Condition, Correction, Mutation, MutationError, Operation, Outcome, PartChoice, Proposal, RemoteOutcome,
     Response,
 };
-use crate::attributes::Change;
-use crate::compared_rows::ComparedRow;
-use crate::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
-use crate::events::{EventMove, EventTarget};
-use crate::moves::{LoanDecision, LoanName};
-use crate::reclaim::{ReclaimName, Superseded};
+use crate::log::events::{EventMove, EventTarget};
+use crate::queries::compared_rows::ComparedRow;
+use crate::queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
+use crate::queries::moves::{LoanDecision, LoanName};
+use crate::queries::reclaim::{ReclaimName, Superseded};
+use crate::rows::attributes::Change;
 use crate::rows::{Checksum, ChecksumAlgorithm, Original, VersionId, VersionKind, VersionMode};
 use crate::testing::{
     BUCKET, annotate, attempt, body, create_upload, dc, delete, home, key, place, put, put_if, remove, request, stamp,

@@ -8,15 +8,15 @@ use super::{
     Checksum, ChecksumAlgorithm, ConflictRow, LostWrite, ObjectVersion, Original, Part, PartSize, PartitionState,
     ReclaimRow, Row, StableRow, UploadChecksum, UploadRow, VersionId, VersionKind, WriteFreezeRow,
 };
-use crate::attributes::{Change, Retention, RetentionMode};
-use crate::catalog_rows::{
+use crate::queries::usage::{Counted, Stored, Usage};
+use crate::rows::attributes::{Change, Retention, RetentionMode};
+use crate::rows::catalog_rows::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingName, SettingStamp,
     StoredBucket, Versioning,
 };
-use crate::encryption::{Encryption, EncryptionMethod};
+use crate::rows::encryption::{Encryption, EncryptionMethod};
+use crate::rows::user_rows::{AccessKey, GroupRow, MemberKind, Profile, Register, Secret, UserRow, UserState};
 use crate::testing::{BUCKET, attempt, body, chunk, home, key, place, seen, stamp, time, upload_id, version};
-use crate::usage::{Counted, Stored, Usage};
-use crate::user_rows::{AccessKey, GroupRow, MemberKind, Profile, Register, Secret, UserRow, UserState};
 
 fn simple_object() -> ObjectVersion {
     let now = meridian_types::Timestamp::from_unix_ms(1_790_000_000_123);

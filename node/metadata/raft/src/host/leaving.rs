@@ -13,13 +13,13 @@ use meridian_store::{Column, GroupId, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{RaftHost, Reservation};
-use crate::copies::Copies;
 use crate::error::RaftError;
-use crate::member_changes;
-use crate::members::GroupMembers;
-use crate::network::{CommittedMembers, Network};
-use crate::preferred_leader::HEARTBEATS_FRESH;
-use crate::record::{LEFT_ROW, PURGED_ROW, encode_left};
+use crate::group::member_changes;
+use crate::group::members::GroupMembers;
+use crate::group::network::{CommittedMembers, Network};
+use crate::group::preferred_leader::HEARTBEATS_FRESH;
+use crate::storage::copies::Copies;
+use crate::storage::record::{LEFT_ROW, PURGED_ROW, encode_left};
 
 impl RaftHost {
     /// Whether this node has any rows of a group, whether or not the group is running.

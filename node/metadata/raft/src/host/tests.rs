@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tonic::transport::{Endpoint, Server};
 
 use super::*;
-use crate::record::{PURGED_ROW, decode_purged};
+use crate::storage::record::{PURGED_ROW, decode_purged};
 use crate::{ProposeError, ReadError};
 
 const GROUP: GroupId = GroupId(16);
@@ -238,7 +238,7 @@ async fn the_log_of_a_busy_group_stays_short_in_count_and_in_bytes() {
     }
     let mut applied = group.applied();
     let last = *applied.borrow_and_update();
-    while store.get(Column::Log, GROUP, &crate::record::entry_row(last - 500)).unwrap().is_some() {
+    while store.get(Column::Log, GROUP, &crate::storage::record::entry_row(last - 500)).unwrap().is_some() {
         propose(&group, "more").await.unwrap();
         assert!(*applied.borrow_and_update() < last + 5000, "the log was not trimmed at its entry limit");
     }

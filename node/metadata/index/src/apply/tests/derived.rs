@@ -3,10 +3,11 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{PartitionId, Stamp, Timestamp};
 
+use crate::queries::{self, lost_versions};
 use crate::testing::{BUCKET, Group, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
     ChunkRef, Command, Condition, EventKind, LoanName, OldName, Operation, Original, Outcome, Proposal,
-    REQUESTS_REMEMBERED_MAX, VersionId, VersionKind, VersionMode, directly_after, lost_versions, queries,
+    REQUESTS_REMEMBERED_MAX, VersionId, VersionKind, VersionMode, directly_after,
 };
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];

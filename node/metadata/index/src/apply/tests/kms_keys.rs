@@ -1,6 +1,6 @@
 //! Tests of the rows of KMS keys.
 
-use crate::compared_rows::ComparedRow;
+use crate::queries::compared_rows::ComparedRow;
 use crate::rows::Row;
 use crate::testing::{Group, stamp};
 use crate::{KmsKeyChange, KmsKeyRow, Mutation, Operation, Outcome, UserRefusal, keys, kms_key_row, queries};

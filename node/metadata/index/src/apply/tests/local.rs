@@ -4,8 +4,8 @@
 use meridian_replicator::LogEntry;
 use meridian_types::{BucketId, EntryHash, Incarnation, RequestId, Sequence, Stamp, TraceContext};
 
+use crate::apply::machine::{CONFLICTS_KEPT_MAX, REQUESTS_REMEMBERED_MAX};
 use crate::kv::{KvRead, WriteSet};
-use crate::machine::{CONFLICTS_KEPT_MAX, REQUESTS_REMEMBERED_MAX};
 use crate::rows::Row;
 use crate::testing::{
     BUCKET, Group, attempt, body, chunk, dc, delete, key, place, put, put_if, request, seen, stamp, time,

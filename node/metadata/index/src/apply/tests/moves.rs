@@ -1,4 +1,4 @@
-//! Tests renames between two partitions. The protocol is described in `crate::moves`.
+//! Tests renames between two partitions. The protocol is described in `crate::queries::moves`.
 //!
 //! The partition of the old key *lends* the object's chunks, and the partition of the new key *takes* them. The old
 //! partition then ends the loan and writes a *mark*: a row which records that the chunks now belong to another key.
@@ -6,10 +6,10 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, PartitionId, Stamp, Timestamp};
 
-use crate::attributes::Change;
 use crate::command::{Command, Condition, Operation, Outcome};
-use crate::moves::{LoanDecision, LoanName};
 use crate::queries;
+use crate::queries::moves::{LoanDecision, LoanName};
+use crate::rows::attributes::Change;
 use crate::testing::{BUCKET, Group, annotate, attempt, dc, delete, key, put};
 
 fn lend(group: &mut Group, from: &str, to: &str) -> (Stamp, Outcome) {

@@ -3,8 +3,8 @@
 use openraft::{ChangeMembers, EntryPayload};
 
 use super::*;
-use crate::member_changes::{JoiningReplica, MemberChange};
-use crate::types::Membership;
+use crate::group::member_changes::{JoiningReplica, MemberChange};
+use crate::storage::types::Membership;
 
 const WRITERS: usize = 16;
 

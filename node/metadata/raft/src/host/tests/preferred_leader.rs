@@ -35,7 +35,7 @@ async fn led_away_from_home() -> (Cluster, u32) {
     cluster.start_member(3, at_home()).await;
     let raft = cluster.nodes[&leader].host.groups.lock().running[&GROUP].as_ref().unwrap().raft.clone();
     let caught_up = async {
-        while crate::preferred_leader::keeping_up(&raft, Duration::from_millis(100)).len() < 2 {
+        while crate::group::preferred_leader::keeping_up(&raft, Duration::from_millis(100)).len() < 2 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -1,0 +1,336 @@
+//! Scrubs a volume: reads it again, to find bytes that were corrupted or lost on disk.
+//!
+//! The volume's index journal lists its blobs (needles). Each needle that is not deleted (live) is read from the device
+//! and verified. Deleted needles are skipped: their bytes may be gone (deletes-travel-first). Damaged headers, state
+//! files and journals are rewritten at once, because their content is also in memory or in the data file. Higher layers
+//! decide when each volume is checked, and which copy is used to repair damaged needles.
+//!
+//! Invariants: a needle that fails its check is listed as damage, unless it was deleted meanwhile; a check adds nothing
+//! to the page cache.
+
+use std::collections::{HashSet, VecDeque};
+use std::io::IoSlice;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use meridian_types::{NeedleKey, VolumeId};
+
+use crate::format::deletes::{Delete, DeleteJournal, DeletesPoint};
+use crate::format::file_header::{self, FileHeader, FileKind, VOLUME_HEADER_SIZE};
+use crate::format::index::NeedleLocation;
+use crate::format::journal::{Entry, JournalReader, as_gap};
+use crate::format::needle::{span, verify};
+use crate::format::state::VolumeState;
+use crate::format::window::Window;
+use crate::volume::index_rebuild::rebuild_index;
+use crate::volume::reader::blocking;
+use crate::volume::{Volume, repair};
+use crate::{DamagedRange, VolumeError, VolumeSet};
+
+/// Maximum number of index journal entries in one call of `VolumeCheck::step`. Deleted needles don't count towards the
+/// byte limit of a step. Without a limit on entries, a step that finds mostly deleted needles could take a long time.
+const ENTRIES_IN_STEP_MAX: usize = 1 << 20;
+
+/// Checks one volume, step by step. Dropping it stops the check. To resume, pass the last `CheckedPart::offset` to
+/// `VolumeSet::check`.
+pub struct VolumeCheck {
+    volume: Arc<Volume>,
+    journal: JournalReader,
+    /// Entries of the journal that are checked next.
+    waiting: VecDeque<Entry>,
+    /// Live needles before this offset were checked.
+    offset: u64,
+    files_restored: u64,
+    has_rebuilt: bool,
+}
+
+/// The result of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckedPart {
+    /// All live needles before this offset were checked.
+    pub offset: u64,
+    pub read_bytes: u64,
+    /// The number of needles that failed the check and were not already listed as damaged.
+    pub damaged: u64,
+}
+
+impl VolumeSet {
+    /// Begins to check a volume from `offset` on. This call checks the volume's headers, state file and journals. The
+    /// needles are checked by `VolumeCheck::step`, which may be called at any later time.
+    ///
+    /// # Errors
+    /// `FileMissing`: see `restore_file`; `NoSuchVolume`; `Disk`.
+    pub async fn check(&self, volume: VolumeId, offset: u64) -> Result<VolumeCheck, VolumeError> {
+        let volume = self.opened(volume)?;
+        blocking(move || VolumeCheck::begin(volume, offset)).await
+    }
+
+    /// Returns the id and the committed length of every volume on this node. A check covers the bytes up to that
+    /// length.
+    pub fn committed_lengths(&self) -> Vec<(VolumeId, u64)> {
+        self.summaries().iter().map(|it| (it.volume, it.committed)).collect()
+    }
+
+    /// Returns the volumes on this node that have damaged ranges. This is cheaper than `VolumeSet::states`.
+    pub fn damaged_volumes(&self) -> Vec<VolumeId> {
+        let is_damaged = |id: &VolumeId| self.opened(*id).is_ok_and(|volume| !volume.tail.lock().damaged.is_empty());
+        self.summaries().iter().filter(|it| it.was_damaged).map(|it| it.volume).filter(is_damaged).collect()
+    }
+
+    /// Reads the damaged ranges of a volume again, and removes those that are now intact from the list of damaged
+    /// ranges.
+    ///
+    /// # Errors
+    /// `NoSuchVolume`.
+    pub async fn recheck_damage(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        let volume = self.opened(volume)?;
+        blocking(move || {
+            repair::recheck(&volume);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes the list of a volume's damaged ranges durable, so that it survives a restart.
+    ///
+    /// # Errors
+    /// `NoSuchVolume`, `Disk`.
+    pub async fn record_damage(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        let volume = self.opened(volume)?;
+        blocking(move || {
+            let mut journal = volume.journal.lock();
+            let damaged = volume.tail.lock().damaged.clone();
+            journal.blocks.append_damaged(&damaged)?;
+            Ok(journal.blocks.sync()?)
+        })
+        .await
+    }
+
+    /// Rebuilds the index journal of a volume from its data. Call it after repairing a damaged range whose needles were
+    /// unknown, because the journal does not list these needles.
+    ///
+    /// # Errors
+    /// `NoSuchVolume`, `DiskFull`, `Disk`.
+    pub async fn rebuild_index(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        let volume = self.opened(volume)?;
+        blocking(move || rebuild_index(&volume)).await
+    }
+}
+
+impl VolumeCheck {
+    fn begin(volume: Arc<Volume>, offset: u64) -> Result<Self, VolumeError> {
+        let mut files_restored = restore_small_files(&volume)?;
+        let journal = match open_journal(&volume)? {
+            Some(journal) => journal,
+            None => {
+                rebuild_index(&volume)?;
+                files_restored += 1;
+                open_journal(&volume)?.ok_or_else(|| volume.fail(&"its index journal can't be written"))?
+            }
+        };
+        files_restored += recover_deletes(&volume)?;
+        let offset = offset.max(VOLUME_HEADER_SIZE);
+        Ok(Self { volume, journal, waiting: VecDeque::new(), offset, files_restored, has_rebuilt: false })
+    }
+
+    pub fn volume(&self) -> VolumeId {
+        self.volume.id()
+    }
+
+    /// The number of damaged journals, headers and state files that this check has rewritten so far.
+    pub fn files_restored(&self) -> u64 {
+        self.files_restored
+    }
+
+    /// Checks about `size_max` bytes of live needles. The result has no `CheckedPart` once all committed bytes are
+    /// checked.
+    ///
+    /// # Errors
+    /// `FileMissing`, `Disk`; `ShuttingDown`.
+    pub async fn step(mut self, size_max: u64) -> Result<(Self, Option<CheckedPart>), VolumeError> {
+        blocking(move || {
+            let part = self.check_part(size_max)?;
+            Ok((self, part))
+        })
+        .await
+    }
+
+    fn check_part(&mut self, size_max: u64) -> Result<Option<CheckedPart>, VolumeError> {
+        let volume = Arc::clone(&self.volume);
+        if volume.tail.lock().stopping {
+            // `stopping` is also set while the volume's files are being deleted.
+            return Err(VolumeError::ShuttingDown);
+        }
+        let committed = volume.committed();
+        let start = self.offset;
+        let mut window = Window::from_device(volume.data.clone(), committed);
+        let mut part = CheckedPart { offset: start, read_bytes: 0, damaged: 0 };
+        for _ in 0..ENTRIES_IN_STEP_MAX {
+            let Some((key, place)) = self.next_entry(committed)? else { break };
+            let (offset, size) = (place.offset(), span(place.length));
+            let is_live = || volume.is_live(key, offset);
+            if is_live() {
+                // Call `is_live` again after a failed check. The needle may have been deleted during the read, and its
+                // space returned to the file system.
+                if !is_whole(&volume, &mut window, key, place)? && is_live() {
+                    let range = DamagedRange { offset, length: size, key: Some(key) };
+                    part.damaged += u64::from(volume.note_damage(range));
+                }
+                part.read_bytes += size;
+            }
+            self.offset = offset + size;
+            if part.read_bytes >= size_max {
+                break;
+            }
+        }
+        part.offset = self.offset;
+        Ok((part.offset > start).then_some(part))
+    }
+
+    /// The next needle that is committed and was not checked yet.
+    fn next_entry(&mut self, committed: u64) -> Result<Option<Entry>, VolumeError> {
+        loop {
+            while let Some(entry) = self.waiting.front().copied() {
+                let gap_end = as_gap(&entry).map(|gap| gap.end);
+                let end = gap_end.unwrap_or(entry.1.offset() + span(entry.1.length));
+                if end > committed {
+                    return Ok(None);
+                }
+                self.waiting.pop_front();
+                if gap_end.is_none() && end > self.offset {
+                    return Ok(Some(entry));
+                }
+            }
+            let written = self.volume.journal.lock().blocks.through();
+            let waiting = &mut self.waiting;
+            if self.journal.next(&mut |entry| waiting.push_back(entry))? {
+                continue;
+            }
+            if self.journal.through() >= written || self.has_rebuilt {
+                return Ok(None);
+            }
+            tracing::error!(volume = %self.volume.id(), at = self.journal.through(), "index journal damaged");
+            rebuild_index(&self.volume)?;
+            (self.files_restored, self.has_rebuilt) = (self.files_restored + 1, true);
+            match open_journal(&self.volume)? {
+                Some(journal) => self.journal = journal,
+                None => return Ok(None),
+            }
+        }
+    }
+}
+
+fn header_of(volume: &Volume) -> FileHeader {
+    FileHeader { identity: volume.identity, code: volume.code }
+}
+
+/// Returns `None` if the journal is missing, or its header is damaged.
+fn open_journal(volume: &Volume) -> Result<Option<JournalReader>, VolumeError> {
+    match JournalReader::open(&*volume.disk, &volume.files.index, &header_of(volume)) {
+        Err(error) if error.is_not_found() => Ok(None),
+        opened => Ok(opened?),
+    }
+}
+
+/// Whether a needle's bytes are as they were written. Returns false for bytes that can't be read.
+fn is_whole(volume: &Volume, window: &mut Window, key: NeedleKey, place: NeedleLocation) -> Result<bool, VolumeError> {
+    let size = span(place.length) as usize;
+    let is_valid = |bytes: &[u8]| {
+        let header = verify(volume.identity, place.offset(), bytes);
+        header.is_ok_and(|header| (header.key, header.length) == (key, place.length))
+    };
+    if let Ok(bytes) = window.get(place.offset(), size) {
+        return Ok(is_valid(bytes));
+    }
+    // The window reads ahead, so the unreadable bytes may be after this needle.
+    let mut bytes = vec![0; size];
+    match volume.data.read_at(&mut bytes, place.offset()) {
+        Ok(read) => Ok(is_valid(&bytes[..read])),
+        Err(error) if error.is_not_found() => Err(VolumeError::FileMissing(volume.id())),
+        Err(error) => {
+            tracing::error!(volume = %volume.id(), offset = place.offset(), %error, "bytes of a volume can't be read");
+            Ok(false)
+        }
+    }
+}
+
+/// Rewrites a damaged header or state file. Also extends the data file to its committed length if the file is shorter.
+/// The needles in the lost part then fail their check. Returns how many files were damaged.
+fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
+    match volume.disk.open(&volume.files.data) {
+        Err(error) if error.is_not_found() => return Err(VolumeError::FileMissing(volume.id())),
+        opened => drop(opened?),
+    }
+    if volume.tail.lock().failed.is_some() {
+        // Don't rewrite files from the in-memory state of a failed volume, because that state may be wrong.
+        return Ok(0);
+    }
+    let mut restored = 0;
+    {
+        let _journal = volume.journal.lock();
+        let committed = volume.committed();
+        let length = volume.data.length()?;
+        if length < committed {
+            tracing::error!(volume = %volume.id(), length, committed, "a volume's file is truncated");
+            volume.data.truncate(committed).map_err(|error| volume.fail(&error))?;
+            restored += 1;
+        }
+        let mut first = [0; VOLUME_HEADER_SIZE as usize];
+        let read = volume.data.read_at(&mut first, 0).unwrap_or(0);
+        let header = header_of(volume);
+        if file_header::decode(FileKind::Data, &first[..read]).as_ref() != Ok(&header) {
+            let header = file_header::encode(FileKind::Data, &header);
+            volume.data.write_at(&[IoSlice::new(&header)], 0).map_err(|error| volume.fail(&error))?;
+            volume.tail.lock().damaged.retain(|range| range.offset >= VOLUME_HEADER_SIZE);
+            restored += 1;
+        }
+        if restored > 0 {
+            volume.data.sync_data().map_err(|error| volume.fail(&error))?;
+        }
+    }
+    let _lifecycle = volume.lifecycle.lock();
+    let is_readable = match VolumeState::read(&*volume.disk, &volume.files.state) {
+        Err(error) if error.is_not_found() => false,
+        read => read?.is_ok(),
+    };
+    if !is_readable {
+        let (phase, epoch) = {
+            let tail = volume.tail.lock();
+            (tail.phase, tail.epoch)
+        };
+        volume.write_state(phase, epoch)?;
+        restored += 1;
+    }
+    Ok(restored)
+}
+
+/// Restores the entries that a damaged delete journal (the file that lists deleted needles) has lost. A needle that is
+/// in the index journal but is not live in the in-memory index must have been deleted. If the delete journal has no
+/// entry for such a needle, the entry was lost. Returns 1 if the delete journal was damaged.
+fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
+    let header = header_of(volume);
+    let count = volume.deletes.count();
+    let loaded =
+        DeleteJournal::load(volume.disk.clone(), volume.files.deletes.clone(), header, DeletesPoint::default())?;
+    if loaded.damaged == 0 && loaded.deletes.len() as u64 >= count {
+        return Ok(0);
+    }
+    let known: HashSet<Delete> = loaded.deletes.into_iter().collect();
+    let (mut lost, committed) = (Vec::new(), volume.committed());
+    volume.visit_entries(&mut |entry| {
+        let delete = (entry.0, entry.1.offset());
+        let is_needle = as_gap(&entry).is_none() && delete.1 < committed;
+        if is_needle && !volume.is_live(delete.0, delete.1) && !known.contains(&delete) {
+            lost.push(delete);
+        }
+    })?;
+    tracing::error!(volume = %volume.id(), lost = lost.len(), "delete journal damaged: its deletes are written again");
+    let _positions = volume.forget_positions()?;
+    let lost = volume.deletes.restore(lost)?;
+    volume.delete(lost)?;
+    volume.deletes_damaged.store(0, Ordering::Relaxed);
+    Ok(1)
+}
+
+#[cfg(test)]
+mod tests;

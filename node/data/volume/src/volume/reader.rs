@@ -1,0 +1,229 @@
+//! Reads the needles (blobs) and the raw bytes of a volume. A needle's id contains a random number, the cookie, which
+//! must match the one stored with the needle.
+//!
+//! A small read is first tried on the caller's thread, because it takes a microsecond if the page cache has the data.
+//! Reads that would wait for the device, and all large reads, run on a blocking thread.
+//!
+//! Invariants: bytes of a needle are returned only after their checksum was verified; nothing after the committed
+//! length is read (committed-bytes-only); a wrong cookie gives the same error as a missing needle.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_env::DiskError;
+use meridian_types::Fid;
+
+use crate::format::file_header::VOLUME_HEADER_SIZE;
+use crate::format::gap;
+use crate::format::index::NeedleLocation;
+use crate::format::needle::{
+    BLOCK_SIZE, NEEDLE_HEADER_SIZE, NeedleError, NeedleHeader, front_size, span, table_size, verify, verify_blocks,
+    verify_front,
+};
+use crate::volume::Volume;
+use crate::volume::hole_punch::deleted_runs;
+use crate::{DamagedRange, VolumeError};
+
+/// Largest read that is tried on the caller's thread, in bytes.
+const INLINE_READ_SIZE_MAX: u64 = 256 << 10;
+
+const HEADER_SIZE: u64 = NEEDLE_HEADER_SIZE as u64;
+
+/// A function that reads a given number of bytes at a given offset. It returns `None` if the read would wait for the
+/// device, or if the file is too short.
+type Read<'a> = &'a dyn Fn(usize, u64) -> Result<Option<Vec<u8>>, DiskError>;
+
+/// One read of a needle's data.
+#[derive(Debug, Clone)]
+struct NeedleRead {
+    fid: Fid,
+    place: NeedleLocation,
+    range: Range<u32>,
+}
+
+/// Returns the data `range` of a needle.
+pub(crate) async fn read(volume: Arc<Volume>, fid: Fid, range: Range<u32>) -> Result<Bytes, VolumeError> {
+    let place = find(&volume, fid).await?;
+    read_at(volume, fid, place, range).await
+}
+
+async fn find(volume: &Arc<Volume>, fid: Fid) -> Result<NeedleLocation, VolumeError> {
+    if let Some(found) = volume.find_cached(fid) {
+        return found;
+    }
+    let volume = Arc::clone(volume);
+    blocking(move || volume.find(fid)).await
+}
+
+async fn read_at(
+    volume: Arc<Volume>,
+    fid: Fid,
+    place: NeedleLocation,
+    range: Range<u32>,
+) -> Result<Bytes, VolumeError> {
+    if range.start > range.end || range.end > place.length {
+        let Range { start, end } = range;
+        let checked = volume.clone();
+        // Check the cookie first, because the error below reveals the needle's size.
+        blocking(move || size(&checked, fid)).await?;
+        return Err(VolumeError::RangeOutside { start, end, size: place.length });
+    }
+    let read = NeedleRead { fid, place, range };
+    if read.cost() <= INLINE_READ_SIZE_MAX {
+        let inline = |size, offset| {
+            let mut buffer = vec![0; size];
+            Ok(volume.data.read_cached_at(&mut buffer, offset)?.then_some(buffer))
+        };
+        if let Some(bytes) = read.run(&volume, &inline)? {
+            return Ok(bytes);
+        }
+    }
+    blocking(move || read.run_blocking(&volume)).await
+}
+
+/// Returns up to `size_max` bytes from the start of a needle's data, and the total length of the data.
+pub(crate) async fn read_prefix(volume: Arc<Volume>, fid: Fid, size_max: u32) -> Result<(Bytes, u32), VolumeError> {
+    let place = find(&volume, fid).await?;
+    let bytes = read_at(volume, fid, place, 0..place.length.min(size_max)).await?;
+    Ok((bytes, place.length))
+}
+
+/// The size of a needle's data, after checking its cookie. May wait for the device.
+pub(crate) fn size(volume: &Volume, fid: Fid) -> Result<u32, VolumeError> {
+    Ok(locate(volume, fid)?.length)
+}
+
+/// The location of a needle, after checking its cookie. May wait for the device.
+pub(crate) fn locate(volume: &Volume, fid: Fid) -> Result<NeedleLocation, VolumeError> {
+    let place = volume.find(fid)?;
+    NeedleRead { fid, place, range: 0..0 }.run_blocking(volume)?;
+    Ok(place)
+}
+
+/// Returns bytes of the volume file without verifying them; the caller must verify them. Returns fewer than `size_max`
+/// bytes if the committed length is reached. If `offset` is at a deleted needle whose space was freed, the result
+/// starts with a gap header instead, which marks a range of deleted needles (see `gap`).
+pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) -> Result<Bytes, VolumeError> {
+    let committed = volume.committed();
+    if offset > committed {
+        return Err(VolumeError::Gap { volume: volume.id(), offset, committed });
+    }
+    let size = (size_max as u64).min(committed - offset);
+    if size <= INLINE_READ_SIZE_MAX
+        && let Some(_unchanged) = volume.raw.try_read()
+    {
+        let mut buffer = vec![0; size as usize];
+        if volume.data.read_cached_at(&mut buffer, offset)? && starts_whole(&volume, offset, &buffer) {
+            return Ok(buffer.into());
+        }
+    }
+    blocking(move || {
+        let mut buffer = Vec::new();
+        let unchanged = volume.raw.read();
+        volume.data.append_at(&mut buffer, size as usize, offset)?;
+        drop(unchanged);
+        if !starts_whole(&volume, offset, &buffer) {
+            // The caller is copying the volume. It had copied some needles before they were replaced by a gap, so
+            // `offset` is now in the middle of that gap. Return a gap header for the rest of the gap.
+            let runs = deleted_runs(&volume)?;
+            if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
+                buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
+            }
+        }
+        Ok(buffer.into())
+    })
+    .await
+}
+
+/// Checks `bytes`, which was read at `offset`. Returns false if `bytes` starts with a needle whose space was freed.
+/// Returns true if `bytes` is too short to decide.
+fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
+    if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
+        return true;
+    }
+    let first = verify(volume.identity, offset, bytes);
+    matches!(first, Ok(_) | Err(NeedleError::Short { .. })) || gap::decode(volume.identity, offset, bytes).is_some()
+}
+
+/// Runs work that waits for the device on a blocking thread.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
+) -> Result<T, VolumeError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(outcome) => outcome,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => Err(VolumeError::ShuttingDown), // the runtime is shutting down
+    }
+}
+
+impl NeedleRead {
+    /// Bytes to read from the file.
+    fn cost(&self) -> u64 {
+        match table_size(self.place.length) {
+            0 => span(self.place.length),
+            _ => (front_size(self.place.length) + self.blocks().len() * BLOCK_SIZE) as u64,
+        }
+    }
+
+    /// The blocks that contain the range.
+    fn blocks(&self) -> Range<usize> {
+        if self.range.is_empty() {
+            return 0..0;
+        }
+        self.range.start as usize / BLOCK_SIZE..(self.range.end as usize).div_ceil(BLOCK_SIZE)
+    }
+
+    fn run_blocking(&self, volume: &Volume) -> Result<Bytes, VolumeError> {
+        let read = |size, offset| {
+            let mut buffer = Vec::new();
+            Ok((volume.data.append_at(&mut buffer, size, offset)? == size).then_some(buffer))
+        };
+        // A file that ends inside a committed needle has lost bytes.
+        self.run(volume, &read)?.ok_or_else(|| self.corrupt(volume))
+    }
+
+    /// Reads and verifies the requested data. Returns `None` if `read` returns `None`.
+    fn run(&self, volume: &Volume, read: Read<'_>) -> Result<Option<Bytes>, VolumeError> {
+        let length = self.place.length as usize;
+        let front_size = front_size(self.place.length);
+        let range = self.range.start as usize..self.range.end as usize;
+        if table_size(self.place.length) == 0 {
+            let Some(whole) = read(front_size + length, self.place.offset())? else { return Ok(None) };
+            self.check_front(volume, &whole)?;
+            return Ok(Some(Bytes::from(whole).slice(front_size + range.start..front_size + range.end)));
+        }
+        let blocks = self.blocks();
+        let data = blocks.start * BLOCK_SIZE..(blocks.end * BLOCK_SIZE).min(length);
+        let data_offset = self.place.offset() + (front_size + data.start) as u64;
+        let Some(front) = read(front_size, self.place.offset())? else { return Ok(None) };
+        let Some(bytes) = read(data.len(), data_offset)? else { return Ok(None) };
+        self.check_front(volume, &front)?;
+        verify_blocks(&front, blocks.start, &bytes).map_err(|_| self.corrupt(volume))?;
+        if range.is_empty() {
+            return Ok(Some(Bytes::new()));
+        }
+        Ok(Some(Bytes::from(bytes).slice(range.start - data.start..range.end - data.start)))
+    }
+
+    fn check_front(&self, volume: &Volume, bytes: &[u8]) -> Result<(), VolumeError> {
+        let header: NeedleHeader =
+            verify_front(volume.identity, self.place.offset(), bytes).map_err(|_| self.corrupt(volume))?;
+        if (header.key, header.length) != (self.fid.key, self.place.length) {
+            return Err(self.corrupt(volume)); // the index is wrong: an error is better than another needle's data
+        }
+        if header.cookie != self.fid.cookie {
+            return Err(VolumeError::NoSuchNeedle(self.fid));
+        }
+        Ok(())
+    }
+
+    fn corrupt(&self, volume: &Volume) -> VolumeError {
+        let offset = self.place.offset();
+        if !volume.is_live(self.fid.key, offset) {
+            return VolumeError::NoSuchNeedle(self.fid); // the needle was deleted meanwhile, and its space freed
+        }
+        volume.note_damage(DamagedRange { offset, length: span(self.place.length), key: Some(self.fid.key) });
+        VolumeError::CorruptNeedle { volume: volume.id(), offset }
+    }
+}

@@ -1,0 +1,384 @@
+//! Derives webhook events from the entries of this datacenter's own replication log, and tracks the delivery progress
+//! of each webhook (events-wait-for-accept).
+//!
+//! The local log contains exactly the writes that this datacenter accepted, in order. So each write is reported by one
+//! datacenter only. Events are not stored separately: a webhook needs only one progress row in each partition.
+//!
+//! Invariants: each read covers a bounded number of entries. Entries that were trimmed before they were read are
+//! counted as missed. An entry is kept while a webhook needs it, but only if it is among the last
+//! `EVENT_LOG_ENTRIES_MAX` entries.
+
+use meridian_replicator::{DeliveryProgress, LogEntry, OriginCursor};
+use meridian_types::limits::EVENT_LOG_ENTRIES_MAX;
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Stamp, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::command::Mutation;
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::{KvRead, Step};
+use crate::log::logged::{entry, log_above};
+use crate::queries::{collect, decode, scan, state, trimmed};
+use crate::rows::{ObjectVersion, VersionId, VersionKind, row};
+
+/// Most log entries that are read at once.
+const ENTRIES_READ_MAX: usize = 4096;
+
+row!(DeliveryProgress, EventCursorRow, 1);
+
+/// Identifies one notification configuration of a bucket. Each configuration sends events to a webhook.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct EventTarget {
+    pub bucket: BucketId,
+    /// The configuration's id, unique in its bucket.
+    pub id: String,
+}
+
+/// The new progress of a webhook; `None` removes the webhook's progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventMove {
+    pub target: EventTarget,
+    pub progress: Option<DeliveryProgress>,
+}
+
+/// What happened to an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum EventKind {
+    /// Written by one request, or copied.
+    Written,
+    /// Completed from parts.
+    Completed,
+    /// Deleted, or a version of it removed permanently.
+    Removed,
+    /// Hidden behind a delete marker.
+    Marked,
+    TagsSet,
+    TagsRemoved,
+    AclSet,
+}
+
+/// A change of an object, as its log entry describes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectEvent {
+    pub kind: EventKind,
+    pub bucket: BucketId,
+    pub key: ObjectKey,
+    /// The stamp (timestamp and datacenter id) of the change. It is greater than the stamps of all earlier changes of
+    /// the key in this datacenter.
+    pub stamp: Stamp,
+    pub version: VersionId,
+    /// Bytes; 0 for a removal.
+    pub size: u64,
+    /// Without quotes; empty for a removal.
+    pub etag: String,
+}
+
+/// The next events of a log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EventPage {
+    /// In the order of the log.
+    pub events: Vec<ObjectEvent>,
+    /// The position after which reading began. This is normally the requested position. If entries after the requested
+    /// position were already trimmed, it is the position of the last trimmed entry.
+    pub after: OriginCursor,
+    /// The last entry that was read.
+    pub through: OriginCursor,
+    /// The number of entries that were trimmed before they could be read.
+    pub missed: u64,
+}
+
+/// The events that a webhook has not received yet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EventBacklog {
+    pub events: u64,
+    /// There are more events, which were not counted.
+    pub is_longer: bool,
+    /// The time of the first event.
+    pub oldest: Option<Timestamp>,
+}
+
+/// Reads this datacenter's log after the position `after`, and returns the events for which `wanted` is true. Stops
+/// after `events_max` events or `ENTRIES_READ_MAX` log entries.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn events_behind(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    after: OriginCursor,
+    events_max: usize,
+    wanted: &dyn Fn(&ObjectEvent) -> bool,
+) -> Result<EventPage, IndexError> {
+    let removed = trimmed(kv, own)?.map(|last| OriginCursor::from(last.position)).filter(|last| *last > after);
+    let missed = removed.map_or(0, |last| last.sequence.0.saturating_sub(after.sequence.0));
+    let after = removed.unwrap_or(after);
+    let (start, end) = (keys::log(own, after.incarnation, after.sequence.next()), keys::log_of(own).1);
+    let (mut page, mut entries) = (EventPage { events: Vec::new(), after, through: after, missed }, 0);
+    scan(kv, &start, &end, |row, value| {
+        if page.events.len() == events_max || entries == ENTRIES_READ_MAX {
+            return Ok(Step::Stop);
+        }
+        entries += 1;
+        let entry = entry(row, value)?;
+        page.through = entry.cursor();
+        page.events.extend(event_of(entry).filter(wanted));
+        Ok(Step::Next)
+    })?;
+    Ok(page)
+}
+
+/// Counts the events after a position, in at most `ENTRIES_READ_MAX` log entries.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn event_backlog(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    after: OriginCursor,
+    wanted: &dyn Fn(&ObjectEvent) -> bool,
+) -> Result<EventBacklog, IndexError> {
+    let page = events_behind(kv, own, after, usize::MAX, wanted)?;
+    Ok(EventBacklog {
+        events: page.events.len() as u64,
+        is_longer: page.through.sequence.next() < state(kv)?.next,
+        oldest: page.events.first().map(|event| event.stamp.timestamp),
+    })
+}
+
+/// The log position just before the first entry whose stamp is later than `time`.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn events_since(kv: &dyn KvRead, own: DatacenterId, time: Timestamp) -> Result<OriginCursor, IndexError> {
+    let (start, end) = log_above(kv, own, time)?;
+    if start == end {
+        let state = state(kv)?;
+        return Ok(OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) });
+    }
+    let (incarnation, sequence) = keys::parse_log(&start).ok_or_else(|| IndexError::key(&start))?;
+    Ok(OriginCursor { incarnation, sequence: Sequence(sequence.0.saturating_sub(1)) })
+}
+
+/// How far each webhook has received the events of this partition.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn event_progress(kv: &dyn KvRead) -> Result<Vec<(EventTarget, DeliveryProgress)>, IndexError> {
+    let end = keys::successor(keys::EVENT_PROGRESS.to_vec());
+    collect(kv, keys::EVENT_PROGRESS, &end, usize::MAX, |key, value| {
+        let (bucket, id) = keys::parse_event_progress(key).ok_or_else(|| IndexError::key(key))?;
+        Ok(Some((EventTarget { bucket, id }, decode(key, value)?)))
+    })
+}
+
+/// The entries of this datacenter's log that webhooks still need.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct EventHold {
+    /// The position up to which the slowest webhook has received events.
+    received: OriginCursor,
+    /// Entries up to this sequence are removed even if a webhook still needs them.
+    limit: Sequence,
+}
+
+impl EventHold {
+    /// Reads the progress of all webhooks. `last` is the sequence of the log's last entry. Returns `None` if there are
+    /// no webhooks.
+    pub(crate) fn read(kv: &dyn KvRead, last: Sequence) -> Result<Option<Self>, IndexError> {
+        let received = event_progress(kv)?.into_iter().map(|(_, progress)| progress.through).min();
+        let limit = Sequence(last.0.saturating_sub(EVENT_LOG_ENTRIES_MAX));
+        Ok(received.map(|received| Self { received, limit }))
+    }
+
+    pub(crate) fn keeps(&self, at: OriginCursor) -> bool {
+        at > self.received && at.sequence > self.limit
+    }
+
+    /// The last entry that may be removed.
+    pub(crate) fn removable(&self) -> Sequence {
+        self.received.sequence.max(self.limit)
+    }
+}
+
+/// The event of an entry; `None` for changes without an event, such as a change of an object's retention or legal hold.
+fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
+    let stamp = entry.stamp;
+    let event = |kind, bucket, key, version| {
+        let (size, etag) = (0, String::new());
+        Some(ObjectEvent { kind, bucket, key, stamp, version, size, etag })
+    };
+    match Mutation::decode(&entry.mutation).ok()? {
+        // Importing an object from its old store causes no event. But if a client removes the object during the import,
+        // the removal causes an event.
+        Mutation::Imported { bucket, key, mode, kind: VersionKind::Tombstone, original }
+            if !original.is_withdrawn() =>
+        {
+            event(EventKind::Removed, bucket, key, mode.version_id(stamp))
+        }
+        Mutation::Imported { .. } => None,
+        Mutation::Object { bucket, key, mode, kind } => {
+            let version = mode.version_id(stamp);
+            match kind {
+                VersionKind::Object(body) => {
+                    let kind = if body.parts.is_empty() { EventKind::Written } else { EventKind::Completed };
+                    Some(ObjectEvent { size: body.size, etag: body.etag, ..event(kind, bucket, key, version)? })
+                }
+                VersionKind::DeleteMarker => event(EventKind::Marked, bucket, key, version),
+                VersionKind::Tombstone => event(EventKind::Removed, bucket, key, version),
+            }
+        }
+        Mutation::Removed { bucket, key, version } => event(EventKind::Removed, bucket, key, VersionId::Stamp(version)),
+        Mutation::Renamed { bucket, key, body, .. } => {
+            let written = event(EventKind::Written, bucket, key, VersionId::Null)?;
+            Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
+        }
+        Mutation::Copied { bucket, key, mode, body, .. } => {
+            let written = event(EventKind::Written, bucket, key, mode.version_id(stamp))?;
+            Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
+        }
+        Mutation::Derived { bucket, key, row, .. } => match row.kind {
+            VersionKind::Object(body) => {
+                let written = event(EventKind::Written, bucket, key, row.version)?;
+                Some(ObjectEvent { size: body.size, etag: body.etag, ..written })
+            }
+            VersionKind::DeleteMarker => event(EventKind::Marked, bucket, key, row.version),
+            VersionKind::Tombstone => event(EventKind::Removed, bucket, key, row.version),
+        },
+        // For the old name of a renamed object, the event is a removal.
+        Mutation::Moved { bucket, key, .. } => event(EventKind::Removed, bucket, key, VersionId::Null),
+        Mutation::Annotated { bucket, key, row } => {
+            let (kind, version) = (annotation_of(&row, stamp)?, row.version);
+            let body = row.kind.body()?;
+            Some(ObjectEvent { size: body.size, etag: body.etag.clone(), ..event(kind, bucket, key, version)? })
+        }
+        Mutation::Stranded { .. }
+        | Mutation::Bucket(_)
+        | Mutation::User(_)
+        | Mutation::Group(_)
+        | Mutation::Datacenter(_)
+        | Mutation::KmsKey(_) => None,
+    }
+}
+
+/// The event for the change that was made at `stamp`. Returns `None` if that change set neither the tags nor the ACL.
+fn annotation_of(row: &ObjectVersion, stamp: Stamp) -> Option<EventKind> {
+    let annotations = row.body()?.annotations.as_ref()?;
+    if let Some(tags) = annotations.tags.as_ref().filter(|tags| tags.stamp == stamp) {
+        return Some(if tags.value.is_empty() { EventKind::TagsRemoved } else { EventKind::TagsSet });
+    }
+    annotations.acl.as_ref().filter(|acl| acl.stamp == stamp).map(|_| EventKind::AclSet)
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_replicator::StableTimes;
+    use meridian_types::Incarnation;
+
+    use super::*;
+    use crate::testing::{BUCKET, Group, annotate, dc, delete, delete_in, place, put, put_in, remove, time};
+    use crate::{Change, Command, Operation, Response, VersionMode, queries};
+
+    fn kinds(group: &Group, after: u64) -> Vec<EventKind> {
+        let page = events_behind(&group.kv, dc(1), place(after), usize::MAX, &|_| true).unwrap();
+        page.events.iter().map(|event| event.kind).collect()
+    }
+
+    fn report(group: &mut Group, id: &str, progress: Option<DeliveryProgress>) {
+        let target = EventTarget { bucket: BUCKET, id: id.to_owned() };
+        let moves = vec![EventMove { target, progress }];
+        assert_eq!(group.apply(&Command::MoveEvents { moves }), Response::Done);
+    }
+
+    fn trim_all(group: &mut Group) {
+        let times = StableTimes { meta: time(u64::MAX), data: time(u64::MAX), settled: time(u64::MAX) };
+        while group.apply(&Command::Stable(times)) == (Response::Stable { more: true }) {}
+        while group.apply(&Command::TrimLog { origin: dc(1), through: place(u64::MAX) })
+            == (Response::Stable { more: true })
+        {}
+    }
+
+    #[test]
+    fn each_change_of_an_object_is_one_event() {
+        let mut group = Group::new(1);
+        let tags = |tags: &[&str]| Change::Tags(tags.iter().map(|tag| ((*tag).to_owned(), String::new())).collect());
+        let operations: [(Operation, Option<EventKind>); 9] = [
+            (put("a", 1), Some(EventKind::Written)),
+            (annotate("a", None, tags(&["t"])), Some(EventKind::TagsSet)),
+            (annotate("a", None, tags(&[])), Some(EventKind::TagsRemoved)),
+            (annotate("a", None, Change::Acl(None)), Some(EventKind::AclSet)),
+            (annotate("a", None, Change::LegalHold(false)), None),
+            (delete("a"), Some(EventKind::Removed)),
+            (put_in(VersionMode::Versioned, "b", 2), Some(EventKind::Written)),
+            (delete_in(VersionMode::Versioned, "b"), Some(EventKind::Marked)),
+            (put("c", 3), Some(EventKind::Written)),
+        ];
+        for (operation, expected) in operations {
+            let before = queries::state(&group.kv).unwrap().next.0 - 1;
+            group.propose(operation);
+            assert_eq!(kinds(&group, before), expected.into_iter().collect::<Vec<_>>());
+        }
+        let marker = events_behind(&group.kv, dc(1), place(7), 1, &|_| true).unwrap().events.remove(0);
+        group.propose(remove("b", marker.version));
+        assert_eq!(kinds(&group, 9), [EventKind::Removed]);
+    }
+
+    #[test]
+    fn writes_replicated_from_other_datacenters_cause_no_events() {
+        let (mut here, mut there) = (Group::new(1), Group::new(2));
+        there.propose(put("a", 1));
+        here.pull(&there);
+        assert!(here.object("a").is_some() && kinds(&here, 0).is_empty());
+    }
+
+    #[test]
+    fn a_webhook_starts_with_the_first_entry_after_a_given_time() {
+        let mut group = Group::new(1);
+        assert_eq!(events_since(&group.kv, dc(1), time(0)).unwrap(), place(0));
+        let mut times = vec![time(0)];
+        for number in 1..=5 {
+            group.propose(put("a", number));
+            times.push(group.greatest());
+        }
+        for (number, time) in times.into_iter().enumerate() {
+            assert_eq!(events_since(&group.kv, dc(1), time).unwrap(), place(number as u64));
+        }
+    }
+
+    #[test]
+    fn a_log_keeps_what_a_webhook_has_not_received() {
+        let mut group = Group::new(1);
+        (1..=9).for_each(|number| drop(group.propose(put("a", number))));
+        report(&mut group, "slow", Some(DeliveryProgress::starting(place(3))));
+        report(&mut group, "fast", Some(DeliveryProgress::starting(place(8))));
+        // A late report from an earlier leader must not move the progress back.
+        report(&mut group, "fast", Some(DeliveryProgress::starting(place(7))));
+        assert_eq!(event_progress(&group.kv).unwrap()[0].1.through, place(8));
+        trim_all(&mut group);
+        assert_eq!(queries::oldest_kept(&group.kv, dc(1)).unwrap(), Sequence(4));
+        assert_eq!(kinds(&group, 3).len(), 6);
+        report(&mut group, "slow", None);
+        trim_all(&mut group);
+        let page = events_behind(&group.kv, dc(1), place(3), usize::MAX, &|_| true).unwrap();
+        assert_eq!((page.missed, page.events.len(), page.through), (5, 1, place(9)));
+    }
+
+    #[test]
+    fn the_log_keeps_a_limited_number_of_entries_for_a_webhook() {
+        let hold = |received| EventHold { received: place(received), limit: Sequence(100) };
+        assert!(hold(150).keeps(place(151)) && !hold(150).keeps(place(150)));
+        assert!(!hold(50).keeps(place(100)) && hold(50).keeps(place(101)));
+        assert_eq!((hold(150).removable(), hold(50).removable()), (Sequence(150), Sequence(100)));
+        let later = OriginCursor { incarnation: Incarnation(1), sequence: Sequence(120) };
+        assert!(hold(150).keeps(later), "a later incarnation begins at an earlier sequence after a restore");
+    }
+
+    #[test]
+    fn a_backlog_counts_only_events_that_match_the_filter() {
+        let mut group = Group::new(1);
+        (1..=3).for_each(|number| drop(group.propose(put("a", number))));
+        group.propose(put("b", 4));
+        let wanted = |event: &ObjectEvent| event.key.as_str() == "a";
+        let backlog = event_backlog(&group.kv, dc(1), place(1), &wanted).unwrap();
+        assert_eq!((backlog.events, backlog.is_longer), (2, false));
+        assert!(backlog.oldest.is_some());
+    }
+}

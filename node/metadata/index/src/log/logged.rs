@@ -1,0 +1,308 @@
+//! Reconstructs the correct content of one row from the retained replication logs. This is needed when two datacenters
+//! disagree about a row and the rows alone do not show which one is right.
+//!
+//! A log is chained by hashes, and every datacenter has the same entries, so the entries can be trusted. Entries that
+//! every datacenter has applied are trimmed after a while. The rows that they wrote can then no longer be
+//! reconstructed.
+//!
+//! Invariants: if a row exists in only one of the two datacenters, its correct content is determined only if the
+//! retained logs of all datacenters reach back to the time when the row was written. With shorter logs, a later delete
+//! could be missed. The number of entries that are read is limited.
+
+use std::collections::BTreeSet;
+
+use meridian_replicator::{LogEntry, OriginCursor};
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Sound, Timestamp};
+
+use crate::command::Mutation;
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::{KvRead, Step};
+use crate::queries::compared_rows::{ComparedRow, Stored};
+use crate::queries::{self, LOG_HASH_LENGTH, collect, scan};
+use crate::rows::merge::{Merge, merge};
+use crate::rows::{ObjectVersion, VersionId, VersionKind};
+
+/// Maximum number of entries that are read to find later changes of one row.
+const ENTRIES_READ_MAX: usize = 65_536;
+
+/// The row that both datacenters should have; `None` if the logs do not determine it. `own` is the datacenter of `kv`.
+pub(crate) fn logged_row(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    (one, other): (&Stored, &Stored),
+) -> Result<Option<ComparedRow>, IndexError> {
+    let version_of = |stored: &Stored| match stored {
+        Stored::Row(ComparedRow::Version { bucket, key, version }) => Some((*bucket, key.clone(), version.clone())),
+        _ => None,
+    };
+    let row = match (version_of(one), version_of(other)) {
+        // Both datacenters have a row of the same write, but the contents differ. The log entry shows what was written.
+        (Some((bucket, key, version)), Some((_, _, second))) => {
+            let written = match written(kv, (bucket, &key), &version)? {
+                None => written(kv, (bucket, &key), &second)?,
+                found => found,
+            };
+            written.map(|mut written| {
+                for known in [version, second] {
+                    if let Merge::Joined(joined) = merge(Sound, Some(&written), &known) {
+                        written = *joined;
+                    }
+                }
+                (bucket, key, written)
+            })
+        }
+        (Some((bucket, key, version)), None) | (None, Some((bucket, key, version))) => {
+            let last = last_change(kv, own, (bucket, &key), &version)?;
+            last.map(|last| (bucket, key, last))
+        }
+        (None, None) => None,
+    };
+    Ok(row.map(|(bucket, key, version)| ComparedRow::Version { bucket, key, version: Box::new(version) }))
+}
+
+/// Returns the version as its log entry wrote it, or `None` if that entry is not in the retained log.
+fn written(
+    kv: &dyn KvRead,
+    (bucket, key): (BucketId, &ObjectKey),
+    version: &ObjectVersion,
+) -> Result<Option<ObjectVersion>, IndexError> {
+    let OriginCursor { incarnation, sequence } = version.origin;
+    let row = keys::log(version.stamp.datacenter, incarnation, sequence);
+    let Some(value) = kv.get(&row)? else { return Ok(None) };
+    let found = version_in(entry(&row, &value)?).filter(|(of, at, _)| (*of, at) == (bucket, key));
+    Ok(found
+        .map(|(_, _, found)| found)
+        .filter(|found| (found.stamp, found.version) == (version.stamp, version.version)))
+}
+
+/// Returns the row of `version` after its newest change, as `newest_kept` finds it. Returns `None` unless the retained
+/// logs of all datacenters reach back to the write of `version`.
+fn last_change(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    (bucket, key): (BucketId, &ObjectKey),
+    version: &ObjectVersion,
+) -> Result<Option<ObjectVersion>, IndexError> {
+    for origin in origins(kv, own)? {
+        if !reaches_back_to(kv, own, origin, version.stamp.timestamp)? {
+            return Ok(None);
+        }
+    }
+    newest_kept(kv, own, (bucket, key), version)
+}
+
+/// The datacenters whose logs this partition stores, including `own`.
+fn origins(kv: &dyn KvRead, own: DatacenterId) -> Result<BTreeSet<DatacenterId>, IndexError> {
+    Ok(queries::cursors(kv)?.into_iter().map(|cursor| cursor.position.origin).chain([own]).collect())
+}
+
+/// Searches the retained logs for later changes to the row of `version`. Returns the row after the newest change, or
+/// `version` itself if there is no later change. The logs retain every change that some datacenter still needs, unless
+/// that datacenter is unreachable for a long time. Returns `None` if the search would read too many entries.
+pub(crate) fn newest_kept(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    (bucket, key): (BucketId, &ObjectKey),
+    version: &ObjectVersion,
+) -> Result<Option<ObjectVersion>, IndexError> {
+    let (mut last, mut entries) = (version.clone(), 0);
+    for origin in origins(kv, own)? {
+        let (start, end) = log_above(kv, origin, version.stamp.timestamp)?;
+        scan(kv, &start, &end, |row, value| {
+            entries += 1;
+            if entries > ENTRIES_READ_MAX {
+                return Ok(Step::Stop);
+            }
+            let change = version_in(entry(row, value)?).filter(|(of, at, _)| (*of, at) == (bucket, key));
+            let change = change.filter(|(_, _, change)| change.version == version.version);
+            if let Some((_, _, change)) = change {
+                match merge(Sound, Some(&last), &change) {
+                    Merge::Incoming { .. } => last = change,
+                    Merge::Joined(joined) => last = *joined,
+                    Merge::Existing { .. } | Merge::Same => {}
+                }
+            }
+            Ok(Step::Next)
+        })?;
+        if entries > ENTRIES_READ_MAX {
+            return Ok(None);
+        }
+    }
+    Ok(Some(last))
+}
+
+/// Whether the retained log of `origin` contains every entry that is stamped above `time`.
+fn reaches_back_to(
+    kv: &dyn KvRead,
+    own: DatacenterId,
+    origin: DatacenterId,
+    time: Timestamp,
+) -> Result<bool, IndexError> {
+    let (start, end) = keys::log_of(origin);
+    let first = collect(kv, &start, &end, 1, |row, value| entry(row, value).map(Some))?;
+    Ok(match first.first() {
+        Some(first) => first.sequence == Sequence::ZERO.next() || first.stamp.timestamp <= time,
+        None if origin == own => queries::state(kv)?.next == Sequence::ZERO.next(),
+        None => queries::cursor(kv, origin)?.position.sequence == Sequence::ZERO,
+    })
+}
+
+/// The key range `[start, end)` of the retained log entries that are stamped above `time`. A binary search finds the
+/// start, so only a few entries are read.
+pub(crate) fn log_above(
+    kv: &dyn KvRead,
+    origin: DatacenterId,
+    time: Timestamp,
+) -> Result<(Vec<u8>, Vec<u8>), IndexError> {
+    let (start, end) = queries::kept_log(kv, origin)?;
+    let first_from = |start: &[u8]| -> Result<Option<LogEntry>, IndexError> {
+        Ok(collect(kv, start, &end, 1, |row, value| entry(row, value).map(Some))?.pop())
+    };
+    let row_of = |entry: &LogEntry| keys::log(origin, entry.incarnation, entry.sequence);
+    let Some(mut first) = first_from(&start)? else { return Ok((end.clone(), end)) };
+    if first.stamp.timestamp > time {
+        return Ok((row_of(&first), end));
+    }
+    // A log consists of one or more incarnations: a new one begins after disks were lost or restored. Advance `first`
+    // to the first entry of the last incarnation that begins at or below `time`. `behind` is the first entry of the
+    // next incarnation.
+    let behind = loop {
+        let next_incarnation = meridian_types::Incarnation(first.incarnation.0.saturating_add(1));
+        match first_from(&keys::log(origin, next_incarnation, Sequence::ZERO))? {
+            Some(next) if next.incarnation > first.incarnation && next.stamp.timestamp <= time => first = next,
+            next => break next.filter(|next| next.incarnation > first.incarnation),
+        }
+    };
+    let last = match &behind {
+        Some(next) => next.sequence,
+        None => match origin_end(kv, &start, &end)? {
+            Some(last) => last.next(),
+            None => first.sequence.next(),
+        },
+    };
+    // Binary search. Entries up to `low` are stamped at or below `time`; entries from `high` on are stamped above it.
+    let (mut low, mut high) = (first.sequence.0, last.0);
+    while low + 1 < high {
+        let middle = low + (high - low) / 2;
+        let found = first_from(&keys::log(origin, first.incarnation, Sequence(middle)))?;
+        match found.filter(|found| found.incarnation == first.incarnation && found.stamp.timestamp <= time) {
+            Some(found) => low = found.sequence.0.max(middle),
+            None => high = middle,
+        }
+    }
+    Ok((keys::log(origin, first.incarnation, Sequence(low + 1)), end))
+}
+
+/// The sequence number of the last entry in a part of a log.
+fn origin_end(kv: &dyn KvRead, start: &[u8], end: &[u8]) -> Result<Option<Sequence>, IndexError> {
+    let mut last = None;
+    kv.scan_reverse(start, end, &mut |row, _| {
+        last = keys::parse_log_sequence(row);
+        Step::Stop
+    })?;
+    Ok(last)
+}
+
+pub(crate) fn entry(row: &[u8], value: &[u8]) -> Result<LogEntry, IndexError> {
+    let encoded = value.get(LOG_HASH_LENGTH..).ok_or_else(|| IndexError::key(row))?;
+    LogEntry::decode(encoded).map_err(|error| IndexError::row(row, error))
+}
+
+/// The version that an entry writes, with its bucket and key. Returns `None` for an entry of the catalog, which holds
+/// buckets and users instead of objects.
+pub(crate) fn version_in(entry: LogEntry) -> Option<(BucketId, ObjectKey, ObjectVersion)> {
+    let mutation = Mutation::decode(&entry.mutation).ok()?;
+    version_of(entry, mutation)
+}
+
+/// Like `version_in`, for a caller that has already decoded the entry's mutation.
+pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketId, ObjectKey, ObjectVersion)> {
+    let (stamp, origin) = (entry.stamp, entry.cursor());
+    let new =
+        |version, original, kind| ObjectVersion { stamp, version, original, kind, origin, cursors: entry.cursors };
+    match mutation {
+        Mutation::Object { bucket, key, mode, kind } => Some((bucket, key, new(mode.version_id(stamp), None, kind))),
+        Mutation::Imported { bucket, key, mode, kind, original } => {
+            Some((bucket, key, new(mode.version_id(stamp), Some(original), kind)))
+        }
+        Mutation::Renamed { bucket, key, body, .. } => {
+            Some((bucket, key, new(VersionId::Null, None, VersionKind::Object(*body))))
+        }
+        Mutation::Copied { bucket, key, mode, body, .. } => {
+            Some((bucket, key, new(mode.version_id(stamp), None, VersionKind::Object(*body))))
+        }
+        Mutation::Removed { bucket, key, version } => {
+            Some((bucket, key, new(VersionId::Stamp(version), None, VersionKind::Tombstone)))
+        }
+        // These mutations contain the whole row.
+        Mutation::Annotated { bucket, key, row }
+        | Mutation::Moved { bucket, key, row, .. }
+        | Mutation::Derived { bucket, key, row, .. } => Some((bucket, key, *row)),
+        Mutation::Stranded { .. }
+        | Mutation::Bucket(_)
+        | Mutation::User(_)
+        | Mutation::Group(_)
+        | Mutation::Datacenter(_)
+        | Mutation::KmsKey(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Command;
+    use crate::testing::{BUCKET, Group, delete, key, put, stamp, time};
+
+    #[test]
+    fn the_entries_above_a_time_are_found_in_every_incarnation() {
+        let mut group = Group::new(1);
+        let mut stamps = Vec::new();
+        for number in 0..40 {
+            if number % 9 == 8 {
+                group.apply(&Command::RaiseIncarnation { to: meridian_types::Incarnation(number / 9 + 1) });
+            }
+            let at = time(10 * (u64::from(number) + 1));
+            let mut proposal = group.proposal(put("a", number.into()));
+            proposal.stamp = stamp(at.raw(), 1);
+            group.submit(proposal);
+            stamps.push(at);
+        }
+        let own = group.machine.datacenter;
+        for raw in 0..420 {
+            let (start, end) = log_above(&group.kv, own, time(raw)).unwrap();
+            let found = collect(&group.kv, &start, &end, usize::MAX, |row, value| entry(row, value).map(Some)).unwrap();
+            let found: Vec<Timestamp> = found.into_iter().map(|entry| entry.stamp.timestamp).collect();
+            let expected: Vec<Timestamp> = stamps.iter().copied().filter(|at| *at > time(raw)).collect();
+            assert_eq!(found, expected, "above {raw}");
+        }
+        assert_eq!(log_above(&Group::new(1).kv, own, time(5)).unwrap().0, keys::log_of(own).1);
+    }
+
+    #[test]
+    fn the_log_confirms_a_write_or_reveals_a_later_delete() {
+        let mut group = Group::new(1);
+        group.propose(put("a", 1));
+        let written = group.row("a").unwrap();
+        let stored = |version: &ObjectVersion| {
+            Stored::Row(ComparedRow::Version { bucket: BUCKET, key: key("a"), version: Box::new(version.clone()) })
+        };
+        let own = group.machine.datacenter;
+        let says = |group: &Group, one: &Stored, other: &Stored| match logged_row(&group.kv, own, (one, other)).unwrap()
+        {
+            Some(ComparedRow::Version { version, .. }) => Some(*version),
+            _ => None,
+        };
+        let mut changed = written.clone();
+        if let VersionKind::Object(body) = &mut changed.kind {
+            body.size += 1;
+        }
+        assert_eq!(says(&group, &stored(&changed), &stored(&written)), Some(written.clone()));
+        assert_eq!(says(&group, &Stored::Nothing, &stored(&written)), Some(written.clone()));
+        group.propose(put("b", 2));
+        group.propose(delete("a"));
+        let deleted = says(&group, &stored(&written), &Stored::Nothing).unwrap();
+        assert_eq!(deleted.kind, VersionKind::Tombstone);
+        assert_eq!(says(&Group::new(1), &stored(&changed), &stored(&written)), None, "confirmed by an empty log");
+    }
+}

@@ -1,0 +1,96 @@
+//! The durable form of an object's annotations.
+//!
+//! Annotations are the properties that are changed after the write, such as tags. Older releases stored them as an
+//! `Option`. A row whose user metadata was never changed uses `Stored::Nothing` or `Stored::Plain`. These are encoded
+//! like `None` and `Some`, so the row has the same bytes as in older releases. `Stored::WithMetadata` adds the changed
+//! user metadata, and is written only when all nodes support it (feature level 2 or higher).
+//! `Stored::WithGuards` also has the guards of the locks and the locked metadata. It needs feature level 3.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::rows::attributes::{Annotations, Stamped, UserMetadata};
+use crate::rows::locks::Guards;
+
+#[derive(Serialize, Deserialize)]
+enum Stored<A, M, G, L> {
+    Nothing,
+    Plain(A),
+    WithMetadata(A, M),
+    WithGuards(A, Option<M>, G, Option<L>),
+}
+
+type Metadata = Stamped<UserMetadata>;
+type LockedMetadata = Stamped<Option<UserMetadata>>;
+
+pub(crate) fn serialize<S: Serializer>(
+    annotations: &Option<Box<Annotations>>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let stored: Stored<&Annotations, &Metadata, &Guards, &LockedMetadata> = match annotations.as_deref() {
+        None => Stored::Nothing,
+        Some(annotations) if !annotations.guards.is_empty() => {
+            let Annotations { metadata, guards, locked_metadata, .. } = annotations;
+            Stored::WithGuards(annotations, metadata.as_ref(), guards, locked_metadata.as_ref())
+        }
+        Some(annotations) => match &annotations.metadata {
+            None => Stored::Plain(annotations),
+            Some(metadata) => Stored::WithMetadata(annotations, metadata),
+        },
+    };
+    stored.serialize(serializer)
+}
+
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Annotations>>, D::Error> {
+    Ok(match Stored::<Annotations, Metadata, Guards, LockedMetadata>::deserialize(deserializer)? {
+        Stored::Nothing => None,
+        Stored::Plain(annotations) => Some(Box::new(annotations)),
+        Stored::WithMetadata(annotations, metadata) => {
+            Some(Box::new(Annotations { metadata: Some(metadata), ..annotations }))
+        }
+        Stored::WithGuards(annotations, metadata, guards, locked_metadata) => {
+            Some(Box::new(Annotations { metadata, guards, locked_metadata, ..annotations }))
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::ObjectBody;
+    use crate::rows::attributes::Change;
+    use crate::testing::{place, stamp};
+
+    #[derive(Serialize, Deserialize)]
+    struct Before(Option<Box<Annotations>>);
+
+    #[derive(Serialize, Deserialize)]
+    struct Now(#[serde(with = "super")] Option<Box<Annotations>>);
+
+    #[test]
+    fn annotations_without_metadata_are_encoded_as_in_older_releases() {
+        let mut annotations = Annotations::default();
+        for _ in 0..2 {
+            let some = Some(Box::new(annotations.clone()));
+            let (before, now) = (postcard::to_allocvec(&Before(some.clone())), postcard::to_allocvec(&Now(some)));
+            assert_eq!(before.unwrap(), now.unwrap());
+            annotations.set(stamp(5, 1), Change::LegalHold(true));
+        }
+        assert_eq!(postcard::to_allocvec(&Now(None)).unwrap(), [0]);
+        annotations.set(stamp(6, 1), Change::Metadata(vec![("mode".to_owned(), "33188".to_owned())]));
+        let body = ObjectBody { annotations: Some(Box::new(annotations)), ..ObjectBody::default() };
+        let bytes = postcard::to_allocvec(&body).unwrap();
+        assert_eq!(postcard::from_bytes::<ObjectBody>(&bytes).unwrap(), body);
+        assert_eq!(body.attributes_now().user_metadata[0].1, "33188");
+    }
+
+    #[test]
+    fn guards_have_fixed_bytes() {
+        let mut annotations = Annotations::default();
+        annotations.guards.record(stamp(5, 1), place(7), &Change::LegalHold(true));
+        annotations.lock_metadata(stamp(5, 1));
+        let bytes = postcard::to_allocvec(&Now(Some(Box::new(annotations.clone())))).unwrap();
+        let golden = "030000000000000105010007ffffffffffffffffff010500ffffffffffffffffff0100000001050100";
+        assert_eq!(hex::encode(&bytes), golden);
+        assert_eq!(postcard::from_bytes::<Now>(&bytes).unwrap().0, Some(Box::new(annotations)));
+    }
+}

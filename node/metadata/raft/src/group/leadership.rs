@@ -1,0 +1,60 @@
+//! Publishes the leadership of a raft group through a watch channel.
+//!
+//! Invariants: `serving` is true only while this node leads and has applied an entry of its own term
+//! (stamps-only-rise). After the group stops on this node, the value reports no leader, and `serving` is false.
+
+use meridian_types::NodeId;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use tokio::sync::watch;
+
+use crate::storage::types::{Raft, TypeConfig};
+
+/// What a node knows about the leadership of a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Leadership {
+    pub leader: Option<NodeId>,
+    /// Each election increases the term. At most one node leads in a term.
+    pub term: u64,
+    /// Whether this node leads and has applied the first entry of its own term. Only then may it assign timestamps
+    /// (stamps) to writes (stamps-only-rise).
+    pub serving: bool,
+}
+
+impl Leadership {
+    fn of(metrics: &RaftServerMetrics<TypeConfig>, applied_term: u64) -> Self {
+        let term = metrics.vote.leader_id.term;
+        Self {
+            leader: metrics.current_leader.and_then(|id| u32::try_from(id).ok()).map(NodeId),
+            term,
+            serving: metrics.state == ServerState::Leader && metrics.vote.committed && applied_term == term,
+        }
+    }
+}
+
+/// Publishes the leadership of a group until the group stops. The task wakes only when something has changed.
+///
+/// The task also disables raft's timer ticks if this node is the only member of the group. Such a group needs no timer,
+/// because no other node can lead or follow. Without the ticks, these groups do not wake an idle process.
+pub(crate) async fn follow(raft: Raft, mut applied_term: watch::Receiver<u64>, publish: watch::Sender<Leadership>) {
+    let mut metrics = raft.server_metrics();
+    loop {
+        let (now, alone) = {
+            let metrics = metrics.borrow_watched();
+            let mut members = metrics.membership_config.nodes().map(|(id, ())| *id);
+            let alone = members.next() == Some(metrics.id) && members.next().is_none();
+            (Leadership::of(&metrics, *applied_term.borrow_and_update()), alone)
+        };
+        raft.runtime_config().tick(!alone);
+        publish.send_if_modified(|last| std::mem::replace(last, now) != now);
+        let going_on = tokio::select! {
+            changed = metrics.changed() => changed.is_ok(),
+            changed = applied_term.changed() => changed.is_ok(),
+        };
+        if !going_on {
+            break;
+        }
+    }
+    publish.send_modify(|last| *last = Leadership { leader: None, serving: false, ..*last });
+}

@@ -1,0 +1,253 @@
+//! Receives raft messages from the other members.
+//!
+//! Invariants: A message for another cluster, datacenter or node id is refused before it is decoded. So a node whose
+//! disk was wiped, and which comes back under a new id, does not accept messages for its old id. A message for a group
+//! that does not run here gets the reply NOT_FOUND, so that the sender backs off before it retries. Only the leader
+//! executes reads and proposals from other nodes; a follower refuses them and names the leader.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use meridian_index::kv::{KvRead, Step};
+use meridian_store::GroupId;
+use meridian_types::NodeId;
+use meridian_wire::PeerCertificates;
+use meridian_wire::raft::raft_server::Raft as RaftRpc;
+use meridian_wire::raft::read_view_request::Read;
+use meridian_wire::raft::{
+    ForwardReply, ForwardRequest, GroupRefusal, GroupRequest, MessageKind, OpenReplicaReply, OpenViewReply,
+    RaftMessage, RaftReply, ReadIndexReply, ReadViewReply, ReadViewRequest, Row, RowRange, StatePart, StateReply,
+};
+use openraft::Snapshot;
+use serde::Serialize;
+use tonic::{Request, Response, Status};
+
+use crate::error::ReadError;
+use crate::group::confirm;
+use crate::group::member_changes::committed_members;
+use crate::group::network::{decode_body, encode_body};
+use crate::host::RaftHost;
+use crate::remote_view::ROWS_MAX;
+use crate::storage::copies::Taken;
+use crate::storage::record::{APPLIED_ROW, VOTE_ROW};
+use crate::storage::snapshot::{SnapshotData, SnapshotError, SnapshotHead};
+use crate::storage::state::applied_in;
+use crate::storage::types::Raft;
+
+/// The target size of the rows in one reply, in bytes. The row that crosses the limit is sent whole.
+const ROWS_SIZE_TARGET: usize = 1 << 20;
+
+/// Serves a host's groups to the other nodes.
+pub struct RaftService {
+    host: Arc<RaftHost>,
+}
+
+impl RaftService {
+    pub(crate) fn new(host: Arc<RaftHost>) -> Self {
+        Self { host }
+    }
+
+    #[allow(clippy::result_large_err)] // tonic's own error type
+    fn group(&self, group: u32) -> Result<Raft, Status> {
+        self.host.raft(GroupId(group)).ok_or_else(|| Status::not_found(format!("group {group} does not run here")))
+    }
+
+    /// A replica that has left the group and rejoined must catch up before it votes. When the replica left, it deleted
+    /// entries that it had acknowledged. If it voted before catching up, it could elect a leader that does not have
+    /// these entries.
+    #[allow(clippy::result_large_err)] // tonic's own error type
+    fn check_votes(&self, group: u32) -> Result<(), Status> {
+        let votes = self.host.may_vote(GroupId(group));
+        votes.then_some(()).ok_or_else(|| Status::failed_precondition("this replica has not caught up with the group"))
+    }
+
+    #[allow(clippy::result_large_err)] // tonic's own error type
+    fn check_takes_leads(&self) -> Result<(), Status> {
+        let takes = self.host.takes_leads();
+        takes.then_some(()).ok_or_else(|| Status::failed_precondition("this node can't stamp writes, so it can't lead"))
+    }
+}
+
+fn reply<T: Serialize>(message: &T) -> Response<RaftReply> {
+    Response::new(RaftReply { body: encode_body(message) })
+}
+
+fn malformed(error: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn stopped(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+fn refused(error: SnapshotError) -> Status {
+    match error {
+        SnapshotError::Store(error) => stopped(error),
+        other => Status::data_loss(other.to_string()),
+    }
+}
+
+#[tonic::async_trait]
+impl RaftRpc for RaftService {
+    async fn exchange(&self, request: Request<RaftMessage>) -> Result<Response<RaftReply>, Status> {
+        let (shown, message) = (PeerCertificates::of(&request), request.into_inner());
+        self.host.check(&shown, message.caller.as_ref(), message.to)?;
+        let raft = self.group(message.group)?;
+        let body = &message.body;
+        match MessageKind::try_from(message.kind).unwrap_or(MessageKind::Unspecified) {
+            MessageKind::Append => {
+                let response = raft.append_entries(decode_body(body).map_err(malformed)?).await;
+                Ok(reply(&response.map_err(stopped)?))
+            }
+            MessageKind::Vote => {
+                self.check_votes(message.group)?;
+                let response = raft.vote(decode_body(body).map_err(malformed)?).await;
+                Ok(reply(&response.map_err(stopped)?))
+            }
+            MessageKind::PreVote => {
+                self.check_votes(message.group)?;
+                let response = raft.pre_vote(decode_body(body).map_err(malformed)?).await;
+                Ok(reply(&response.map_err(stopped)?))
+            }
+            MessageKind::TransferLeader => {
+                self.check_takes_leads()?;
+                let response = raft.handle_transfer_leader(decode_body(body).map_err(malformed)?).await;
+                Ok(reply(&response.map_err(stopped)?))
+            }
+            MessageKind::TakesLead => self.check_takes_leads().map(|()| reply(&())),
+            MessageKind::HoldLog => {
+                if let Some(copies) = self.host.copies(GroupId(message.group)) {
+                    copies.hold(decode_body(body).map_err(malformed)?);
+                }
+                Ok(reply(&()))
+            }
+            MessageKind::Members => match committed_members(&raft).await {
+                Some(members) => Ok(reply(&members)),
+                None => Err(Status::failed_precondition("this node does not lead the group, or members are changing")),
+            },
+            MessageKind::Unspecified => Err(malformed(format!("raft message of kind {}", message.kind))),
+        }
+    }
+
+    async fn copy_state(&self, request: Request<StatePart>) -> Result<Response<StateReply>, Status> {
+        let (shown, part) = (PeerCertificates::of(&request), request.into_inner());
+        self.host.check(&shown, part.caller.as_ref(), part.to)?;
+        let (group, raft) = (GroupId(part.group), self.group(part.group)?);
+        let copies = self.host.copies(group).ok_or_else(|| Status::not_found("the group has stopped"))?;
+        let (vote, meta) = SnapshotHead::decode(&part.meta).map_err(malformed)?.into_parts();
+        let store = self.host.store().clone();
+        let taken = tokio::task::spawn_blocking(move || copies.take(&store, group, &part)).await;
+        let installation = match taken.map_err(stopped)?.map_err(refused)? {
+            Taken::After(after) => return Ok(Response::new(StateReply { after, body: Bytes::new() })),
+            Taken::Whole(installation) => installation,
+        };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Received(installation) };
+        let response = raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        Ok(Response::new(StateReply { after: Bytes::new(), body: encode_body(&response) }))
+    }
+
+    async fn read_index(&self, request: Request<GroupRequest>) -> Result<Response<ReadIndexReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.host.check(&shown, request.caller.as_ref(), request.to)?;
+        Ok(Response::new(match confirm(&self.group(request.group)?).await {
+            Ok(index) => ReadIndexReply { index, ..ReadIndexReply::default() },
+            Err(error) => {
+                let (refusal, leader) = refusal_of(&error);
+                ReadIndexReply { refusal, leader, index: 0 }
+            }
+        }))
+    }
+
+    async fn forward(&self, request: Request<ForwardRequest>) -> Result<Response<ForwardReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.host.check(&shown, request.caller.as_ref(), request.to)?;
+        self.group(request.group)?;
+        let handler = self.host.handler(GroupId(request.group));
+        let handler = handler.ok_or_else(|| Status::not_found("the group's request handler has not started here"))?;
+        let body = handler.handle(request.body).await.map_err(malformed)?;
+        // Read the applied index from the state after the handler has replied, so that the index covers all effects of
+        // the request. openraft's metrics can't be used, because they are updated later.
+        let view = self.host.store().view(GroupId(request.group));
+        let index = applied_in(&view).map_err(stopped)?.last.map_or(0, |applied| applied.index);
+        Ok(Response::new(ForwardReply { body, index }))
+    }
+
+    async fn open_view(&self, request: Request<GroupRequest>) -> Result<Response<OpenViewReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        let peer = self.host.check(&shown, request.caller.as_ref(), request.to)?;
+        let raft = self.group(request.group)?;
+        Ok(Response::new(match crate::group::linearizable(&raft).await {
+            Ok(()) => {
+                let view = self.host.store().view(GroupId(request.group));
+                OpenViewReply { view: self.host.views.hold(peer.node, view), ..OpenViewReply::default() }
+            }
+            Err(error) => {
+                let (refusal, leader) = refusal_of(&error);
+                OpenViewReply { refusal, leader, view: 0 }
+            }
+        }))
+    }
+
+    async fn open_replica(&self, request: Request<GroupRequest>) -> Result<Response<OpenReplicaReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        let peer = self.host.check(&shown, request.caller.as_ref(), request.to)?;
+        self.group(request.group)?;
+        let view = self.host.store().view(GroupId(request.group));
+        let applied = view.log_row(APPLIED_ROW).map_err(stopped)?.unwrap_or_default();
+        let vote = view.log_row(VOTE_ROW).map_err(stopped)?.unwrap_or_default();
+        Ok(Response::new(OpenReplicaReply { view: self.host.views.hold(peer.node, view), applied, vote }))
+    }
+
+    async fn read_view(&self, request: Request<ReadViewRequest>) -> Result<Response<ReadViewReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        let peer = self.host.check(&shown, request.caller.as_ref(), request.to)?;
+        let (reader, id) = (peer.node, request.view);
+        let mut reply = ReadViewReply::default();
+        if let Some(read) = request.read {
+            let view =
+                self.host.views.get(reader, id).ok_or_else(|| Status::not_found("the view has been released"))?;
+            // Use a blocking thread, because a scan takes milliseconds, or longer if it waits for the disk.
+            let rows = tokio::task::spawn_blocking(move || read_rows(&view, read)).await;
+            reply = rows.map_err(stopped)?.map_err(stopped)?;
+        }
+        if request.close {
+            self.host.views.close(reader, id);
+        }
+        Ok(Response::new(reply))
+    }
+}
+
+fn refusal_of(error: &ReadError) -> (i32, u32) {
+    match error {
+        ReadError::NotLeader { leader } => (GroupRefusal::NotLeader.into(), leader.map_or(0, |NodeId(node)| node)),
+        ReadError::NoQuorum | ReadError::Unconfirmed { .. } => (GroupRefusal::NoQuorum.into(), 0),
+        ReadError::Stopped => (GroupRefusal::Stopped.into(), 0),
+    }
+}
+
+fn read_rows(view: &dyn KvRead, read: Read) -> Result<ReadViewReply, meridian_index::kv::KvError> {
+    let RowRange { start, end, reverse, rows_max } = match read {
+        Read::Key(key) => {
+            let row = view.get(&key)?.map(|value| Row { key, value });
+            return Ok(ReadViewReply { rows: row.into_iter().collect(), more: false });
+        }
+        Read::Range(range) => range,
+    };
+    let rows_max = rows_max.clamp(1, ROWS_MAX) as usize;
+    let (mut rows, mut size, mut more) = (Vec::new(), 0, false);
+    let mut visit = |key: &[u8], value: &[u8]| {
+        if rows.len() == rows_max || size >= ROWS_SIZE_TARGET {
+            more = true;
+            return Step::Stop;
+        }
+        size += key.len() + value.len();
+        rows.push(Row { key: key.to_vec().into(), value: value.to_vec().into() });
+        Step::Next
+    };
+    if reverse {
+        view.scan_reverse(&start, &end, &mut visit)?;
+    } else {
+        view.scan(&start, &end, &mut visit)?;
+    }
+    Ok(ReadViewReply { rows, more })
+}

@@ -1,0 +1,149 @@
+//! Tests of `snapshot`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use meridian_index::kv::{KvRead, WriteSet};
+use meridian_store::SharedMemory;
+use meridian_wire::raft::StatePart;
+use proptest::prelude::*;
+
+use super::*;
+use crate::storage::copies::{Copies, Taken};
+use crate::storage::types::{StoredMembership, log_id};
+
+const GROUP: GroupId = GroupId(16);
+
+fn open(path: &Path) -> Store {
+    Store::open(path, &SharedMemory::new(1 << 20, 8 << 20)).unwrap()
+}
+
+fn filled(store: &Store) -> WriteSet {
+    let rows: WriteSet = (0..600u32)
+        .map(|index| {
+            let length = [0, 10, 5000][index as usize % 3];
+            (index.to_be_bytes().to_vec(), Some(Bytes::from(vec![index as u8; length])))
+        })
+        .chain([(b"large".to_vec(), Some(Bytes::from(vec![9; 3 << 20])))])
+        .collect();
+    store.commit(GROUP, &rows).unwrap();
+    rows
+}
+
+fn rows(store: &Store) -> WriteSet {
+    let mut found = BTreeMap::new();
+    store
+        .view(GROUP)
+        .scan(&[], &[0xff; 9], &mut |key, value| {
+            found.insert(key.to_vec(), Some(Bytes::copy_from_slice(value)));
+            Step::Next
+        })
+        .unwrap();
+    found
+}
+
+/// Returns the part of a snapshot that starts after the key `after`.
+fn part(view: &GroupView, checkpoint: u64, after: &Bytes, size_target: usize) -> StatePart {
+    let Rows { encoded, last } = read_rows(view, after, size_target).unwrap();
+    let (crc32c, after) = (checksum(&encoded), after.clone());
+    StatePart { checkpoint, after, rows: encoded, crc32c, last, ..StatePart::default() }
+}
+
+fn after(taken: Result<Taken, SnapshotError>) -> Bytes {
+    let Taken::After(after) = taken.unwrap() else { panic!("the copy was complete too early") };
+    after
+}
+
+#[test]
+fn a_snapshot_arrives_complete_with_any_part_size() {
+    let directory = tempfile::tempdir().unwrap();
+    let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
+    let sent = filled(&from);
+    let view = from.view(GROUP);
+    for size_target in [1, 4096, 1 << 20, usize::MAX] {
+        to.commit(GROUP, &WriteSet::from([(b"stale".to_vec(), Some(Bytes::new()))])).unwrap();
+        let (copies, mut next) = (Copies::default(), Bytes::new());
+        let installation = loop {
+            match copies.take(&to, GROUP, &part(&view, 1, &next, size_target)).unwrap() {
+                Taken::After(after) => next = after,
+                Taken::Whole(installation) => break installation,
+            }
+        };
+        installation.finish(|_| ()).unwrap();
+        assert!(rows(&to) == sent, "the rows differ with parts of {size_target} bytes");
+    }
+}
+
+#[test]
+fn a_transfer_resumes_at_its_last_key_but_restarts_for_another_checkpoint() {
+    let directory = tempfile::tempdir().unwrap();
+    let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
+    filled(&from);
+    let (view, copies) = (from.view(GROUP), Copies::default());
+    let first = after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::new(), 9000)));
+    assert!(!first.is_empty());
+    // The sender does not know how much has arrived. The receiver reports its position in reply to an empty part, and
+    // also in reply to a part that begins at the wrong key.
+    let question = StatePart { checkpoint: 1, crc32c: checksum(&[]), ..StatePart::default() };
+    assert_eq!(after(copies.take(&to, GROUP, &question)), first);
+    assert_eq!(after(copies.take(&to, GROUP, &part(&view, 1, &Bytes::from_static(&[9]), 9000))), first);
+    let second = after(copies.take(&to, GROUP, &part(&view, 1, &first, 9000)));
+    assert!(second > first);
+    assert_eq!(after(copies.take(&to, GROUP, &part(&view, 2, &second, 9000))), Bytes::new(), "must restart");
+    assert!(rows(&to).is_empty(), "rows became visible before the last part");
+}
+
+#[test]
+fn a_truncated_or_corrupt_part_changes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (from, to) = (open(&directory.path().join("from")), open(&directory.path().join("to")));
+    filled(&from);
+    let copies = Copies::default();
+    let whole = part(&from.view(GROUP), 1, &Bytes::new(), usize::MAX);
+    let cut = StatePart { rows: whole.rows.slice(..whole.rows.len() - 1), ..whole.clone() };
+    assert!(matches!(copies.take(&to, GROUP, &cut), Err(SnapshotError::Checksum)));
+    let cut = StatePart { crc32c: checksum(&cut.rows), ..cut };
+    assert!(matches!(copies.take(&to, GROUP, &cut), Err(SnapshotError::CutShort)));
+    let mut flipped = whole.rows.to_vec();
+    flipped[7] ^= 0x80;
+    let flipped = StatePart { rows: flipped.into(), ..whole };
+    assert!(matches!(copies.take(&to, GROUP, &flipped), Err(SnapshotError::Checksum)));
+    assert!(rows(&to).is_empty());
+}
+
+#[test]
+fn an_empty_state_can_be_transferred() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path());
+    let empty = part(&store.view(GROUP), 1, &Bytes::new(), 1);
+    assert!(matches!(Copies::default().take(&store, GROUP, &empty), Ok(Taken::Whole(_))));
+}
+
+fn head() -> SnapshotHead {
+    let membership = crate::storage::types::Membership::new_with_defaults(vec![[1, 2, 3].into()], []);
+    let last_membership = StoredMembership::new(Some(log_id(1, 0)), membership);
+    let meta = SnapshotMeta { last_log_id: Some(log_id(2, 500)), last_membership };
+    SnapshotHead::new(&Vote::new_committed(3, 1), &meta)
+}
+
+#[test]
+fn the_head_has_golden_bytes_and_round_trips() {
+    let bytes = head().encode();
+    assert_eq!(hex::encode(&bytes), GOLDEN_HEAD);
+    let (vote, meta) = SnapshotHead::decode(&bytes).unwrap().into_parts();
+    assert_eq!(SnapshotHead::new(&vote, &meta), head());
+}
+
+const GOLDEN_HEAD: &str = "16010301010102f40301010001030102030092cde0f1";
+
+proptest! {
+    #[test]
+    fn a_corrupt_or_truncated_head_is_refused(flip: prop::sample::Index) {
+        let bytes = head().encode();
+        let bit = flip.index(bytes.len() * 8);
+        let mut flipped = bytes.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        prop_assert!(SnapshotHead::decode(&flipped).is_err());
+        prop_assert!(SnapshotHead::decode(&bytes[..bit / 8]).is_err());
+    }
+}
