@@ -23,16 +23,17 @@
 mod group;
 pub mod link_proxy;
 mod node;
+mod options;
 mod oracle;
 mod planted;
-mod rng;
 mod run;
 mod scenarios;
 mod tally;
 mod world;
 
+pub use options::Options;
 pub use planted::{PlantedBug, ShellMistake};
-pub use run::{Failure, Options, Report, run_seed};
+pub use run::{Failure, Report, run_seed};
 pub use tally::Tally;
 
 /// Number of datacenters in the simulated cluster.
@@ -55,3 +56,12 @@ impl Violation {
 }
 
 type Checked<T = ()> = Result<T, Violation>;
+
+fn unreadable(error: meridian_index::IndexError) -> Violation {
+    Violation::new("C2", format!("a row can't be read: {error}"))
+}
+
+/// The only source of randomness in a run. Mixing makes neighbouring seeds unrelated.
+fn seeded(seed: u64) -> meridian_env::Random {
+    meridian_env::Random::new(meridian_env::Random::mix(seed ^ 0x6d65_7269_6469_616e))
+}

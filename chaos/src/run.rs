@@ -5,37 +5,15 @@
 
 use std::fmt;
 
-use crate::planted::PlantedBug;
+use crate::options::{Options, SAFETY_MS};
 use crate::tally::Tally;
 use crate::world::World;
 use crate::world::healing::LIVENESS_MS_MAX;
 use crate::{Checked, Violation};
 
-/// Duration of the phase with faults, in virtual milliseconds.
-pub const SAFETY_MS: u64 = 12_000;
-
 /// Minimum number of operations and faults in each run.
 pub const OPERATIONS_MIN: u64 = 200;
 pub const FAULTS_MIN: u64 = 5;
-
-/// Parameters of a run, besides its seed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Options {
-    /// Number of partitions, not counting the catalog; if `None`, a random number from 1 to 3 is used.
-    pub partitions: Option<usize>,
-    /// Probability, per thousand runs, that a datacenter's disks are restored from an older copy.
-    pub restore_per_mille: u64,
-    /// Probability, per thousand runs, that the third datacenter joins late.
-    pub join_per_mille: u64,
-    /// A deliberate bug that the checkers must find. It is in the production code or in the simulation's I/O code.
-    pub bug: Option<PlantedBug>,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self { partitions: None, restore_per_mille: 120, join_per_mille: 150, bug: None }
-    }
-}
 
 /// The result of a run in which all checks passed.
 #[derive(Debug, Clone)]
@@ -80,18 +58,6 @@ pub fn run_seed(seed: u64, options: Options) -> Result<Report, Failure> {
     }
 }
 
-impl World {
-    /// Fails a run with too few operations or faults, because such a run proves little.
-    fn check_substance(&self) -> Checked {
-        let operations = self.tally.count("… operations");
-        if operations < OPERATIONS_MIN || self.struck < FAULTS_MIN {
-            let what = format!("only {operations} operations and {} faults in this run", self.struck);
-            return Err(Violation::new("the run", what));
-        }
-        Ok(())
-    }
-}
-
 fn drive(world: &mut World) -> Checked<u64> {
     crate::scenarios::boots::run(world.seed, world.plant(), &mut world.tally)?;
     crate::scenarios::lost_disks::run(world.seed, world.plant(), &mut world.tally)?;
@@ -113,6 +79,16 @@ fn drive(world: &mut World) -> Checked<u64> {
         }
     }
     world.check_end()?;
-    world.check_substance()?;
+    check_substance(world)?;
     Ok(world.now_ms - SAFETY_MS)
+}
+
+/// Fails a run with too few operations or faults, because such a run proves little.
+fn check_substance(world: &World) -> Checked {
+    let operations = world.tally.count("… operations");
+    if operations < OPERATIONS_MIN || world.struck < FAULTS_MIN {
+        let what = format!("only {operations} operations and {} faults in this run", world.struck);
+        return Err(Violation::new("the run", what));
+    }
+    Ok(())
 }

@@ -34,13 +34,13 @@ pub(crate) mod workload;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
+use meridian_env::Random;
 use meridian_types::{BucketId, ObjectKey, Timestamp, VolumeId};
 
 use crate::node::START_UNIX_MS;
+use crate::options::Options;
 use crate::oracle::Oracle;
 use crate::planted::{PlantedBug, ShellMistake, Sown};
-use crate::rng::{Rng, mix};
-use crate::run::Options;
 use crate::tally::Tally;
 use crate::world::bucket_deletion::{Deletion, INCARNATIONS, MORTAL_NAME, WriteFreezeJob};
 use crate::world::comparing::Comparing;
@@ -190,7 +190,7 @@ pub struct SharedBucket {
 pub struct World {
     pub seed: u64,
     pub options: Options,
-    pub rng: Rng,
+    pub rng: Random,
     pub now_ms: u64,
     pub network: Network,
     pub datacenters: Vec<Datacenter>,
@@ -226,7 +226,7 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64, options: Options) -> Self {
-        let mut rng = Rng::new(seed);
+        let mut rng = crate::seeded(seed);
         let partitions = options.partitions.unwrap_or_else(|| 1 + rng.index(3));
         let mut offset_ms = || i64::try_from(rng.below(240)).expect("small") - 120;
         let offsets_ms: Vec<[i64; crate::NODES]> = (0..DATACENTERS).map(|_| [offset_ms(), offset_ms()]).collect();
@@ -268,7 +268,7 @@ impl World {
             sessions: Vec::new(),
             comparing: None,
             struck: 0,
-            trace: mix(seed),
+            trace: Random::mix(seed),
             queue: BinaryHeap::new(),
             order: 0,
             rng,
@@ -301,7 +301,7 @@ impl World {
 
     /// Adds a value to the trace.
     pub fn note(&mut self, what: u64, value: u64) {
-        self.trace = mix(self.trace ^ mix(what).wrapping_add(value));
+        self.trace = Random::mix(self.trace ^ Random::mix(what).wrapping_add(value));
     }
 
     /// How long the next sync of a datacenter's disks takes.

@@ -9,11 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_env::Random;
 use meridian_topology::{Boot, DiskState, awaited_confirmations};
 use meridian_types::NodeId;
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -59,7 +59,7 @@ struct Group {
 
 /// Runs the groups of a seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ u64::from(GROUPS));
+    let mut rng = crate::seeded(seed ^ u64::from(GROUPS));
     for _ in 0..GROUPS {
         let count = if rng.chance(500) { 3 } else { 5 };
         let nodes = (1..=count).map(|id| (NodeId(id), Node::default())).collect();
@@ -72,7 +72,7 @@ pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
 }
 
 impl Group {
-    fn step(&mut self, rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
+    fn step(&mut self, rng: &mut Random, plant: Sown, tally: &mut Tally) -> Checked {
         let ids: BTreeSet<NodeId> = self.nodes.keys().copied().collect();
         let chosen = NodeId(1 + rng.below(ids.len() as u64) as u32);
         let minority = (ids.len() - 1) / 2;
@@ -99,8 +99,8 @@ impl Group {
 
     /// Boots the node `own`. The node queries the other nodes for the state of their disks. It also checks whether
     /// their logs show that it registered during an earlier boot. Some responses are lost.
-    fn boot(&mut self, own: NodeId, ids: &BTreeSet<NodeId>, rng: &mut Rng, plant: Sown) {
-        let responds = |id: &NodeId, node: &Node, rng: &mut Rng| *id != own && node.alive && !rng.chance(100);
+    fn boot(&mut self, own: NodeId, ids: &BTreeSet<NodeId>, rng: &mut Random, plant: Sown) {
+        let responds = |id: &NodeId, node: &Node, rng: &mut Random| *id != own && node.alive && !rng.chance(100);
         let responded: Vec<_> = self.nodes.iter().filter(|(id, node)| responds(id, node, rng)).collect();
         let is_remembered = responded.iter().any(|(_, node)| node.remembers(own));
         let disks = responded.iter().map(|(id, node)| (**id, node.disk())).collect();
@@ -115,7 +115,7 @@ impl Group {
     }
 
     /// A majority elects the voter with the most up-to-date log, and commits a write.
-    fn write(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn write(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         let mut voters: Vec<NodeId> = self.nodes.iter().filter(|(_, node)| node.votes).map(|(id, _)| *id).collect();
         let majority = self.nodes.len() / 2 + 1;
         if voters.len() < majority {

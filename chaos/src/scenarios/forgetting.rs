@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
     ChunkRef, Command, Condition, IndexMachine, Machine, ObjectBody, Operation, Outcome, PlantedMachine, Proposal,
@@ -25,7 +26,6 @@ use meridian_types::{
 };
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -74,7 +74,7 @@ struct World {
 
 /// Runs all simulation instances of a seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ (u64::from(WORLDS) << 40));
+    let mut rng = crate::seeded(seed ^ (u64::from(WORLDS) << 40));
     for _ in 0..WORLDS {
         let mut world = World::new(plant)?;
         for _ in 0..STEPS {
@@ -141,7 +141,7 @@ impl World {
         VolumeId::new(1, self.sites[LOST].id).map_err(broken)
     }
 
-    fn step(&mut self, rng: &mut Rng) -> Checked {
+    fn step(&mut self, rng: &mut Random) -> Checked {
         let (at, other) = (rng.index(SITES), rng.index(SITES));
         match rng.below(10) {
             0..4 => self.write(if rng.chance(600) { LOST } else { at }, rng).map(drop),
@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Writes or deletes a random key. Returns the key's number, or `None` if there was nothing to delete.
-    fn write(&mut self, at: usize, rng: &mut Rng) -> Checked<Option<u64>> {
+    fn write(&mut self, at: usize, rng: &mut Random) -> Checked<Option<u64>> {
         (self.now, self.numbers) = (self.now + 1, self.numbers + 1);
         let (name, number) = (rng.below(KEYS), (!rng.chance(250)).then_some(self.numbers));
         let (bucket, key, mode, condition) = (BUCKET, key(name)?, VersionMode::Null, Condition::None);
@@ -226,7 +226,7 @@ impl World {
 
     /// Destroys and forgets the first datacenter. Then checks that, in every survivor, each key shows the newest write
     /// whose log entry and bytes have both survived.
-    fn forget(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn forget(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         let (lost, volume) = (self.sites[LOST].id, self.volume()?);
         let mut expected = self.expected()?;
         let coordinator = 1 + rng.index(SITES - 1);

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
     Change, Command, Condition, CopiedPart, CopyPhase, CopyReason, CopyRow, IndexMachine, Machine, ObjectBody,
@@ -24,7 +25,6 @@ use meridian_replicator::{
 use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, PartitionId, RequestId, Stamp, Timestamp};
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -77,7 +77,7 @@ struct World {
 
 /// Runs the worlds of a seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ (u64::from(WORLDS) << 32));
+    let mut rng = crate::seeded(seed ^ (u64::from(WORLDS) << 32));
     for _ in 0..WORLDS {
         let mut world = World::new(plant, rng.chance(300))?;
         for _ in 0..STEPS {
@@ -169,7 +169,7 @@ impl World {
         self.is_away && (one == THIRD || other == THIRD)
     }
 
-    fn step(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn step(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         self.now += 1;
         let (at, other) = (rng.index(THIRD + 1), rng.index(THIRD + 1));
         match rng.below(100) {
@@ -188,7 +188,7 @@ impl World {
         Ok(())
     }
 
-    fn write(&mut self, at: usize, rng: &mut Rng) -> Checked {
+    fn write(&mut self, at: usize, rng: &mut Random) -> Checked {
         if at == THIRD && self.is_absent {
             return Ok(());
         }
@@ -363,7 +363,7 @@ impl World {
     /// Performs one step of a datacenter's full copy. If no copy is running, there are two cases. If a restart has
     /// interrupted a copy, that copy is resumed. Otherwise, if a member has trimmed log entries that this datacenter
     /// needs, a new copy begins.
-    fn copy(&mut self, at: usize, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn copy(&mut self, at: usize, rng: &mut Random, tally: &mut Tally) -> Checked {
         let Some(mut copying) = self.sites[at].copy.take() else {
             let row = self.sites[at].copy_row()?.filter(|row| row.phase != CopyPhase::Done);
             if let Some(row) = row {
@@ -488,7 +488,7 @@ impl World {
     }
 
     /// Ends all faults. All writes must then reach all datacenters, and every tombstone must be removed.
-    fn heal(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn heal(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         self.is_away = false;
         if self.is_absent {
             self.join(tally)?;

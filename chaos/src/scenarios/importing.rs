@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
     Command, Condition, IndexMachine, Machine, ObjectBody, Operation, Original, Outcome, PlantedMachine, Proposal,
@@ -22,7 +23,6 @@ use meridian_replicator::{Batch, LogHead};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, RequestId, Stamp, Timestamp};
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -54,7 +54,7 @@ struct World {
 
 /// Runs the worlds of a seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ (u64::from(WORLDS) << 41));
+    let mut rng = crate::seeded(seed ^ (u64::from(WORLDS) << 41));
     for _ in 0..WORLDS {
         let mut world = World::new(plant)?;
         for _ in 0..STEPS {
@@ -99,7 +99,7 @@ impl World {
         Ok(Self { sites, clients: BTreeMap::new(), imported: BTreeMap::new(), now: 1, numbers: 0 })
     }
 
-    fn step(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn step(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         let (at, other) = (rng.index(SITES), rng.index(SITES));
         self.now += 1;
         match rng.below(10) {
@@ -112,7 +112,7 @@ impl World {
 
     /// A client writes or deletes a key. The operation uses `VersionMode::Suspended`, because gateways use this mode
     /// while an unversioned bucket is being imported.
-    fn write(&mut self, at: usize, rng: &mut Rng) -> Checked {
+    fn write(&mut self, at: usize, rng: &mut Random) -> Checked {
         let (name, size) = (rng.below(KEYS), 1000 + self.numbers);
         let (bucket, key, mode, condition) = (BUCKET, key(name)?, VersionMode::Suspended, Condition::None);
         let is_delete = rng.chance(400);
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// An import pass processes a key, which may have changed at the source.
-    fn import(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn import(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         let (name, size) = (rng.below(KEYS), 1 + self.now / 10);
         let operation = Operation::Import {
             bucket: BUCKET,

@@ -7,11 +7,11 @@
 //! writes up to the last moment at which its link worked. The destination reports its progress only while the link
 //! works.
 
+use meridian_env::Random;
 use meridian_replicator::{Acknowledgement, KnownCopy, LossBudget, WhenUnreachable};
 use meridian_types::Timestamp;
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -34,7 +34,7 @@ struct Destination {
 
 /// Runs `DATACENTERS` instances of the simulation for one seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ STEPS_MAX);
+    let mut rng = crate::seeded(seed ^ STEPS_MAX);
     (0..DATACENTERS).try_for_each(|_| live_and_burn(&mut rng, plant, tally))
 }
 
@@ -42,7 +42,7 @@ fn at(now_ms: u64) -> Timestamp {
     Timestamp::from_unix_ms(START_MS + now_ms)
 }
 
-fn live_and_burn(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
+fn live_and_burn(rng: &mut Random, plant: Sown, tally: &mut Tally) -> Checked {
     let budget = LossBudget { max_loss_ms: rng.between(1_000, 30_000), when_unreachable: WhenUnreachable::Refuse };
     let known = KnownCopy { durable_through: at(0), reported_at: at(0), is_reachable: true };
     let mut destinations = [0, 1].map(|_| Destination { copy: known, stalled_until: 0 });

@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_env::Random;
 use meridian_replicator::{HeldCopies, HoldingReport, RebuildReport, exposed_planted};
 use meridian_topology::{Boot, DiskState, LostDisks, judge_lost_disks};
 use meridian_types::{DatacenterId, NodeId, PartitionId};
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -24,7 +24,7 @@ const CLUSTERS: u32 = 10;
 const STEPS: u32 = 60;
 
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ u64::from(BOOTS) << 32);
+    let mut rng = crate::seeded(seed ^ u64::from(BOOTS) << 32);
     for _ in 0..BOOTS {
         boot(&mut rng, plant, tally)?;
     }
@@ -40,7 +40,7 @@ pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
 }
 
 /// Some disks of a datacenter are lost. One of the affected nodes boots while some other nodes are down.
-fn boot(rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
+fn boot(rng: &mut Random, plant: Sown, tally: &mut Tally) -> Checked {
     let nodes: BTreeSet<NodeId> = (1..=rng.between(1, 5) as u32).map(NodeId).collect();
     let voters: BTreeSet<NodeId> = nodes.iter().copied().take(3).collect();
     let disks: BTreeMap<NodeId, DiskState> =
@@ -103,13 +103,13 @@ fn id(datacenter: usize) -> DatacenterId {
 }
 
 impl Cluster {
-    fn new(rng: &mut Rng) -> Self {
+    fn new(rng: &mut Random) -> Self {
         let count = rng.between(2, 4) as usize;
         let mirrors = if rng.chance(500) { count - 1 } else { 1 };
         Self { count, mirrors, writes: Vec::new(), lost: BTreeMap::new(), reported: BTreeMap::new() }
     }
 
-    fn step(&mut self, rng: &mut Rng, tally: &mut Tally) {
+    fn step(&mut self, rng: &mut Random, tally: &mut Tally) {
         let datacenter = rng.index(self.count);
         match rng.below(20) {
             0 if self.lost.is_empty() => self.lose_disks(datacenter, tally),
@@ -129,7 +129,7 @@ impl Cluster {
         });
     }
 
-    fn write(&mut self, owner: usize, rng: &mut Rng) {
+    fn write(&mut self, owner: usize, rng: &mut Random) {
         let sequence = 1 + self.writes.iter().filter(|write| write.owner == owner).count() as u64;
         let others: Vec<usize> = (0..self.count).filter(|other| *other != owner).collect();
         let first = rng.index(others.len());
@@ -164,7 +164,7 @@ impl Cluster {
 
     /// Copies one missing byte to a datacenter that must store it. A recovering datacenter receives the bytes of its
     /// own volumes only after it has registered these volumes again.
-    fn copy_byte(&mut self, datacenter: usize, rng: &mut Rng) {
+    fn copy_byte(&mut self, datacenter: usize, rng: &mut Random) {
         let knows_own = self.lost.get(&datacenter) != Some(&false);
         let is_due = |write: &&mut Write| {
             let has_volume = write.mirrors.contains(&datacenter) || (write.owner == datacenter && knows_own);
@@ -214,7 +214,7 @@ impl Cluster {
     /// Assumes that a random datacenter has not reported for a while. It may have made a write after its last report,
     /// and other datacenters may have received the row of that write. If no other datacenter has both the row and the
     /// byte, the write is at risk. Checks that the exposure counts such writes too.
-    fn check_old_report(&mut self, rng: &mut Rng, plant: Sown, tally: &mut Tally) -> Checked {
+    fn check_old_report(&mut self, rng: &mut Random, plant: Sown, tally: &mut Tally) -> Checked {
         let datacenter = rng.index(self.count);
         if !self.lost.is_empty() {
             self.reported.clear();

@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
     ChunkRef, Command, Condition, IndexMachine, LiveChunks, LoanDecision, LoanName, Machine, ObjectBody, OldName,
@@ -25,10 +26,8 @@ use meridian_types::{
 };
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
-use crate::world::proposer::unreadable;
-use crate::{Checked, Violation};
+use crate::{Checked, Violation, unreadable};
 
 /// The number of independent runs per seed. Each run has `STEPS` steps.
 const WORLDS: u32 = 8;
@@ -46,7 +45,7 @@ const HORIZON_DISTANCE_MAX: u64 = 40;
 const ENTRIES_MAX: u64 = 8;
 
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ 0x7265_6e61_6d65);
+    let mut rng = crate::seeded(seed ^ 0x7265_6e61_6d65);
     for number in 0..WORLDS {
         let mut world = Renames::new(plant);
         for _ in 0..STEPS {
@@ -175,7 +174,7 @@ impl Renames {
         self.partitions[partition].propose(now, operation)
     }
 
-    fn step(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn step(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         match rng.below(20) {
             0..=2 => self.put(rng.index(KEYS.len()), rng.chance(100)),
             3 => self.delete(rng.index(KEYS.len())),
@@ -252,7 +251,7 @@ impl Renames {
     }
 
     /// Performs the next step of a rename, or lets its coordinator fail instead.
-    fn advance(&mut self, place: usize, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn advance(&mut self, place: usize, rng: &mut Random, tally: &mut Tally) -> Checked {
         let rename = self.running[place].clone();
         if rng.chance(150) {
             tally.add("… renames whose coordinator died", 1);
@@ -318,7 +317,7 @@ impl Renames {
 
     /// Another node ends the open loans, as `finish_left_renames` does. If `rng` is given, that node may fail before it
     /// has finished.
-    fn recover(&mut self, mut rng: Option<&mut Rng>) -> Checked {
+    fn recover(&mut self, mut rng: Option<&mut Random>) -> Checked {
         for partition in 0..PARTITIONS {
             let loans = queries::open_loans(&self.partitions[partition].kv, usize::MAX).map_err(unreadable)?;
             for loan in loans {
@@ -360,7 +359,7 @@ impl Renames {
     /// Simulates the loss of the first datacenter after it has renamed an object a few times. The other datacenter has
     /// only a part of each log, so it may show an object under several names or under none. As in `dc forget`, the
     /// other datacenter removes or restores old names until each object has one name.
-    fn lose_datacenter(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn lose_datacenter(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         let (mut from, mut safe) = (rng.index(KEYS.len()), None);
         if rng.chance(500) {
             self.recover(None)?;

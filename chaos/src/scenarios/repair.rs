@@ -14,13 +14,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_control::{Command, ControlMachine, NodeInfo, PlantedControl, Refusal, RepairRound, Response};
+use meridian_env::Random;
 use meridian_index::Machine;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_topology::{LocalSet, Node, Policy, RepairBudget, RepairNode, Standing, Tree, plan_repair_planted};
 use meridian_types::{DatacenterId, Epoch, FeatureLevel, NodeId, ReplicaCode, RequestId, Timestamp, VolumeId};
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -63,7 +63,7 @@ struct Datacenter {
 
 /// Runs the datacenters of a seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ u64::from(STEPS));
+    let mut rng = crate::seeded(seed ^ u64::from(STEPS));
     for _ in 0..DATACENTERS {
         let mut datacenter = Datacenter::new(&mut rng, plant)?;
         for _ in 0..STEPS {
@@ -84,7 +84,7 @@ fn broken(what: impl Into<String>) -> Violation {
 
 impl Datacenter {
     /// Creates a datacenter in which every volume is sealed (closed for appends), and is complete on all of its nodes.
-    fn new(rng: &mut Rng, plant: Sown) -> Checked<Self> {
+    fn new(rng: &mut Random, plant: Sown) -> Checked<Self> {
         let control = PlantedControl { machine: ControlMachine { datacenter: own() }, plant };
         let (nodes, late) = (BTreeMap::new(), Vec::new());
         let mut datacenter = Self { control, kv: MemoryKv::new(), nodes, late, source_is_lost: false, now: 0 };
@@ -118,7 +118,7 @@ impl Datacenter {
         Ok(datacenter)
     }
 
-    fn create(&mut self, rng: &mut Rng) -> Checked {
+    fn create(&mut self, rng: &mut Random) -> Checked {
         let code: ReplicaCode = CODES[rng.index(CODES.len())].parse().map_err(|_| broken("invalid code"))?;
         let mut tree = Tree::default();
         tree.add_datacenter(own(), "dc-a".parse().map_err(|_| broken("invalid name"))?);
@@ -141,7 +141,7 @@ impl Datacenter {
         Ok(())
     }
 
-    fn any(&self, rng: &mut Rng) -> NodeId {
+    fn any(&self, rng: &mut Random) -> NodeId {
         NodeId(1 + rng.index(self.nodes.len()) as u32)
     }
 
@@ -161,7 +161,7 @@ impl Datacenter {
         RepairRound::new(&self.kv).map_err(|error| broken(error.to_string()))
     }
 
-    fn step(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn step(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         self.now += 1;
         match rng.below(20) {
             0..=7 => self.plan(rng).map(drop),
@@ -182,7 +182,7 @@ impl Datacenter {
 
     /// Injects one random fault. A node goes down, comes back, is drained or loses its disk, or the datacenter that
     /// owns the mirrored volumes is lost.
-    fn strike(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn strike(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         let (id, now) = (self.any(rng), self.now);
         if self.nodes[&id].is_lost {
             return Ok(());
@@ -255,7 +255,7 @@ impl Datacenter {
     }
 
     /// Runs one planning round of the leader. Returns whether there was anything to do.
-    fn plan(&mut self, rng: &mut Rng) -> Checked<bool> {
+    fn plan(&mut self, rng: &mut Random) -> Checked<bool> {
         let rows = self.rows()?;
         let nodes = self.nodes.iter().map(|(id, node)| {
             let (rack, standing, draining) = (node.rack.clone(), self.standing(node), node.is_draining);
@@ -330,7 +330,7 @@ impl Datacenter {
             }
         }
         self.now += GONE_AFTER;
-        let mut rng = Rng::new(u64::from(self.now));
+        let mut rng = crate::seeded(u64::from(self.now));
         for _ in 0..ROUNDS_MAX {
             let mut has_worked = self.plan(&mut rng)?;
             for command in std::mem::take(&mut self.late) {

@@ -1,5 +1,5 @@
 //! Simulates the delivery of one partition's events to a webhook. It runs the production state machine
-//! (`meridian_replicator::EventDelivery`) over the production log (`meridian_index::queries::events_behind`).
+//! (`meridian_replicator::EventDelivery`) over the production log (`meridian_index::events_behind`).
 //!
 //! This is a small simulation, separate from the main one (`crate::world`). Many instances of it run for each seed.
 //! Clients write, log entries are trimmed once the webhook no longer needs them, and the webhook's receiver sometimes
@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_env::Random;
 use meridian_index::kv::{MemoryKv, Overlay};
 use meridian_index::{
     Command, Condition, EventMove, EventTarget, IndexMachine, Machine, ObjectBody, ObjectEvent, Operation, Outcome,
@@ -19,7 +20,6 @@ use meridian_replicator::{DeliveryEffect, DeliveryEvent, DeliveryProgress, Event
 use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, RequestId, Sequence, Stamp};
 
 use crate::planted::Sown;
-use crate::rng::Rng;
 use crate::tally::Tally;
 use crate::{Checked, Violation};
 
@@ -53,7 +53,7 @@ struct World {
 
 /// Runs all instances of the simulation for one seed.
 pub fn run(seed: u64, plant: Sown, tally: &mut Tally) -> Checked {
-    let mut rng = Rng::new(seed ^ (u64::from(WORLDS) << 48));
+    let mut rng = crate::seeded(seed ^ (u64::from(WORLDS) << 48));
     for _ in 0..WORLDS {
         let mut world = World::new(plant)?;
         for _ in 0..STEPS {
@@ -103,7 +103,7 @@ impl World {
         Response::decode(&response).map_err(broken)
     }
 
-    fn step(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn step(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         self.now_ms += rng.below(400);
         match rng.below(100) {
             0..30 => self.write(rng),
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    fn write(&mut self, rng: &mut Rng) -> Checked {
+    fn write(&mut self, rng: &mut Random) -> Checked {
         self.requests += 1;
         let name = format!("k{}", rng.below(KEYS));
         let (bucket, mode, condition) =
@@ -159,7 +159,7 @@ impl World {
 
     /// Replaces the leader. The new leader knows only the committed progress. A request that the old leader was sending
     /// may still reach the receiver.
-    fn replace_leader(&mut self, rng: &mut Rng, tally: &mut Tally) -> Checked {
+    fn replace_leader(&mut self, rng: &mut Random, tally: &mut Tally) -> Checked {
         if self.effect == DeliveryEffect::Send && rng.chance(500) {
             self.receive();
         }
@@ -187,7 +187,8 @@ impl World {
         let event = match self.effect {
             DeliveryEffect::Read { after, events_max } => {
                 let wanted = |event: &ObjectEvent| event.bucket == BUCKET;
-                let page = queries::events_behind(&self.kv, self.id, after, events_max, &wanted).map_err(broken)?;
+                let page =
+                    meridian_index::events_behind(&self.kv, self.id, after, events_max, &wanted).map_err(broken)?;
                 if page.missed > 0 {
                     let what = format!("{} entries were trimmed before they were read", page.missed);
                     return Err(Violation::new("C2 (events-wait-for-accept)", what));

@@ -26,10 +26,9 @@ use crate::world::blob_lane::DRIVER;
 use crate::world::datacenter::{Place, id_of};
 use crate::world::homes::has_all;
 use crate::world::network::Message;
-use crate::world::proposer::unreadable;
 use crate::world::workload::{Kind, State};
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS, Violation};
+use crate::{Checked, DATACENTERS, Violation, unreadable};
 
 /// These three constants describe the bucket that is repeatedly deleted. `MORTAL` is the index of its first incarnation
 /// in `World::buckets`. `INCARNATIONS` is the maximum number of incarnations.

@@ -6,15 +6,14 @@
 //! older copy. In production, such a datacenter is repaired by copying all rows from the others (a full copy). `World`
 //! does not simulate this repair, so the rows of that datacenter really do differ from those of the others.
 
+use meridian_env::Random;
 use meridian_index::kv::MemoryKv;
 use meridian_index::{Comparison, ComparisonRequest, CopyPhase, Difference, queries, respond_to_comparison};
 
 use crate::planted::Sown;
-use crate::rng::{Rng, mix};
 use crate::world::World;
-use crate::world::proposer::unreadable;
 use crate::world::watermarks::PROBE_MS;
-use crate::{Checked, DATACENTERS, Violation};
+use crate::{Checked, DATACENTERS, Violation, unreadable};
 
 /// A probe is the periodic check of the simulation (`World::probe`). Only one in this many probes sends a comparison
 /// request. Requests are expensive, because each request keeps a copy of the whole state of the compared raft group
@@ -41,7 +40,7 @@ impl World {
             Some(comparing) => comparing,
             None => {
                 // Does not use the world's random generator, because a comparison must not affect the run.
-                let mut rng = Rng::new(mix(self.seed) ^ self.now_ms);
+                let mut rng = crate::seeded(Random::mix(self.seed) ^ self.now_ms);
                 let here = rng.index(DATACENTERS);
                 let there = (here + 1 + rng.index(DATACENTERS - 1)) % DATACENTERS;
                 self.begin_comparison(here, there, rng.index(self.partitions + 1))

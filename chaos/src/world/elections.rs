@@ -10,9 +10,8 @@ use meridian_replicator::{ClockError, Event as StreamEvent};
 
 use crate::group::Carries;
 use crate::world::datacenter::Place;
-use crate::world::proposer::unreadable;
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS, NODES};
+use crate::{Checked, DATACENTERS, NODES, unreadable};
 
 impl World {
     /// Removes a group's leader, as after a crash or a transfer of leadership. Any prefix of the group's uncommitted

@@ -4,7 +4,7 @@
 //! Invariants: a run ends with a phase without faults (the healed phase), and every fault has ended when that phase
 //! begins. The effect of a fault is undone only once.
 
-use crate::run::SAFETY_MS;
+use crate::options::SAFETY_MS;
 use crate::world::datacenter::{Place, SYNC_MS_MAX};
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS, NODES};

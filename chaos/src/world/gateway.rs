@@ -14,11 +14,10 @@ use meridian_types::{Timestamp, VolumeId};
 
 use crate::oracle::KeyIndex;
 use crate::world::datacenter::Place;
-use crate::world::proposer::unreadable;
 use crate::world::replicas::{Replicas, Step};
 use crate::world::volume::Volume;
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS, NODES, Violation};
+use crate::{Checked, DATACENTERS, NODES, Violation, unreadable};
 
 /// Number of open volumes in a datacenter.
 const OPEN_VOLUMES: usize = 2;

@@ -8,18 +8,17 @@
 
 use std::collections::BTreeMap;
 
+use meridian_env::Random;
 use meridian_index::{Condition, queries};
 use meridian_replicator::{HoldReason, StreamState};
 use meridian_types::{Stamp, Timestamp};
 
-use crate::rng::mix;
 use crate::world::bucket_deletion::MORTAL;
 use crate::world::datacenter::{Place, SYNC_MS_MAX};
-use crate::world::proposer::unreadable;
 use crate::world::stable::JOINING;
 use crate::world::workload::{Kind, State};
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS, NODES, Violation};
+use crate::{Checked, DATACENTERS, NODES, Violation, unreadable};
 
 /// The time in which a run must converge after the last fault. It covers the longest time for which a stream is held,
 /// the largest clock offset, and a margin.
@@ -241,7 +240,9 @@ impl World {
     fn fingerprint(&self, datacenter: usize) -> Checked<u64> {
         let mut print = 0;
         let mut add = |bytes: &[u8]| {
-            print = bytes.iter().fold(mix(print ^ bytes.len() as u64), |print, byte| mix(print ^ u64::from(*byte)));
+            print = bytes
+                .iter()
+                .fold(Random::mix(print ^ bytes.len() as u64), |print, byte| Random::mix(print ^ u64::from(*byte)));
         };
         for bucket in 0..self.buckets.len() {
             for (item, etag) in self.list_all(datacenter, bucket, "", None, 5)? {

@@ -21,9 +21,8 @@ use crate::oracle::KeyIndex;
 use crate::world::World;
 use crate::world::bucket_deletion::{INCARNATIONS, MORTAL, WriteFreezeReport};
 use crate::world::datacenter::Place;
-use crate::world::proposer::unreadable;
 use crate::world::workload::Kind;
-use crate::{Checked, DATACENTERS, Violation};
+use crate::{Checked, DATACENTERS, Violation, unreadable};
 
 /// The bucket's index in `World::buckets`, and the bucket's name.
 pub const HOMELY: usize = MORTAL + INCARNATIONS as usize;

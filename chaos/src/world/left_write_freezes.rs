@@ -15,9 +15,8 @@ use crate::group::Carries;
 use crate::planted::ShellMistake;
 use crate::world::datacenter::{Place, id_of};
 use crate::world::network::Message;
-use crate::world::proposer::unreadable;
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS};
+use crate::{Checked, DATACENTERS, unreadable};
 
 /// Interval at which each datacenter checks its write freezes: minimum and maximum.
 const TICK_MS: (u64, u64) = (80, 250);

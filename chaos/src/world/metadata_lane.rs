@@ -20,9 +20,8 @@ use crate::group::ParkedPull;
 use crate::planted::ShellMistake;
 use crate::world::datacenter::{Lane, Place, id_of};
 use crate::world::network::{Message, PullOutcome};
-use crate::world::proposer::unreadable;
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS};
+use crate::{Checked, DATACENTERS, unreadable};
 
 /// How long a source waits for new entries before it sends an empty response to a pull.
 const LONG_POLL_MS: u64 = 2_000;

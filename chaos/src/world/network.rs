@@ -4,12 +4,12 @@
 //! links do not interpret the content. Invariant: whether a message arrives, when, and how often depends only on the
 //! run's random numbers; a message is lost if the link is cut when it would arrive.
 
+use meridian_env::Random;
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_replicator::{Batch, Cursor, MemberReport, RegistryReport};
 use meridian_types::{Timestamp, VolumeId};
 
 use crate::DATACENTERS;
-use crate::rng::Rng;
 use crate::world::bucket_deletion::WriteFreezeReport;
 
 /// Minimum and maximum delay of a message on a link without faults, in milliseconds.
@@ -136,7 +136,7 @@ impl Network {
     }
 
     /// Draws what happens to a message that is sent now.
-    pub fn send(&self, rng: &mut Rng, now_ms: u64) -> Fate {
+    pub fn send(&self, rng: &mut Random, now_ms: u64) -> Fate {
         let mut fate = Fate::default();
         let copies = 1 + u64::from(rng.chance(self.duplicate_per_mille));
         for _ in 0..copies {
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn link_faults_drop_and_duplicate_messages() {
-        let mut rng = Rng::new(3);
+        let mut rng = crate::seeded(3);
         let lossy = Network { loss_per_mille: 1000, ..Network::default() };
         assert!(lossy.send(&mut rng, 5).arrivals_ms.is_empty());
         let doubling = Network { duplicate_per_mille: 1000, ..Network::default() };

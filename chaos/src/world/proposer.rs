@@ -16,7 +16,7 @@ use crate::group::{Carries, Proposed, Request, Slot};
 use crate::planted::ShellMistake;
 use crate::world::datacenter::Place;
 use crate::world::{Event, World};
-use crate::{Checked, Violation};
+use crate::{Checked, Violation, unreadable};
 
 /// Maximum number of proposals in one command.
 const PROPOSALS_IN_COMMAND_MAX: usize = 8;
@@ -229,8 +229,4 @@ impl World {
     pub fn state(&self, place: Place) -> Checked<meridian_index::PartitionState> {
         queries::state(&self.datacenters[place.datacenter].groups[place.group].kv).map_err(unreadable)
     }
-}
-
-pub fn unreadable(error: meridian_index::IndexError) -> Violation {
-    Violation::new("C2", format!("a row can't be read: {error}"))
 }

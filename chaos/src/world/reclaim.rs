@@ -19,9 +19,8 @@ use crate::planted::ShellMistake;
 use crate::world::World;
 use crate::world::blob_lane::DRIVER;
 use crate::world::datacenter::Place;
-use crate::world::proposer::unreadable;
 use crate::world::stable::JOINING;
-use crate::{Checked, DATACENTERS, Violation};
+use crate::{Checked, DATACENTERS, Violation, unreadable};
 
 /// Maximum number of rows that one command drops.
 const ROWS_IN_COMMAND_MAX: usize = 20;

@@ -21,10 +21,9 @@ use meridian_types::{CausalToken, DatacenterId, Sequence, Stamp, Timestamp};
 use crate::oracle::KeyIndex;
 use crate::planted::ShellMistake;
 use crate::world::datacenter::id_of;
-use crate::world::proposer::unreadable;
 use crate::world::workload::{Kind, State};
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS, Violation};
+use crate::{Checked, DATACENTERS, Violation, unreadable};
 
 /// Number of sessions in a run.
 const SESSIONS: usize = 3;

@@ -19,9 +19,8 @@ use crate::group::Carries;
 use crate::world::blob_lane::DRIVER;
 use crate::world::datacenter::{Place, id_of};
 use crate::world::network::Message;
-use crate::world::proposer::unreadable;
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS, NODES, Violation};
+use crate::{Checked, DATACENTERS, NODES, Violation, unreadable};
 
 /// Interval between two reports.
 const REPORT_MS: (u64, u64) = (150, 350);

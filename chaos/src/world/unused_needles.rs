@@ -14,8 +14,7 @@ use meridian_types::Timestamp;
 use crate::group::Carries;
 use crate::world::World;
 use crate::world::datacenter::Place;
-use crate::world::proposer::unreadable;
-use crate::{Checked, Violation};
+use crate::{Checked, Violation, unreadable};
 
 /// How long a write may take. The limit is so short that some writes exceed it. Each horizon is set this far in the
 /// past.

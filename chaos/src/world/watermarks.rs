@@ -10,11 +10,10 @@ use meridian_index::queries;
 use meridian_replicator::meta_watermark;
 
 use crate::world::blob_lane::DRIVER;
-use crate::world::proposer::unreadable;
 use crate::world::volume::Mirror;
 use crate::world::workload::State;
 use crate::world::{Event, World};
-use crate::{Checked, DATACENTERS, Violation};
+use crate::{Checked, DATACENTERS, Violation, unreadable};
 
 /// Interval between two probes.
 pub const PROBE_MS: u64 = 200;

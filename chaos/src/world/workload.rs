@@ -14,9 +14,9 @@ use meridian_types::limits::PART_SIZE_MIN;
 use meridian_types::{Cookie, Fid, NeedleKey, RequestId, Stamp, Timestamp, UploadId, VolumeId, partition_of};
 
 use crate::group::Request;
+use crate::options::SAFETY_MS;
 use crate::oracle::KeyIndex;
 use crate::planted::ShellMistake;
-use crate::run::SAFETY_MS;
 use crate::world::datacenter::{Place, id_of};
 use crate::world::{Event, World};
 use crate::{Checked, DATACENTERS};

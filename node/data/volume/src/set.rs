@@ -14,6 +14,7 @@ pub(crate) mod delete_sets;
 pub(crate) mod live_needles;
 pub(crate) mod missing_file;
 pub(crate) mod unknown_needles;
+mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -42,7 +42,6 @@ use crate::rows::{PartitionState, Row};
 
 use usage::UsageChanges;
 
-pub use reclaim::ENTRIES_TRIMMED_MAX;
 pub use stable::RELEASES_IN_COMMAND_MAX;
 pub use usage::ROWS_COUNTED_MAX;
 pub use write_freezes::ATTEMPTS_MAX;

@@ -20,9 +20,9 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::encoding::MutationError;
-use crate::log::events::EventMove;
 use crate::queries::compared_rows::ComparedRow;
 use crate::queries::copy_rows::{CopiedPart, CopyPhase, CopyReason, CopyRow};
+use crate::queries::event_rows::EventMove;
 use crate::queries::kms_rows::{KmsKeyChange, KmsKeyRow};
 use crate::queries::moves::{LoanDecision, LoanName};
 use crate::queries::old_names::OldName;

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_env::Random;
 use meridian_replicator::{Batch, Cursor};
 use meridian_types::{Incarnation, Stamp, Timestamp};
 
@@ -20,23 +21,6 @@ const STEPS: usize = 160;
 const SEEDS: u64 = 120;
 /// The maximum number of rounds for exchanging all logs. If more rounds are needed, a stream is stuck.
 const ROUNDS_TO_HEAL_MAX: usize = 400;
-
-/// splitmix64: a generator with the same output on every platform.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % bound as u64) as usize
-    }
-
-    fn chance(&mut self, percent: usize) -> bool {
-        self.below(100) < percent
-    }
-}
 
 /// A mutation, and the mutations that its datacenter had applied before it.
 struct Happened {
@@ -61,8 +45,8 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut random = Random(seed);
-        let count = 2 + random.below(3);
+        let mut random = Random::new(seed);
+        let count = 2 + random.index(3);
         let groups: Vec<Group> = (1..=count as u8).map(Group::new).collect();
         let applied = vec![BTreeSet::new(); count];
         let (happened, shown, proposed, sent) = (BTreeMap::new(), BTreeMap::new(), Vec::new(), Vec::new());
@@ -74,17 +58,17 @@ impl World {
     }
 
     fn step(&mut self) {
-        let group = self.random.below(self.groups.len());
-        match self.random.below(100) {
+        let group = self.random.index(self.groups.len());
+        match self.random.index(100) {
             0..=39 => self.write(group),
             40..=44 => self.retry(),
             45..=49 => {
-                let at = Timestamp::from_raw(self.groups[group].greatest().raw() + self.random.below(8) as u64);
+                let at = Timestamp::from_raw(self.groups[group].greatest().raw() + self.random.index(8) as u64);
                 let Response::Closed(closed) = self.groups[group].apply(&Command::Close(at)) else { panic!() };
                 assert!(closed >= at, "seed {}", self.seed);
             }
             50..=51 => {
-                let to = Incarnation(self.random.below(4) as u32);
+                let to = Incarnation(self.random.index(4) as u32);
                 self.groups[group].apply(&Command::RaiseIncarnation { to });
             }
             52..=74 => self.send(group),
@@ -94,15 +78,15 @@ impl World {
     }
 
     fn write(&mut self, group: usize) {
-        let text = KEYS[self.random.below(KEYS.len())];
-        let number = self.random.below(1000) as u64;
-        let operation = match self.random.below(10) {
+        let text = KEYS[self.random.index(KEYS.len())];
+        let number = self.random.index(1000) as u64;
+        let operation = match self.random.index(10) {
             0..=3 => delete(text),
             4 => put_if(text, number, Condition::Absent),
             _ => put(text, number),
         };
         let mut proposal = self.groups[group].proposal(operation);
-        let skew = self.random.below(12) as u64;
+        let skew = self.random.index(12) as u64;
         // Subtracting 3 makes some stamps stale, which tests that such proposals are refused with `Restamp`.
         let raw = (proposal.stamp.timestamp.raw() + skew).saturating_sub(3).max(1);
         proposal.stamp = stamp(raw, Self::id(group));
@@ -131,9 +115,9 @@ impl World {
         if self.proposed.is_empty() {
             return;
         }
-        let index = self.random.below(self.proposed.len());
+        let index = self.random.index(self.proposed.len());
         let (group, mut proposal, outcome) = self.proposed[index].clone();
-        if self.random.chance(50) {
+        if self.random.index(100) < 50 {
             proposal.stamp.timestamp = self.groups[group].greatest().next();
         }
         let before = self.groups[group].kv.clone();
@@ -145,19 +129,19 @@ impl World {
     /// log to the destination. The batch usually begins at the destination's current cursor. Sometimes it begins at the
     /// start of the log, or at the cursor of another datacenter.
     fn send(&mut self, source: usize) {
-        let to = self.random.below(self.groups.len());
-        let origin = self.random.below(self.groups.len());
+        let to = self.random.index(self.groups.len());
+        let origin = self.random.index(self.groups.len());
         if to == source || to == origin {
             return;
         }
-        let cursor = match self.random.below(10) {
+        let cursor = match self.random.index(10) {
             0 => Cursor::start(self.groups[origin].machine.datacenter),
-            1 => self.groups[self.random.below(self.groups.len())].cursor(Self::id(origin)),
+            1 => self.groups[self.random.index(self.groups.len())].cursor(Self::id(origin)),
             _ => self.groups[to].cursor(Self::id(origin)),
         };
-        let entries_max = 1 + self.random.below(6);
+        let entries_max = 1 + self.random.index(6);
         let batch = self.groups[source].batch(&cursor, entries_max);
-        if self.random.chance(20) {
+        if self.random.index(100) < 20 {
             self.sent.push((to, batch.clone()));
         }
         self.sent.push((to, batch));
@@ -167,7 +151,7 @@ impl World {
         if self.sent.is_empty() {
             return;
         }
-        let index = self.random.below(self.sent.len());
+        let index = self.random.index(self.sent.len());
         let (to, batch) = self.sent.swap_remove(index);
         self.deliver(to, batch);
     }
@@ -224,7 +208,7 @@ impl World {
             let mut moved = false;
             for (to, origin) in pairs(self.groups.len()) {
                 let cursor = self.groups[to].cursor(Self::id(origin));
-                let batch = self.groups[origin].batch(&cursor, 1 + self.random.below(5));
+                let batch = self.groups[origin].batch(&cursor, 1 + self.random.index(5));
                 moved |= !batch.entries.is_empty();
                 self.deliver(to, batch);
             }

@@ -30,7 +30,7 @@ pub use apply::machine::{
     CONFLICTS_KEPT_MAX, IndexMachine, Machine, MachineError, PlantedMachine, REQUESTS_REMEMBERED_MAX,
     UPLOADS_REMEMBERED_MAX,
 };
-pub use apply::{ATTEMPTS_MAX, ENTRIES_TRIMMED_MAX, RELEASES_IN_COMMAND_MAX, ROWS_COUNTED_MAX};
+pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX, ROWS_COUNTED_MAX};
 pub use command::{
     Command, Condition, Correction, Mutation, MutationError, Operation, Outcome, PartChoice, Proposal, RemoteBatch,
     RemoteOutcome, Response, Wanted,
@@ -41,23 +41,26 @@ pub use log::comparison::{
     Compared, Comparison, ComparisonReply, ComparisonRequest, Difference, decode_corrections, encode_corrections,
     respond as respond_to_comparison,
 };
-pub use log::events::{EventBacklog, EventKind, EventMove, EventPage, EventTarget, ObjectEvent};
+pub use log::events::{EventBacklog, EventKind, EventPage, ObjectEvent, event_backlog, events_behind, events_since};
 pub use queries::compared_rows::ComparedRow;
 pub use queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};
-pub use queries::derived::{copy_of_renamed, directly_after, is_derived};
+pub use queries::derived::{copy_of_renamed, directly_after};
+pub use queries::event_rows::{EventMove, EventTarget};
 pub use queries::kms_rows::{KmsKeyChange, KmsKeyRow, is_kms_key_id, kms_key_row, kms_key_rows};
 pub use queries::list::{ListPage, ListQuery, list, list_planted};
-pub use queries::lost_versions::{FALL_BACK_DATACENTER, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
+pub use queries::lost_versions::{LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
 pub use queries::lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
 pub use queries::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
 pub use queries::needle_owners::{NeedleOwner, needle_owners};
 pub use queries::object_chunks::{ObjectChunks, object_chunks};
 pub use queries::old_names::{OldName, OpenRename, RemovedName, RenameRow};
+pub use queries::reclaim::ENTRIES_TRIMMED_MAX;
 pub use queries::reclaim::{LiveChunks, ReclaimName, Reclaimable, Superseded};
 pub use queries::sealed_keys::{SealedObjects, sealed_objects};
 pub use queries::usage::{Stored, Usage};
 pub use queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};
 pub use queries::write_freeze_outcome::{WriteFreezeOutcome, WriteFreezePage};
+pub use rows::FALL_BACK_DATACENTER;
 pub use rows::attributes::{Annotations, Attributes, Change, Retention, RetentionMode, Stamped};
 pub use rows::catalog_rows::{
     BucketRow, BucketSettings, BucketState, DefaultRetention, DocumentKind, ObjectLock, SettingChange, SettingName,
@@ -69,6 +72,7 @@ pub use rows::datacenter_rows::{
     merge_datacenter,
 };
 pub use rows::encryption::{Encryption, EncryptionMethod};
+pub use rows::is_derived;
 pub use rows::listed::{ListedChecksum, ListedObject};
 pub use rows::locks::{GUARD_LOCKS_LEVEL, Guards};
 pub use rows::merge::{BucketMerge, LostSetting, Merge, merge, merge_bucket, merge_group, merge_user};

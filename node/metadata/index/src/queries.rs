@@ -10,6 +10,7 @@ pub(crate) mod compared_rows;
 pub(crate) mod conflict_losers;
 pub(crate) mod copy_rows;
 pub(crate) mod derived;
+pub(crate) mod event_rows;
 pub(crate) mod kms_rows;
 pub(crate) mod list;
 pub(crate) mod lost_versions;
@@ -35,10 +36,10 @@ use meridian_types::{
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-pub use crate::log::events::{event_backlog, event_progress, events_behind, events_since};
 pub use crate::queries::conflict_losers::kept_loser;
 use crate::queries::copy_rows::CopyPhase;
 pub use crate::queries::copy_rows::{copied_logs, copied_rows, copy_row};
+pub use crate::queries::event_rows::event_progress;
 pub use crate::queries::list::{ListPage, ListQuery, list};
 use crate::queries::moves::OldMoves;
 pub use crate::queries::moves::{loan, open_loans};
@@ -54,7 +55,7 @@ pub use crate::queries::version_list::{ListedVersion, VersionListPage, VersionLi
 pub use crate::queries::write_freeze_outcome::{is_deleted, open_write_freezes, write_freeze_outcome};
 use crate::rows::catalog_rows::{BucketRow, StoredBucket};
 use crate::rows::datacenter_rows::DatacenterRow;
-pub use crate::rows::locks::{guards_locks, may_share_chunks};
+use crate::rows::locks::SHARES_CHUNKS;
 use crate::rows::user_rows::{GroupRow, MemberKind, UserRow};
 use crate::rows::{
     ConflictRow, ObjectVersion, Part, PartitionState, Row, StableRow, UploadRow, VersionId, VersionKind,
@@ -748,4 +749,21 @@ pub fn is_stable_due(kv: &dyn KvRead, own: DatacenterId, times: StableTimes) -> 
         return Ok(false);
     }
     Ok(!collect(kv, &start, &end, 1, |_, _| Ok(Some(())))?.is_empty())
+}
+
+/// Whether a partition records guards, that is, whether it has applied `Operation::GuardLocks`.
+///
+/// # Errors
+/// `IndexError` when the store fails.
+pub fn guards_locks(kv: &dyn KvRead) -> Result<bool, IndexError> {
+    Ok(kv.get(keys::GUARDS_LOCKS)?.is_some())
+}
+
+/// Whether a null version of `bucket` in this partition may share its chunks with another key. This happens if one
+/// datacenter renames the version without a copy, while another one enables object lock and locks it.
+///
+/// # Errors
+/// `IndexError` when the store fails.
+pub fn may_share_chunks(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexError> {
+    Ok(kv.get(&keys::guarded_nulls(bucket))?.is_some_and(|marker| marker[..] == *SHARES_CHUNKS))
 }

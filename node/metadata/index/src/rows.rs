@@ -32,7 +32,6 @@ use meridian_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::queries::lost_versions::FALL_BACK_DATACENTER;
 use crate::rows::attributes::{Annotations, Attributes};
 use crate::rows::catalog_rows::{BucketRow, SettingName};
 use crate::rows::chunks::ChunkRef;
@@ -589,6 +588,11 @@ macro_rules! row {
 }
 pub(crate) use row;
 
+/// A reserved datacenter id. Writes are ordered by their stamps, which consist of a timestamp and a datacenter id. A
+/// row that replaces a lost version is stamped with this id and with the timestamp of the lost write. Because this id
+/// is the greatest datacenter id, the stamp sorts above the lost write and below every write with a later timestamp.
+pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
+
 row!(ObjectVersion, ObjectRow, 1);
 row!(UploadRow, UploadRow, 1);
 row!(Part, PartRow, 1);
@@ -613,6 +617,11 @@ impl Row for PartitionState {
         let state: Self = decode_record(Self::KIND, Self::VERSION, bytes)?;
         Ok(Self { is_incomplete: bytes.get(1) == Some(&STATE_INCOMPLETE), ..state })
     }
+}
+
+/// Whether Meridian computed this stamp from the stamp of a version. No datacenter issues such a stamp.
+pub fn is_derived(stamp: Stamp) -> bool {
+    stamp.datacenter.get() == FALL_BACK_DATACENTER
 }
 
 #[cfg(test)]

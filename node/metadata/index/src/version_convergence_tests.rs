@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use meridian_env::Random;
 use meridian_types::Stamp;
 
 use crate::testing::{BUCKET, Group, annotate, delete, delete_in, key, put, put_in, remove};
@@ -17,19 +18,6 @@ use crate::{
 const KEYS: [&str; 2] = ["a", "a/b"];
 const SEEDS: u64 = 150;
 const STEPS: usize = 120;
-
-/// splitmix64: a generator with the same output on every platform.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % bound as u64) as usize
-    }
-}
 
 #[derive(Default)]
 struct Model {
@@ -52,15 +40,15 @@ fn live_versions(group: &Group, text: &str) -> Vec<(VersionId, bool)> {
 }
 
 fn step(group: &mut Group, model: &mut Model, random: &mut Random, number: u64) {
-    let text = KEYS[random.below(KEYS.len())];
+    let text = KEYS[random.index(KEYS.len())];
     let live = live_versions(group, text);
-    let chosen = (!live.is_empty()).then(|| live[random.below(live.len().max(1))]);
+    let chosen = (!live.is_empty()).then(|| live[random.index(live.len().max(1))]);
     let objects: Vec<VersionId> = live.iter().filter(|(_, visible)| *visible).map(|(version, _)| *version).collect();
-    let subject = (!objects.is_empty()).then(|| objects[random.below(objects.len().max(1))]);
+    let subject = (!objects.is_empty()).then(|| objects[random.index(objects.len().max(1))]);
     let written_at = |group: &Group, version| {
         queries::object_version(&group.kv, BUCKET, &key(text), version).unwrap().unwrap().stamp
     };
-    match (random.below(12), chosen, subject) {
+    match (random.index(12), chosen, subject) {
         (0..=2, ..) => {
             let Outcome::Stored { stamp, .. } = group.propose(put_in(VersionMode::Versioned, text, number)) else {
                 panic!()
@@ -74,7 +62,7 @@ fn step(group: &mut Group, model: &mut Model, random: &mut Random, number: u64) 
             model.written.insert((text, stamp));
         }
         (4 | 5, ..) => {
-            let operation = if random.below(2) == 0 { put(text, number) } else { delete(text) };
+            let operation = if random.index(2) == 0 { put(text, number) } else { delete(text) };
             let (Outcome::Stored { stamp, .. } | Outcome::Deleted { stamp, .. }) = group.propose(operation) else {
                 panic!()
             };
@@ -121,15 +109,15 @@ fn step(group: &mut Group, model: &mut Model, random: &mut Random, number: u64) 
 }
 
 fn run(seed: u64) -> usize {
-    let (mut random, mut model) = (Random(seed), Model::default());
-    let count = 2 + random.below(2);
+    let (mut random, mut model) = (Random::new(seed), Model::default());
+    let count = 2 + random.index(2);
     let mut groups: Vec<Group> = (1..=count as u8).map(Group::new).collect();
     for number in 1..=STEPS as u64 {
-        let (index, source) = (random.below(count), random.below(count));
+        let (index, source) = (random.index(count), random.index(count));
         step(&mut groups[index], &mut model, &mut random, number);
-        if index != source && random.below(3) == 0 {
+        if index != source && random.index(3) == 0 {
             let cursor = groups[index].cursor(source as u8 + 1);
-            let batch = groups[source].batch(&cursor, 1 + random.below(5));
+            let batch = groups[source].batch(&cursor, 1 + random.index(5));
             groups[index].deliver(batch);
         }
     }

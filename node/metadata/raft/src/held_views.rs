@@ -53,7 +53,7 @@ impl HeldViews {
         }
         if held.last == 0 {
             // Start at a random id, so that an id from before a restart does not open another view.
-            held.last = now_unique();
+            held.last = meridian_env::entropy::below(1 << 63);
         }
         held.last += 1;
         let id = held.last;
@@ -96,12 +96,6 @@ async fn release_idle(held: Weak<Mutex<Held>>, age_max: Duration) {
             return;
         }
     }
-}
-
-/// A random id, so that ids practically never repeat.
-pub(crate) fn now_unique() -> u64 {
-    use std::hash::{BuildHasher, RandomState};
-    RandomState::new().hash_one(0u8) >> 1
 }
 
 #[cfg(test)]

@@ -22,21 +22,20 @@ use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
-use tonic::transport::Channel;
 
 use crate::error::RaftError;
 use crate::forward::ForwardHandler;
-use crate::group::Group;
 use crate::group::leadership::{self, Leadership};
 use crate::group::member_changes::{self, MemberPlan};
 use crate::group::members::GroupMembers;
-use crate::group::network::Network;
+use crate::group::network::{Network, PeerChannels};
 use crate::group::preferred_leader::{self, HAND_OVER_MAX};
-use crate::group::trim::{self, LogSize, TrimLimits};
+use crate::group::{Group, trim};
 use crate::held_views::HeldViews;
 use crate::host::service::RaftService;
 use crate::route::Route;
 use crate::storage::copies::Copies;
+use crate::storage::log_size::{LogSize, TrimLimits};
 use crate::storage::log_store::LogStore;
 use crate::storage::record::{LEFT_ROW, decode_left};
 use crate::storage::state::{Progress, StateMachine};
@@ -50,12 +49,6 @@ const ENTRIES_IN_MESSAGE_MAX: u64 = 512;
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The delays between attempts to contact an unreachable peer.
 const BACKOFF: &str = "100ms 200ms 400ms ...2s";
-
-/// Channels to the other nodes of the datacenter.
-pub trait PeerChannels: Send + Sync + 'static {
-    /// The channel to `node`, or `None` while its address is unknown. Called for each message: keep it cheap.
-    fn channel(&self, node: NodeId) -> Option<Channel>;
-}
 
 /// Settings that all groups of a node share.
 #[derive(Debug, Clone)]

@@ -29,7 +29,7 @@ use crate::error::{ForwardError, ReadError};
 use crate::group::Group;
 use crate::group::leadership::Leadership;
 use crate::group::members::GroupMembers;
-use crate::host::PeerChannels;
+use crate::group::network::PeerChannels;
 use crate::remote_view::{ReadView, RemoteView};
 
 /// The deadline of one request to a leader. It is long enough for a busy node to respond, and shorter than a client's

@@ -18,7 +18,7 @@ use meridian_wire::{LocalNode, call, raft_client};
 use tokio::runtime::Handle;
 
 use crate::error::RaftError;
-use crate::host::PeerChannels;
+use crate::group::network::PeerChannels;
 use crate::remote_view::RemoteView;
 use crate::storage::record::{
     APPLIED_ROW, COMMITTED_ROW, LEFT_ROW, PURGED_ROW, VOTE_ROW, decode_applied, decode_committed, decode_entry,

@@ -1,6 +1,7 @@
 //! What a replica stores: its log, its state machine and their snapshots, behind the traits that openraft requires.
 
 pub(crate) mod copies;
+pub(crate) mod log_size;
 pub(crate) mod log_store;
 pub(crate) mod recent;
 pub(crate) mod record;

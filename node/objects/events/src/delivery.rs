@@ -134,7 +134,7 @@ impl Delivery {
             if let Some((_, progress)) = known {
                 return Ok(progress);
             }
-            let start = queries::events_since(&view, self.own, self.rule.begins())?;
+            let start = meridian_index::events_since(&view, self.own, self.rule.begins())?;
             DeliveryProgress::starting(start)
         };
         self.commit(progress).await?; // from now on the log keeps all later entries
@@ -151,7 +151,7 @@ impl Delivery {
         let (bucket, rule) = (self.bucket.id, self.rule.clone());
         let reading = tokio::task::spawn_blocking(move || {
             let wanted = |event: &ObjectEvent| event.bucket == bucket && rule.wants(event);
-            queries::events_behind(&view, own, after, events_max, &wanted)
+            meridian_index::events_behind(&view, own, after, events_max, &wanted)
         });
         Ok(reading.await??)
     }

@@ -182,10 +182,10 @@ impl Events {
             for (target, (bucket, rule)) in &*rules {
                 let progress = match known.get(target) {
                     Some(progress) => *progress,
-                    None => DeliveryProgress::starting(queries::events_since(&view, own, rule.begins())?),
+                    None => DeliveryProgress::starting(meridian_index::events_since(&view, own, rule.begins())?),
                 };
                 let wanted = |event: &ObjectEvent| event.bucket == bucket.id && rule.wants(event);
-                let backlog = queries::event_backlog(&view, own, progress.through, &wanted)?;
+                let backlog = meridian_index::event_backlog(&view, own, progress.through, &wanted)?;
                 let report = RuleReport {
                     waiting: backlog.events,
                     is_longer: backlog.is_longer,

@@ -8,6 +8,7 @@
 //! even if their sender has crashed or restarted since. If a message is lost, its sender notices the loss some time
 //! later. The simulator in `chaos/` runs the same cores with deliberate bugs, to show that such checks find the bugs.
 
+use meridian_env::Random;
 use meridian_types::{Epoch, NodeId};
 
 use super::Session;
@@ -17,18 +18,6 @@ use super::secondary::{self, Refused, Secondary};
 
 const NODES: u32 = 3;
 const STEPS_MAX: u32 = 600;
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-}
 
 /// The contents of a replica's disk.
 struct File {
@@ -103,7 +92,7 @@ impl World {
             cut: false,
         };
         let mut world = Self {
-            random: Random(seed),
+            random: Random::new(seed),
             nodes: (0..NODES).map(|_| node()).collect(),
             mail: Vec::new(),
             requested: Vec::new(),

@@ -4,14 +4,15 @@
 //! Invariant: once an operation on a volume has returned, the list shows its changes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use meridian_types::{FileGeneration, VolumeId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
+use crate::ReplicaRole;
 use crate::format::state::Phase;
 use crate::volume::Volume;
-use crate::{ReplicaRole, VolumeSet};
 
 /// The list entry of one volume.
 #[derive(Debug, Clone, Copy)]
@@ -51,6 +52,21 @@ impl Changes {
         self.counter.send_modify(|changes| *changes += 1);
     }
 
+    /// The summaries of all volumes, by id. `opened` finds a volume that has changed.
+    pub(crate) fn summaries(&self, opened: impl Fn(VolumeId) -> Option<Arc<Volume>>) -> MutexGuard<'_, Vec<Summary>> {
+        let mut summaries = self.summaries.lock();
+        let outdated = std::mem::take(&mut *self.outdated.lock());
+        for id in outdated {
+            match (summaries.binary_search_by_key(&id, |summary| summary.volume), opened(id)) {
+                (Ok(index), Some(volume)) => summaries[index] = volume.summary(),
+                (Err(index), Some(volume)) => summaries.insert(index, volume.summary()),
+                (Ok(index), None) => _ = summaries.remove(index),
+                (Err(_), None) => {}
+            }
+        }
+        summaries
+    }
+
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.counter.subscribe()
     }
@@ -68,22 +84,5 @@ impl Volume {
             was_damaged: !tail.damaged.is_empty(),
             deletes: self.deletes.written_count(),
         }
-    }
-}
-
-impl VolumeSet {
-    /// The summaries of all volumes, by id. Other callers block until the returned guard is dropped.
-    pub(crate) fn summaries(&self) -> MutexGuard<'_, Vec<Summary>> {
-        let mut summaries = self.changes.summaries.lock();
-        let outdated = std::mem::take(&mut *self.changes.outdated.lock());
-        for id in outdated {
-            match (summaries.binary_search_by_key(&id, |summary| summary.volume), self.opened(id)) {
-                (Ok(index), Ok(volume)) => summaries[index] = volume.summary(),
-                (Err(index), Ok(volume)) => summaries.insert(index, volume.summary()),
-                (Ok(index), Err(_)) => _ = summaries.remove(index),
-                (Err(_), Err(_)) => {}
-            }
-        }
-        summaries
     }
 }

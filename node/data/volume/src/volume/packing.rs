@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use meridian_env::DiskFile;
-use meridian_types::{NeedleKey, VolumeId};
+use meridian_types::NeedleKey;
 
 use crate::error::invalid;
 use crate::format::file_header::{self, FileHeader, FileKind, VOLUME_HEADER_SIZE};
@@ -29,7 +29,7 @@ use crate::format::sorted_index::{Covered, SortedIndex};
 use crate::volume::Volume;
 use crate::volume::hole_punch::deleted_runs;
 use crate::volume::reader::blocking;
-use crate::{ReplicaRole, VolumeError, VolumeSet};
+use crate::{ReplicaRole, VolumeError};
 
 /// A volume is packed only if packing frees at least this many bytes. Packing must also free at least as many bytes as
 /// it writes.
@@ -62,7 +62,7 @@ impl Drop for Packing {
 }
 
 impl Packing {
-    fn begin(volume: Arc<Volume>) -> Result<Self, VolumeError> {
+    pub(crate) fn begin(volume: Arc<Volume>) -> Result<Self, VolumeError> {
         if !volume.may_sort() {
             return Err(VolumeError::Unsealed(volume.id()));
         }
@@ -189,28 +189,11 @@ impl Packing {
 }
 
 impl Volume {
-    fn wants_packing(&self) -> bool {
+    pub(crate) fn wants_packing(&self) -> bool {
         let space = self.space();
         let freed = space.occupied_bytes.saturating_sub(space.live_bytes);
         let grows =
             self.role == ReplicaRole::Mirror && self.committed_before.load(Ordering::Relaxed) != self.committed();
         self.may_sort() && !grows && freed >= FREED_BYTES_MIN && freed >= space.live_bytes
-    }
-}
-
-impl VolumeSet {
-    /// Whether the volume should be packed: packing would free much more space than punching holes did.
-    pub fn wants_packing(&self, volume: VolumeId) -> bool {
-        self.opened(volume).is_ok_and(|volume| volume.wants_packing())
-    }
-
-    /// Begins to pack a sealed volume or a mirror. The caller must not start a second packing before the first has
-    /// ended.
-    ///
-    /// # Errors
-    /// `NoSuchVolume`, `Unsealed`, `DiskFull`, `Disk`.
-    pub async fn pack(&self, volume: VolumeId) -> Result<Packing, VolumeError> {
-        let volume = self.opened(volume)?;
-        blocking(move || Packing::begin(volume)).await
     }
 }

@@ -12,7 +12,6 @@
 use std::sync::atomic::Ordering;
 
 use meridian_env::DiskError;
-use meridian_types::VolumeId;
 use parking_lot::MutexGuard;
 
 use crate::format::file_header::FileHeader;
@@ -20,8 +19,7 @@ use crate::format::journal::NEEDLE_SIZE;
 use crate::format::sorted_index::{Covered, SortedIndex};
 use crate::format::state::Phase;
 use crate::volume::Volume;
-use crate::volume::reader::blocking;
-use crate::{ReplicaRole, VolumeError, VolumeSet};
+use crate::{ReplicaRole, VolumeError};
 
 impl Volume {
     /// Whether the volume's index should be sorted now. The index of a growing mirror may keep more needles in memory
@@ -108,27 +106,5 @@ impl Volume {
         unused.map_or(Ok(()), |unused| self.disk.remove(unused))?;
         tracing::debug!(volume = %self.id(), needles = self.index.read().total().needles, "index sorted");
         Ok(())
-    }
-}
-
-impl VolumeSet {
-    /// Returns the volumes whose indexes take more memory than they should. Call this function periodically, and pass
-    /// each returned volume to `sort_index`, which moves the volume's index to the disk.
-    pub fn unsorted_indexes(&self) -> Vec<VolumeId> {
-        self.all_opened().iter().filter(|volume| volume.wants_sorting()).map(|volume| volume.id()).collect()
-    }
-
-    /// Moves the index of a sealed volume or a mirror to the disk. Reads and deletes continue meanwhile.
-    ///
-    /// # Errors
-    /// `NoSuchVolume`, `Unsealed`; `DiskFull`, `Disk`: the index stays as it is.
-    pub async fn sort_index(&self, volume: VolumeId) -> Result<(), VolumeError> {
-        let volume = self.opened(volume)?;
-        blocking(move || volume.sort_index()).await
-    }
-
-    /// Bytes of memory that the indexes of all volumes take.
-    pub fn index_memory(&self) -> u64 {
-        self.all_opened().iter().map(|volume| volume.index.read().memory() + volume.file.memory()).sum()
     }
 }

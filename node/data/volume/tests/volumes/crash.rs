@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
-use meridian_env::{Disk, HybridClock};
+use meridian_env::{Disk, HybridClock, Random};
 use meridian_types::Timestamp;
 use meridian_volume::VolumeError;
 
-use crate::setup::{Random, append, assert_reads, clock, fid, header, open, path, volume};
+use crate::setup::{append, assert_reads, clock, fid, header, open, path, volume};
 
 const ROUNDS: u64 = 400;
 const LIVES: u64 = 4;
@@ -68,7 +68,7 @@ async fn live(
     disk.cut_power_after(random.below(40));
     let tasks: Vec<_> = (0..TASKS)
         .map(|task| {
-            let (set, mut random) = (set.clone(), Random(random.below(u64::MAX)));
+            let (set, mut random) = (set.clone(), Random::new(random.below(u64::MAX)));
             tokio::spawn(async move {
                 let (mut stored, mut deleted, mut uncertain) = (Vec::new(), Vec::new(), None);
                 for key in (first_key + task..).step_by(TASKS as usize) {
@@ -110,7 +110,7 @@ async fn acknowledged_needles_survive_any_power_cut() {
     let clock = clock();
     let mut acknowledged = 0;
     for seed in 0..ROUNDS {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let disk = SimulatedDisk::new();
         open(&disk, &clock).create(header(1)).unwrap();
         let mut responded = Acknowledged::default();
@@ -142,7 +142,7 @@ async fn acknowledged_needles_survive_any_power_cut() {
 async fn a_power_cut_during_startup_loses_nothing() {
     let clock = clock();
     for seed in 0..150 {
-        let mut random = Random(seed ^ 0x5eed);
+        let mut random = Random::new(seed ^ 0x5eed);
         let disk = SimulatedDisk::new();
         open(&disk, &clock).create(header(1)).unwrap();
         let mut responded = Acknowledged::default();
@@ -184,7 +184,7 @@ async fn a_power_cut_during_creation_leaves_a_complete_volume_or_none() {
 async fn a_seal_can_be_repeated_after_a_power_cut() {
     let clock = clock();
     for seed in 0..150 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let disk = SimulatedDisk::new();
         let set = open(&disk, &clock);
         set.create(header(1)).unwrap();

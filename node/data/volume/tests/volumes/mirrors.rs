@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_env::HybridClock;
 use meridian_env::disk::SimulatedDisk;
+use meridian_env::{HybridClock, Random};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Epoch, FileGeneration};
 use meridian_volume::{NEEDLE_SPAN_MAX, VolumeError, VolumeSet};
 
-use crate::setup::{GENERATION, Random, append, assert_reads, clock, fid, header, open, path, volume};
+use crate::setup::{GENERATION, append, assert_reads, clock, fid, header, open, path, volume};
 
 fn length(key: u64) -> usize {
     [10, 0, 3000, 70_000, 1, 65_536, 200_000, 8][key as usize % 8]
@@ -27,7 +27,7 @@ async fn source(disk: &Arc<SimulatedDisk>, clock: &Arc<HybridClock>, count: u64)
 #[tokio::test]
 async fn mirrors_are_identical_whatever_the_transfer_boundaries() {
     for seed in 0..40 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let (source_disk, mirror_disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
         let source = source(&source_disk, &clock, 16).await;
         let mirror = open(&mirror_disk, &clock);
@@ -151,7 +151,7 @@ async fn a_mirror_cannot_be_sealed_beyond_its_end() {
 #[tokio::test]
 async fn mirrored_data_survives_power_cuts_once_acknowledged() {
     for seed in 0..250 {
-        let mut random = Random(seed ^ 0xabc);
+        let mut random = Random::new(seed ^ 0xabc);
         let (source_disk, mirror_disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
         let source = source(&source_disk, &clock, 10).await;
         open(&mirror_disk, &clock).create_mirror(header(1)).unwrap();

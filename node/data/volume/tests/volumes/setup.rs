@@ -77,16 +77,3 @@ pub async fn assert_reads(set: &VolumeSet, counter: u32, key: u64, length: usize
     let read = read.unwrap_or_else(|error| panic!("needle {key} of {length} bytes: {error}"));
     assert!(read == content(key, length), "needle {key} of {length} bytes has other content");
 }
-
-/// A seeded SplitMix64 generator. It does not print its seed, so assertion messages must include the seed.
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % bound
-    }
-}

@@ -5,14 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_env::RealDisk;
 use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
+use meridian_env::{Random, RealDisk};
 use meridian_types::{Epoch, NeedleKey};
 use meridian_volume::{NEEDLE_SPAN_MAX, NewNeedle, VolumeError, VolumeHeader, VolumeSet};
 
-use crate::setup::{
-    COOKIE, GENERATION, Random, append, assert_reads, clock, content, fid, fill, header, open, path, volume,
-};
+use crate::setup::{COOKIE, GENERATION, append, assert_reads, clock, content, fid, fill, header, open, path, volume};
 
 const BLOCK: u64 = 4096;
 
@@ -167,7 +165,7 @@ impl Expected {
 #[tokio::test]
 async fn live_needles_survive_any_order_of_deletes_holes_copies_and_power_cuts() {
     for seed in 0..120 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         let (disk, mirror_disk, clock) = (SimulatedDisk::new(), SimulatedDisk::new(), clock());
         let (mut set, mut mirror) = (open(&disk, &clock), open(&mirror_disk, &clock));
         set.create(header(1)).unwrap();

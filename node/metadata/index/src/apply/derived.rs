@@ -1,5 +1,5 @@
-//! Applies the changes that Meridian derives from a version that it has read. The module `crate::queries::derived` describes how
-//! they are ordered.
+//! Applies the changes that Meridian derives from a version that it has read. The module `crate::queries::derived`
+//! describes how they are ordered.
 //!
 //! Invariants (`derived-follows-read`): each operation names the version by its stamp, and changes nothing if the key
 //! no longer has that version. The replaced version stays in the reclaim queue until every datacenter has the change

@@ -8,7 +8,7 @@ use meridian_types::Plant;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::log::events::EventMove;
+use crate::queries::event_rows::EventMove;
 use crate::rows::Row;
 use crate::{keys, queries};
 

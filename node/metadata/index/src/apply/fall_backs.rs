@@ -13,14 +13,14 @@ use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::{end_of_loan, is_end_of_loan};
 use crate::command::{Mutation, Operation, Outcome};
-use crate::queries::derived::{is_derived, position_of};
+use crate::keys;
+use crate::queries::derived::position_of;
 use crate::queries::lost_versions::{LostVersion, replacement, superseded_by};
 use crate::queries::lost_writes::LostWriteRow;
 use crate::queries::old_names::RemovedName;
 use crate::queries::reclaim::{ReclaimName, Superseded};
-use crate::rows::locks::guards_locks;
-use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind};
-use crate::{keys, queries};
+use crate::queries::{self, guards_locks};
+use crate::rows::{ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, is_derived};
 
 impl Operation {
     /// Replaces a lost version with the newest complete version of the same key.

@@ -14,13 +14,14 @@ use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
+use crate::keys;
 use crate::kv::KvRead;
 use crate::queries::lost_versions::versions_superseded_by;
 use crate::queries::reclaim::Reclaimable;
-use crate::rows::locks::{Bypass, Locks, SHARES_CHUNKS, guards_locks};
+use crate::queries::{self, guards_locks};
+use crate::rows::locks::{Bypass, Locks, SHARES_CHUNKS};
 use crate::rows::merge::{Merge, merge, outranks};
 use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind};
-use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {
     /// The locks of a version.

@@ -16,14 +16,13 @@ use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Seque
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
-use crate::apply::reclaim::ENTRIES_TRIMMED_MAX;
 use crate::apply::stable::removed_row;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::Step;
-use crate::queries::lost_versions::FALL_BACK_DATACENTER;
+use crate::queries::reclaim::ENTRIES_TRIMMED_MAX;
 use crate::queries::{self, LOG_HASH_LENGTH};
-use crate::rows::{Row, VersionKind};
+use crate::rows::{FALL_BACK_DATACENTER, Row, VersionKind};
 
 impl<P: Plant> Apply<'_, '_, P> {
     /// Removes the entries of a log up to `through`, but never the newest entry of the log. Returns true if more

@@ -1,6 +1,6 @@
-//! Applies the steps of a rename that moves no bytes. The module `crate::queries::moves` describes the protocol. The partition
-//! of the old key lends the object's chunks (the stored pieces of its bytes) to the partition of the new key. That
-//! partition takes them. The loan then ends with the removal of the old name.
+//! Applies the steps of a rename that moves no bytes. The module `crate::queries::moves` describes the protocol. The
+//! partition of the old key lends the object's chunks (the stored pieces of its bytes) to the partition of the new key.
+//! That partition takes them. The loan then ends with the removal of the old name.
 //!
 //! Invariants: the partition that takes the chunks decides the outcome, exactly once. The old name is removed by a
 //! tombstone whose stamp sorts directly after the stamp of the moved version. So in each datacenter, every later write
@@ -15,14 +15,13 @@ use crate::apply::objects::{New, Source};
 use crate::command::{Condition, Mutation, Outcome};
 use crate::error::IndexError;
 use crate::kv::KvRead;
-use crate::queries::lost_versions::FALL_BACK_DATACENTER;
 use crate::queries::moves::{
     CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OldMoves, decisions_forgotten, is_moved, loan,
 };
 use crate::queries::old_names::{OldName, RenameRow, old_names};
 use crate::rows::chunks::ChunkRef;
 use crate::rows::locks::Bypass;
-use crate::rows::{ObjectBody, ObjectVersion, Row, VersionId, VersionKind, VersionMode};
+use crate::rows::{FALL_BACK_DATACENTER, ObjectBody, ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 use crate::{keys, queries};
 
 impl<P: Plant> Apply<'_, '_, P> {

@@ -10,11 +10,12 @@ use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::command::{Condition, Mutation, Outcome, Wanted};
+use crate::keys;
 use crate::queries::old_names::OldName;
+use crate::queries::{self, guards_locks};
 use crate::rows::attributes::{Change, Retention, RetentionMode};
-use crate::rows::locks::{Bypass, guards_locks};
+use crate::rows::locks::Bypass;
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
-use crate::{keys, queries};
 
 /// What a mutation writes under a key.
 pub(super) struct New {

@@ -16,14 +16,11 @@ use crate::apply::machine::MachineError;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::Step;
-use crate::log::events::EventHold;
-use crate::queries::reclaim::{ReclaimName, Superseded};
+use crate::queries::event_rows::EventHold;
+use crate::queries::reclaim::{ENTRIES_TRIMMED_MAX, ReclaimName, Superseded};
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::Row;
 use crate::rows::chunks::ChunkRef;
-
-/// The maximum number of log entries that one command removes.
-pub const ENTRIES_TRIMMED_MAX: usize = 4096;
 
 impl<P: Plant> Apply<'_, '_, P> {
     pub(super) fn reclaimed(&mut self, rows: &[ReclaimName]) -> Result<(), MachineError> {

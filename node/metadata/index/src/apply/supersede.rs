@@ -15,7 +15,7 @@ use crate::apply::machine::{CONFLICTS_KEPT_MAX, MachineError};
 use crate::apply::usage::size_of;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::rows::locks::guards_locks;
+use crate::queries::guards_locks;
 use crate::rows::merge::{Merge, merge};
 use crate::rows::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
 

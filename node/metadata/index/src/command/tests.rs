@@ -9,9 +9,9 @@ use super::{
     Command, Condition, Correction, Mutation, MutationError, Operation, Outcome, PartChoice, Proposal, RemoteOutcome,
     Response,
 };
-use crate::log::events::{EventMove, EventTarget};
 use crate::queries::compared_rows::ComparedRow;
 use crate::queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason};
+use crate::queries::event_rows::{EventMove, EventTarget};
 use crate::queries::moves::{LoanDecision, LoanName};
 use crate::queries::reclaim::{ReclaimName, Superseded};
 use crate::rows::attributes::Change;

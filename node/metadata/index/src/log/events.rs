@@ -8,38 +8,19 @@
 //! counted as missed. An entry is kept while a webhook needs it, but only if it is among the last
 //! `EVENT_LOG_ENTRIES_MAX` entries.
 
-use meridian_replicator::{DeliveryProgress, LogEntry, OriginCursor};
-use meridian_types::limits::EVENT_LOG_ENTRIES_MAX;
+use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Stamp, Timestamp};
-use serde::{Deserialize, Serialize};
 
 use crate::command::Mutation;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
 use crate::log::logged::{entry, log_above};
-use crate::queries::{collect, decode, scan, state, trimmed};
-use crate::rows::{ObjectVersion, VersionId, VersionKind, row};
+use crate::queries::{scan, state, trimmed};
+use crate::rows::{ObjectVersion, VersionId, VersionKind};
 
 /// Most log entries that are read at once.
 const ENTRIES_READ_MAX: usize = 4096;
-
-row!(DeliveryProgress, EventCursorRow, 1);
-
-/// Identifies one notification configuration of a bucket. Each configuration sends events to a webhook.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct EventTarget {
-    pub bucket: BucketId,
-    /// The configuration's id, unique in its bucket.
-    pub id: String,
-}
-
-/// The new progress of a webhook; `None` removes the webhook's progress.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventMove {
-    pub target: EventTarget,
-    pub progress: Option<DeliveryProgress>,
-}
 
 /// What happened to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -159,46 +140,6 @@ pub fn events_since(kv: &dyn KvRead, own: DatacenterId, time: Timestamp) -> Resu
     Ok(OriginCursor { incarnation, sequence: Sequence(sequence.0.saturating_sub(1)) })
 }
 
-/// How far each webhook has received the events of this partition.
-///
-/// # Errors
-/// `IndexError` when the store fails or a row is damaged.
-pub fn event_progress(kv: &dyn KvRead) -> Result<Vec<(EventTarget, DeliveryProgress)>, IndexError> {
-    let end = keys::successor(keys::EVENT_PROGRESS.to_vec());
-    collect(kv, keys::EVENT_PROGRESS, &end, usize::MAX, |key, value| {
-        let (bucket, id) = keys::parse_event_progress(key).ok_or_else(|| IndexError::key(key))?;
-        Ok(Some((EventTarget { bucket, id }, decode(key, value)?)))
-    })
-}
-
-/// The entries of this datacenter's log that webhooks still need.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct EventHold {
-    /// The position up to which the slowest webhook has received events.
-    received: OriginCursor,
-    /// Entries up to this sequence are removed even if a webhook still needs them.
-    limit: Sequence,
-}
-
-impl EventHold {
-    /// Reads the progress of all webhooks. `last` is the sequence of the log's last entry. Returns `None` if there are
-    /// no webhooks.
-    pub(crate) fn read(kv: &dyn KvRead, last: Sequence) -> Result<Option<Self>, IndexError> {
-        let received = event_progress(kv)?.into_iter().map(|(_, progress)| progress.through).min();
-        let limit = Sequence(last.0.saturating_sub(EVENT_LOG_ENTRIES_MAX));
-        Ok(received.map(|received| Self { received, limit }))
-    }
-
-    pub(crate) fn keeps(&self, at: OriginCursor) -> bool {
-        at > self.received && at.sequence > self.limit
-    }
-
-    /// The last entry that may be removed.
-    pub(crate) fn removable(&self) -> Sequence {
-        self.received.sequence.max(self.limit)
-    }
-}
-
 /// The event of an entry; `None` for changes without an event, such as a change of an object's retention or legal hold.
 fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
     let stamp = entry.stamp;
@@ -270,10 +211,11 @@ fn annotation_of(row: &ObjectVersion, stamp: Stamp) -> Option<EventKind> {
 
 #[cfg(test)]
 mod tests {
+    use meridian_replicator::DeliveryProgress;
     use meridian_replicator::StableTimes;
-    use meridian_types::Incarnation;
 
     use super::*;
+    use crate::queries::event_rows::{EventMove, EventTarget, event_progress};
     use crate::testing::{BUCKET, Group, annotate, dc, delete, delete_in, place, put, put_in, remove, time};
     use crate::{Change, Command, Operation, Response, VersionMode, queries};
 
@@ -359,16 +301,6 @@ mod tests {
         trim_all(&mut group);
         let page = events_behind(&group.kv, dc(1), place(3), usize::MAX, &|_| true).unwrap();
         assert_eq!((page.missed, page.events.len(), page.through), (5, 1, place(9)));
-    }
-
-    #[test]
-    fn the_log_keeps_a_limited_number_of_entries_for_a_webhook() {
-        let hold = |received| EventHold { received: place(received), limit: Sequence(100) };
-        assert!(hold(150).keeps(place(151)) && !hold(150).keeps(place(150)));
-        assert!(!hold(50).keeps(place(100)) && hold(50).keeps(place(101)));
-        assert_eq!((hold(150).removable(), hold(50).removable()), (Sequence(150), Sequence(100)));
-        let later = OriginCursor { incarnation: Incarnation(1), sequence: Sequence(120) };
-        assert!(hold(150).keeps(later), "a later incarnation begins at an earlier sequence after a restore");
     }
 
     #[test]

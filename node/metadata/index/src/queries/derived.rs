@@ -24,14 +24,14 @@ use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp, Timestamp};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::lost_versions::{
-    FALL_BACK_DATACENTER, LostPage, LostVersion, fall_back_of, is_complete, superseded_by,
-};
+use crate::queries::lost_versions::{LostPage, LostVersion, fall_back_of, is_complete, superseded_by};
 use crate::queries::moves::{MovedRow, is_elsewhere};
 use crate::queries::reclaim::Reclaimable;
 use crate::queries::{self, decode, read, scan};
 use crate::rows::chunks::ChunkRef;
-use crate::rows::{IMPORTED_PLACES_END, ObjectVersion, ReclaimRow, VersionId, VersionKind};
+use crate::rows::{
+    FALL_BACK_DATACENTER, IMPORTED_PLACES_END, ObjectVersion, ReclaimRow, VersionId, VersionKind, is_derived,
+};
 
 /// The stamp that sorts above `version` and below every later write. For an imported version, it sorts above all
 /// imported versions and below all writes of clients (import-yields).
@@ -47,11 +47,6 @@ pub fn directly_after(version: &ObjectVersion) -> Stamp {
 
 fn derived_at(timestamp: Timestamp) -> Stamp {
     Stamp::new(timestamp, DatacenterId::new(FALL_BACK_DATACENTER).expect("it is in range"))
-}
-
-/// Whether Meridian computed this stamp from the stamp of a version. No datacenter issues such a stamp.
-pub fn is_derived(stamp: Stamp) -> bool {
-    stamp.datacenter.get() == FALL_BACK_DATACENTER
 }
 
 /// The result of `directly_after` from which a derived row was built.

@@ -16,17 +16,12 @@ use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp, Timestamp};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::queries::derived::{is_derived, is_void_removal, lost_renames};
+use crate::queries::derived::{is_void_removal, lost_renames};
 use crate::queries::moves::is_elsewhere;
 use crate::queries::reclaim::{ReclaimName, Reclaimable};
 use crate::queries::{collect, decode, read, scan};
 use crate::rows::chunks::ChunkRef;
-use crate::rows::{ObjectVersion, Original, ReclaimRow, VersionId, VersionKind};
-
-/// A reserved datacenter id. Writes are ordered by their stamps, which consist of a timestamp and a datacenter id. A
-/// row that replaces a lost version is stamped with this id and with the timestamp of the lost write. Because this id
-/// is the greatest datacenter id, the stamp sorts above the lost write and below every write with a later timestamp.
-pub const FALL_BACK_DATACENTER: u8 = DatacenterId::MAX;
+use crate::rows::{FALL_BACK_DATACENTER, ObjectVersion, Original, ReclaimRow, VersionId, VersionKind, is_derived};
 
 /// A search for a fall-back examines at most this many superseded versions of a key.
 const SUPERSEDED_MAX: usize = 1024;

@@ -26,11 +26,10 @@ use serde::{Deserialize, Serialize};
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::KvRead;
-use crate::queries::derived::is_derived;
 use crate::queries::moves::MovedRow;
 use crate::queries::{collect, decode, read, state};
 use crate::rows::chunks::ChunkRef;
-use crate::rows::{ObjectVersion, VersionId, row};
+use crate::rows::{ObjectVersion, VersionId, is_derived, row};
 
 /// Maximum number of old names of an object. Old names accumulate while another datacenter is unreachable. At this
 /// limit, a further rename copies the object instead.

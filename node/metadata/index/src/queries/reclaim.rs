@@ -16,16 +16,18 @@ use meridian_types::{BucketId, DatacenterId, NeedleKey, ObjectKey, Plant, Plante
 use meridian_types::{Timestamp, UploadId, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::apply::ENTRIES_TRIMMED_MAX;
 use crate::error::IndexError;
 use crate::keys;
 use crate::kv::{KvRead, Step};
-use crate::log::events::EventHold;
 use crate::queries::derived::directly_after;
+use crate::queries::event_rows::EventHold;
 use crate::queries::moves::{LoanRow, MovedRow, chunks_elsewhere, has_moves, loan};
 use crate::queries::{collect, decode, read, scan, stable, stable_row, state, trimmed};
 use crate::rows::chunks::ChunkRef;
 use crate::rows::{ObjectVersion, Part, ReclaimRow, VersionId};
+
+/// The maximum number of log entries that one command removes.
+pub const ENTRIES_TRIMMED_MAX: usize = 4096;
 
 /// If the partition no longer remembers the outcome of a request, a retry applies the request again. The two attempts
 /// then write two versions of one key that share their chunks. Two such versions are assumed to be at most this many

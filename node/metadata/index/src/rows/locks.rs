@@ -9,12 +9,9 @@
 //! against a lock stays lost, whatever arrives later. A change of a lock replaces only the locks that it has seen.
 
 use meridian_replicator::{CursorVector, OriginCursor};
-use meridian_types::{BucketId, FeatureLevel, Stamp, Timestamp};
+use meridian_types::{FeatureLevel, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::error::IndexError;
-use crate::keys;
-use crate::kv::KvRead;
 use crate::rows::attributes::{Annotations, Attributes, Change, Retention, RetentionMode};
 use crate::rows::{ObjectBody, ObjectVersion};
 
@@ -249,23 +246,6 @@ impl ObjectVersion {
             cursors.advance(guard.changed.datacenter, guard.locked_at);
         }
     }
-}
-
-/// Whether a partition records guards, that is, whether it has applied `Operation::GuardLocks`.
-///
-/// # Errors
-/// `IndexError` when the store fails.
-pub fn guards_locks(kv: &dyn KvRead) -> Result<bool, IndexError> {
-    Ok(kv.get(keys::GUARDS_LOCKS)?.is_some())
-}
-
-/// Whether a null version of `bucket` in this partition may share its chunks with another key. This happens if one
-/// datacenter renames the version without a copy, while another one enables object lock and locks it.
-///
-/// # Errors
-/// `IndexError` when the store fails.
-pub fn may_share_chunks(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexError> {
-    Ok(kv.get(&keys::guarded_nulls(bucket))?.is_some_and(|marker| marker[..] == *SHARES_CHUNKS))
 }
 
 #[cfg(test)]

@@ -12,10 +12,9 @@ use std::cmp::Ordering;
 use meridian_replicator::{CursorVector, OriginCursor, Precedence, is_concurrent, precedence};
 use meridian_types::{Plant, Planted, Stamp};
 
-use crate::queries::derived::is_derived;
 use crate::rows::catalog_rows::{BucketRow, SettingName, StoredBucket};
 use crate::rows::user_rows::{GroupRow, UserRow, join};
-use crate::rows::{ObjectVersion, VersionKind};
+use crate::rows::{ObjectVersion, VersionKind, is_derived};
 
 /// The result of merging two rows with the same key. `concurrent` is true if the winner's datacenter had not seen the
 /// losing write.

@@ -31,7 +31,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::group::member_changes::Members;
-use crate::host::PeerChannels;
 use crate::storage::copies::Copies;
 use crate::storage::record::io_error;
 use crate::storage::snapshot::{Rows, SnapshotData, SnapshotHead, checksum, read_rows};
@@ -52,6 +51,12 @@ const PART_TIME_MIN: Duration = Duration::from_millis(200);
 const PART_TIME_MAX: Duration = Duration::from_secs(1);
 /// The deadline of one part. It is shorter than the channel's own timeout for calls.
 const PART_DEADLINE: Duration = Duration::from_secs(100);
+
+/// Channels to the other nodes of the datacenter.
+pub trait PeerChannels: Send + Sync + 'static {
+    /// The channel to `node`, or `None` while its address is unknown. Called for each message: keep it cheap.
+    fn channel(&self, node: NodeId) -> Option<Channel>;
+}
 
 pub(crate) fn encode_body<T: Serialize>(message: &T) -> Bytes {
     postcard::to_extend(message, vec![BODY_VERSION]).expect("raft messages serialise into memory").into()

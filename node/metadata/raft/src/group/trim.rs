@@ -11,78 +11,23 @@
 //! idle.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use meridian_types::NodeId;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::Notify;
 
 use crate::group::network::Network;
 use crate::group::preferred_leader::HEARTBEATS_FRESH;
 use crate::storage::copies::Copies;
+use crate::storage::log_size::LogSize;
 use crate::storage::types::Raft;
 
-/// A trim that was triggered by the byte limit keeps at most this many entries. The entries are kept for followers that
-/// lag slightly.
-const ENTRIES_KEPT: u64 = 64;
 /// The interval at which a trim is retried while entries are held for a member. At the same interval, the leader again
 /// requests that the other voters hold these entries.
 const HELD_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum bytes of log that are held for a member. A member that needs more is sent a new snapshot.
 const HELD_BYTES_MAX: u64 = 4 << 30;
-
-/// The limits that trigger a trim: the bytes and the entries appended since the last trim.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct TrimLimits {
-    pub bytes: u64,
-    pub entries: u64,
-    /// The number of entries that a trim keeps.
-    pub entries_kept: u64,
-}
-
-impl TrimLimits {
-    #[cfg(test)]
-    pub const NEVER: Self = Self { bytes: u64::MAX, entries: u64::MAX, entries_kept: 0 };
-}
-
-/// Counts what is appended to a log since it was trimmed.
-#[derive(Debug)]
-pub(crate) struct LogSize {
-    bytes: AtomicU64,
-    entries: AtomicU64,
-    limits: TrimLimits,
-    reached: Notify,
-}
-
-impl LogSize {
-    pub(crate) fn new(limits: TrimLimits) -> Arc<Self> {
-        Arc::new(Self { bytes: AtomicU64::new(0), entries: AtomicU64::new(0), limits, reached: Notify::new() })
-    }
-
-    pub(crate) fn grew(&self, bytes: usize, entries: usize) {
-        let reaches = |counter: &AtomicU64, by: usize, limit: u64| {
-            let before = counter.fetch_add(by as u64, Ordering::Relaxed);
-            before < limit && before + by as u64 >= limit
-        };
-        let has_bytes = reaches(&self.bytes, bytes, self.limits.bytes);
-        if reaches(&self.entries, entries, self.limits.entries) || has_bytes {
-            self.reached.notify_one();
-        }
-    }
-
-    /// If a trim is due, returns the bytes appended since the last trim, and the number of entries to keep.
-    fn take_due(&self) -> Option<(u64, u64)> {
-        let has_bytes = self.bytes.load(Ordering::Relaxed) >= self.limits.bytes;
-        if !has_bytes && self.entries.load(Ordering::Relaxed) < self.limits.entries {
-            return None;
-        }
-        self.entries.store(0, Ordering::Relaxed);
-        let kept = if has_bytes { ENTRIES_KEPT.min(self.limits.entries_kept) } else { self.limits.entries_kept };
-        Some((self.bytes.swap(0, Ordering::Relaxed), kept))
-    }
-}
 
 /// Trims the log of a group whenever a trim is due. Ends when the group stops.
 pub(crate) async fn run(raft: Raft, size: Arc<LogSize>, copies: Arc<Copies>, network: Network, heartbeat: Duration) {

@@ -26,7 +26,7 @@ use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::group::trim::LogSize;
+use crate::storage::log_size::LogSize;
 use crate::storage::recent::RecentEntries;
 use crate::storage::record::{
     COMMITTED_ROW, PURGED_ROW, VOTE_ROW, decode_committed, decode_entry, decode_purged, decode_vote, encode_committed,

@@ -22,7 +22,6 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::{mpsc, watch};
 
-use crate::held_views::now_unique;
 use crate::storage::copies::{Checkpoint, Copies};
 use crate::storage::record::{APPLIED_ROW, Applied, decode_applied, encode_applied, io_error};
 use crate::storage::snapshot::{SnapshotData, copy};
@@ -127,7 +126,7 @@ fn held(checkpoint: Checkpoint) -> HeldSnapshot {
 fn snapshot(view: GroupView) -> io::Result<HeldSnapshot> {
     let applied = applied_in(&view)?;
     let meta = SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership };
-    Ok(held(Checkpoint { id: now_unique(), view, meta }))
+    Ok(held(Checkpoint { id: meridian_env::entropy::below(1 << 63), view, meta }))
 }
 
 /// Reads the applied position from a view. The position is from the same point in time as the view's rows.

@@ -16,8 +16,8 @@ use openraft::{EntryPayload, RaftLogReader, StorageError};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-use crate::group::trim::{LogSize, TrimLimits};
 use crate::storage::copies::Copies;
+use crate::storage::log_size::{LogSize, TrimLimits};
 use crate::storage::log_store::LogStore;
 use crate::storage::state::{Progress, StateMachine};
 use crate::storage::types::{Command, Entry, TypeConfig, Vote, log_id};

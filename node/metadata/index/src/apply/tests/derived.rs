@@ -3,11 +3,11 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{PartitionId, Stamp, Timestamp};
 
-use crate::queries::{self, lost_versions};
+use crate::queries;
 use crate::testing::{BUCKET, Group, body, dc, delete, delete_in, key, put, put_in, remove, request, time};
 use crate::{
     ChunkRef, Command, Condition, EventKind, LoanName, OldName, Operation, Original, Outcome, Proposal,
-    REQUESTS_REMEMBERED_MAX, VersionId, VersionKind, VersionMode, directly_after,
+    REQUESTS_REMEMBERED_MAX, VersionId, VersionKind, VersionMode, directly_after, lost_versions,
 };
 
 const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Suspended, VersionMode::Versioned];
@@ -108,7 +108,7 @@ fn the_marker_of_an_expiry_has_the_time_of_the_expiry_and_can_be_removed() {
         a.propose(remove("k", marker.version));
         assert_eq!(shown(&a, "k"), Some(1));
     }
-    let events = queries::events_behind(&a.kv, dc(1), crate::testing::place(1), 1, &|_| true).unwrap().events;
+    let events = crate::events_behind(&a.kv, dc(1), crate::testing::place(1), 1, &|_| true).unwrap().events;
     assert_eq!(events[0].kind, EventKind::Marked);
 }
 

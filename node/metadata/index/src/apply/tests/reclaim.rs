@@ -5,7 +5,7 @@
 use meridian_replicator::StableTimes;
 use meridian_types::{Incarnation, Sequence};
 
-use crate::apply::ENTRIES_TRIMMED_MAX;
+use crate::queries::reclaim::ENTRIES_TRIMMED_MAX;
 use crate::testing::{
     BUCKET, Group, body, create_upload, dc, delete, key, place, put, put_in, remove, time, upload_id,
 };

@@ -4,6 +4,7 @@
 //!
 //! A failure prints its seed; `run(seed)` repeats it.
 
+use meridian_env::Random;
 use meridian_replicator::StableTimes;
 use meridian_types::BucketId;
 
@@ -18,19 +19,6 @@ const MODES: [VersionMode; 3] = [VersionMode::Null, VersionMode::Versioned, Vers
 const SEEDS: u64 = 150;
 const STEPS: u64 = 120;
 
-/// splitmix64: a generator with the same output on every platform.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % bound as u64) as usize
-    }
-}
-
 fn part(number: u64) -> Part {
     Part {
         size: 10 + number,
@@ -42,18 +30,18 @@ fn part(number: u64) -> Part {
 }
 
 fn step(group: &mut Group, random: &mut Random, is_versioned: bool, number: u64) {
-    let text = KEYS[random.below(KEYS.len())];
-    let mode = if is_versioned { MODES[random.below(MODES.len())] } else { VersionMode::Null };
+    let text = KEYS[random.index(KEYS.len())];
+    let mode = if is_versioned { MODES[random.index(MODES.len())] } else { VersionMode::Null };
     let (bucket, key) = (BUCKET, key(text));
-    let upload = upload_id(group.machine.datacenter.get(), random.below(3) as u8);
-    let part_number = 1 + random.below(2) as u16;
-    let operation = match random.below(12) {
+    let upload = upload_id(group.machine.datacenter.get(), random.index(3) as u8);
+    let part_number = 1 + random.index(2) as u16;
+    let operation = match random.index(12) {
         0..=3 => put_in(mode, text, number),
         4 | 5 => delete_in(mode, text),
         6 => {
             let query = VersionListQuery { limit: usize::MAX, ..VersionListQuery::default() };
             let versions = list_versions(&group.kv, BUCKET, &query).unwrap().versions;
-            let Some(chosen) = versions.get(random.below(versions.len().max(1))) else { return };
+            let Some(chosen) = versions.get(random.index(versions.len().max(1))) else { return };
             remove(chosen.key.as_str(), chosen.row.version)
         }
         7 => create_upload(text, upload),
@@ -89,21 +77,21 @@ fn listed(group: &Group) -> Usage {
 }
 
 fn run(seed: u64) -> u64 {
-    let mut random = Random(seed);
-    let is_versioned = random.below(3) > 0;
-    let begins_at = random.below(STEPS as usize) as u64;
-    let mut groups: Vec<Group> = (1..=2 + random.below(2) as u8).map(Group::new).collect();
+    let mut random = Random::new(seed);
+    let is_versioned = random.index(3) > 0;
+    let begins_at = random.index(STEPS as usize) as u64;
+    let mut groups: Vec<Group> = (1..=2 + random.index(2) as u8).map(Group::new).collect();
     for number in 1..=STEPS {
-        let (index, source) = (random.below(groups.len()), random.below(groups.len()));
+        let (index, source) = (random.index(groups.len()), random.index(groups.len()));
         step(&mut groups[index], &mut random, is_versioned, number);
-        match random.below(12) {
+        match random.index(12) {
             0..=3 if index != source => {
                 let cursor = groups[index].cursor(source as u8 + 1);
-                let batch = groups[source].batch(&cursor, 1 + random.below(5));
+                let batch = groups[source].batch(&cursor, 1 + random.index(5));
                 groups[index].deliver(batch);
             }
             4 | 5 if number >= begins_at => {
-                groups[index].apply(&Command::CountUsage { rows_max: 1 + random.below(4) as u32 });
+                groups[index].apply(&Command::CountUsage { rows_max: 1 + random.index(4) as u32 });
             }
             6 => {
                 groups[index].apply(&Command::SeparateTombstones);
