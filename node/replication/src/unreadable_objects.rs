@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use meridian_index::{ChunkRef, ObjectChunks, VersionId, object_chunks};
-use meridian_object::RemoteBytes;
+use meridian_object::{RemoteBytes, RemoteChunks};
 use meridian_topology::FileCensus;
 use meridian_types::PartitionId;
 use meridian_volume::VolumeSet;

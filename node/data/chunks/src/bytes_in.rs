@@ -1,6 +1,6 @@
 //! Receives a body: splits it into chunks, appends each durably to a volume, and hashes it in parallel.
 //!
-//! This module does not write the object's metadata row. The chunks belong to no object until their row is committed.
+//! The chunks belong to no object until their row is committed.
 //! They are discarded if it is certain that the row was not committed (retry-under-request-id).
 //!
 //! Invariants: chunks are in the order of the body. At most `CHUNKS_IN_FLIGHT_MAX` chunks of one body wait for their
@@ -14,20 +14,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
 use futures::{FutureExt, StreamExt, stream};
+use meridian_boxed::boxed;
 use meridian_cipher::{ChunkPosition, DataKey, stored_length};
 use meridian_control::ControlError;
 use meridian_env::entropy;
 use meridian_index::{CHUNKS_IN_RUN_MAX, ChunkRef};
-use meridian_traces::Span;
+use meridian_traces::{Parent, Span};
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 
+use crate::body::ByteStream;
+use crate::error::ChunkError;
 use crate::incoming::{Gathered, Incoming};
 use crate::md5_lanes::BodyMd5;
-use crate::objects::Inner;
-use crate::{ByteStream, ObjectError};
+use crate::store::ChunkStore;
 
 /// At most this many chunks of a body are being appended while the next chunk is read.
 const CHUNKS_IN_FLIGHT_MAX: usize = 2;
@@ -45,15 +47,15 @@ const DELETES_IN_FLIGHT_MAX: usize = 16;
 const APPEND_INLINE_SIZE_MAX: usize = 16 << 10;
 
 /// A body that is durable and has no row yet.
-pub(crate) struct StoredBody {
-    pub(crate) size: u64,
-    pub(crate) md5: [u8; 16],
-    pub(crate) chunks: UncommittedChunks,
+pub struct StoredBody {
+    pub size: u64,
+    pub md5: [u8; 16],
+    pub chunks: UncommittedChunks,
 }
 
 /// Chunks without a row. When dropped, they are deleted in the background.
-pub(crate) struct UncommittedChunks {
-    inner: Inner,
+pub struct UncommittedChunks {
+    store: Arc<ChunkStore>,
     chunks: Vec<ChunkRef>,
     appends: VecDeque<Append>,
     /// The stored size of a full chunk.
@@ -63,14 +65,14 @@ pub(crate) struct UncommittedChunks {
 /// An append that is not completed.
 enum Append {
     /// Runs in parallel with the reading of the body.
-    Beside(JoinHandle<Result<ChunkRef, ObjectError>>),
+    Beside(JoinHandle<Result<ChunkRef, ChunkError>>),
     /// Begins when it is awaited, and continues in the background if its caller is dropped. If the body fails before
     /// the append has begun, the append is dropped and writes nothing.
-    Here { append: BoxFuture<'static, Result<ChunkRef, ObjectError>>, begun: bool },
+    Here { append: BoxFuture<'static, Result<ChunkRef, ChunkError>>, begun: bool },
 }
 
 impl Append {
-    async fn end(&mut self) -> Result<ChunkRef, ObjectError> {
+    async fn end(&mut self) -> Result<ChunkRef, ChunkError> {
         match self {
             Append::Here { append, begun } => {
                 *begun = true;
@@ -78,7 +80,7 @@ impl Append {
             }
             Append::Beside(task) => match task.await {
                 Ok(appended) => appended,
-                Err(error) => Err(ObjectError::Storage(format!("an append ended early: {error}"))),
+                Err(error) => Err(ChunkError::Storage(format!("an append ended early: {error}"))),
             },
         }
     }
@@ -89,21 +91,21 @@ impl Append {
 }
 
 impl UncommittedChunks {
-    fn new(inner: &Inner, is_sealed: bool) -> Self {
+    fn new(store: &Arc<ChunkStore>, is_sealed: bool) -> Self {
         let sealed = stored_length(CHUNK_SIZE_MAX as u32).filter(|_| is_sealed);
         let whole_length = sealed.unwrap_or(CHUNK_SIZE_MAX as u32);
-        Self { inner: inner.clone(), chunks: Vec::new(), appends: VecDeque::new(), whole_length }
+        Self { store: store.clone(), chunks: Vec::new(), appends: VecDeque::new(), whole_length }
     }
 
     /// Passes the chunks to the caller, which proposes their row to the partition. The chunks are then no longer
     /// deleted on drop. From here on they may be deleted only if the proposal is definitely refused
     /// (retry-under-request-id).
-    pub(crate) fn release(mut self) -> Vec<ChunkRef> {
+    pub fn release(mut self) -> Vec<ChunkRef> {
         assert!(self.appends.is_empty(), "a body is complete before its chunks are proposed");
         std::mem::take(&mut self.chunks)
     }
 
-    async fn settle(&mut self, in_flight_max: usize) -> Result<(), ObjectError> {
+    async fn settle(&mut self, in_flight_max: usize) -> Result<(), ChunkError> {
         while self.appends.len() > in_flight_max {
             let append = self.appends.front_mut().expect("there are more than in_flight_max");
             let ended = append.end().await; // pop later: after a cancellation, `drop` must still find the append
@@ -121,7 +123,7 @@ impl Drop for UncommittedChunks {
             return;
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let (inner, mut chunks) = (self.inner.clone(), std::mem::take(&mut self.chunks));
+        let (store, mut chunks) = (self.store.clone(), std::mem::take(&mut self.chunks));
         let appends = std::mem::take(&mut self.appends);
         runtime.spawn(async move {
             for mut append in appends {
@@ -129,7 +131,7 @@ impl Drop for UncommittedChunks {
                     chunks.push(chunk);
                 }
             }
-            inner.delete_chunks(chunks).await;
+            store.delete_chunks(chunks).await;
         });
     }
 }
@@ -137,46 +139,46 @@ impl Drop for UncommittedChunks {
 /// The chunks that a proposal refers to. This value may be dropped before the outcome of the proposal is known, for
 /// example when the client disconnects. The drop does not delete the chunks. If no row references them, the background
 /// search for unused needles (the records of a volume) deletes them later.
-pub(crate) struct ProposedChunks {
-    inner: Inner,
+pub struct ProposedChunks {
+    store: Arc<ChunkStore>,
     chunks: Vec<ChunkRef>,
 }
 
 impl ProposedChunks {
-    pub(crate) fn new(inner: &Inner, chunks: Vec<ChunkRef>) -> Self {
-        Self { inner: inner.clone(), chunks }
+    pub fn new(store: &Arc<ChunkStore>, chunks: Vec<ChunkRef>) -> Self {
+        Self { store: store.clone(), chunks }
     }
 
     /// Records that a committed row references the chunks.
-    pub(crate) fn committed(mut self) {
+    pub fn committed(mut self) {
         self.chunks.clear();
     }
 
     /// Deletes the chunks in the background, because no row references them or ever will.
-    pub(crate) fn discard(mut self) {
-        let (inner, chunks) = (self.inner.clone(), std::mem::take(&mut self.chunks));
-        tokio::spawn(async move { inner.delete_chunks(chunks).await });
+    pub fn discard(mut self) {
+        let (store, chunks) = (self.store.clone(), std::mem::take(&mut self.chunks));
+        tokio::spawn(async move { store.delete_chunks(chunks).await });
     }
 }
 
 impl Drop for ProposedChunks {
     fn drop(&mut self) {
-        self.chunks.iter().for_each(|chunk| self.inner.replicas.write_is_unknown(chunk.fid.volume));
+        self.chunks.iter().for_each(|chunk| self.store.replicas.write_is_unknown(chunk.fid.volume));
     }
 }
 
 /// The greatest stamp among the chunks. The leader of the partition must advance its clock past this stamp before it
 /// stamps the row that refers to these chunks (closed-before-watermark).
-pub(crate) fn greatest_stamp(chunks: &[ChunkRef]) -> Timestamp {
+pub fn greatest_stamp(chunks: &[ChunkRef]) -> Timestamp {
     chunks.iter().map(|chunk| chunk.stamp).max().unwrap_or(Timestamp::ZERO)
 }
 
 /// How a body's chunks are encrypted.
 #[derive(Clone)]
-pub(crate) struct BodyCipher {
-    pub(crate) key: Arc<DataKey>,
+pub struct BodyCipher {
+    pub key: Arc<DataKey>,
     /// The part number in a multipart upload; 0 for other objects.
-    pub(crate) part: u16,
+    pub part: u16,
 }
 
 impl BodyCipher {
@@ -200,14 +202,14 @@ impl Names {
     /// result of `None` means that the append chooses the fid itself. This happens if no fid is reserved and no further
     /// chunk is expected. It also happens if allocating fids fails, in which case the append retries the allocation and
     /// reports any error.
-    async fn take(&mut self, inner: &Inner, code: ReplicaCode, more: usize) -> Option<Fid> {
+    async fn take(&mut self, store: &Arc<ChunkStore>, code: ReplicaCode, more: usize) -> Option<Fid> {
         if self.left == 0 && more == 0 {
             return None;
         }
-        let volume = inner.control.lease_volume(code).await.ok()?;
+        let volume = store.control.lease_volume(code).await.ok()?;
         if self.left == 0 || self.next.is_none_or(|next| next.volume != volume) {
             let count = (more + 1).min(CHUNKS_IN_RUN_MAX);
-            let key = inner.control.next_keys(count as u64).await.ok()?;
+            let key = store.control.next_keys(count as u64).await.ok()?;
             *self = Self { next: Some(Fid { volume, key, cookie: entropy::cookie() }), left: count };
         }
         let name = self.next?;
@@ -217,106 +219,23 @@ impl Names {
     }
 }
 
-/// Stores a body of at most `size_max` bytes. If `length` is given, the body must have exactly that length. The chunks
-/// are encrypted if `cipher` is given.
-///
-/// # Errors
-/// `EntityTooLarge`, `IncompleteBody`, `BodyTooLong`, `Body`, `Busy`, `Unavailable`: the stored chunks are discarded.
-/// `InvalidArgument`, before any byte is received: the client sent `x-meridian-ack: remote`, but the replica code keeps
-/// no copy in another datacenter.
-pub(crate) async fn store_body(
-    inner: &Inner,
-    code: ReplicaCode,
-    body: ByteStream,
-    length: Option<u64>,
-    size_max: u64,
-    cipher: Option<BodyCipher>,
-) -> Result<StoredBody, ObjectError> {
-    if let Some(size) = length.filter(|length| *length > size_max) {
-        return Err(ObjectError::EntityTooLarge { size, size_max });
-    }
-    inner.check_copies(code.other_datacenters())?;
-    // With encryption, each chunk is in memory twice: as plaintext and as ciphertext.
-    let copies = if cipher.is_some() { 2 } else { 1 };
-    let mut source = Incoming::new(body, Some(BodyMd5::new()), copies);
-    let mut chunks = UncommittedChunks::new(inner, cipher.is_some());
-    let mut names = Names::default();
-    let mut size = 0u64;
-    let mut index = 0;
-    loop {
-        let left = length.map_or(CHUNK_SIZE_MAX as u64, |length| length - size);
-        let wanted = usize::try_from(left).unwrap_or(CHUNK_SIZE_MAX).min(CHUNK_SIZE_MAX);
-        if wanted == 0 {
-            break;
-        }
-        // Wait here if replication to another datacenter is too slow (backpressure). Reads use the same memory budget
-        // and must not be delayed by this wait, so the chunk's memory is reserved only afterwards.
-        inner.remote.before_append(wanted).await;
-        let Gathered { bytes: data, permit } = source.gather(inner, wanted).await?;
-        size += data.len() as u64;
-        if size > size_max {
-            return Err(ObjectError::EntityTooLarge { size, size_max });
-        }
-        if data.is_empty() {
-            break;
-        }
-        chunks.settle(CHUNKS_IN_FLIGHT_MAX - 1).await?;
-        let sealed = cipher.clone().map(|cipher| (cipher, index));
-        let more = match length {
-            Some(length) => (length - size).div_ceil(CHUNK_SIZE_MAX as u64) as usize,
-            // The length is unknown, so guess that about as many chunks will follow as have been read.
-            None => index as usize,
-        };
-        let name = names.take(inner, code, more).await;
-        let append = append_chunk(inner.clone(), code, name, data, sealed, permit);
-        let span = if index < CHUNKS_TRACED_MAX { inner.trace.span("append") } else { Span::default() };
-        let append = match span.is_on() {
-            true => Either::Left(span.around(append).boxed()),
-            false => Either::Right(append),
-        };
-        let is_all = length == Some(size) && index == 0 && size <= APPEND_INLINE_SIZE_MAX as u64;
-        chunks.appends.push_back(match is_all {
-            true => Append::Here { append: append.boxed(), begun: false },
-            false => Append::Beside(tokio::spawn(append)),
-        });
-        index += 1;
-        // Hash the buffered bytes now, because their memory reservation ends with the chunk's append.
-        source.settle().await?;
-        if source.is_over() {
-            break;
-        }
-    }
-    if let Some(expected) = length {
-        if size < expected {
-            return Err(ObjectError::IncompleteBody { expected, received: size });
-        }
-        // The stream verifies the checksums in trailers only when it is read to its end.
-        if !source.take(1).await?.is_empty() {
-            return Err(ObjectError::BodyTooLong { expected });
-        }
-    }
-    let md5 = source.finish().await?;
-    chunks.settle(0).await?;
-    Ok(StoredBody { size, md5, chunks })
-}
-
 /// Appends one chunk. If the append fails, another volume is tried, up to `APPEND_ATTEMPTS_MAX` attempts in total. The
 /// chunk is encrypted again for each attempt, because its encryption key depends on the needle's fid. `name` is the fid
 /// for the first attempt.
 async fn append_chunk(
-    inner: Inner,
+    store: Arc<ChunkStore>,
     code: ReplicaCode,
     mut name: Option<Fid>,
     data: Bytes,
     cipher: Option<(BodyCipher, u32)>,
     _permit: OwnedSemaphorePermit,
-) -> Result<ChunkRef, ObjectError> {
+) -> Result<ChunkRef, ChunkError> {
     for _ in 0..APPEND_ATTEMPTS_MAX {
         let fid = match name.take() {
             Some(name) => name,
             None => {
-                let volume = inner.control.lease_volume(code).await.map_err(control_error)?;
-                inner.control.next_fid(volume).await.map_err(control_error)?
+                let volume = store.control.lease_volume(code).await.map_err(control_error)?;
+                store.control.next_fid(volume).await.map_err(control_error)?
             }
         };
         let volume = fid.volume;
@@ -325,7 +244,7 @@ async fn append_chunk(
             None => data.clone(),
         };
         let length = u32::try_from(stored.len()).expect("a chunk is at most CHUNK_SIZE_MAX and its tags");
-        let append = inner.replicas.append(volume, fid.key, fid.cookie, stored);
+        let append = store.replicas.append(volume, fid.key, fid.cookie, stored);
         match tokio::time::timeout(APPEND_WAIT, append).await {
             Ok(Ok(appended)) => {
                 let (end_offset, stamp) = (appended.end_offset, appended.stamp);
@@ -338,7 +257,7 @@ async fn append_chunk(
             Ok(Err(error)) => {
                 tracing::error!(%volume, %error, "an append failed");
                 let reason = error.for_clients().map(|error| format!("the bytes could not be stored: {error}"));
-                return Err(ObjectError::unavailable(
+                return Err(ChunkError::unavailable(
                     reason.unwrap_or_else(|| "the bytes could not be stored".to_owned()),
                 ));
             }
@@ -346,29 +265,110 @@ async fn append_chunk(
                 tracing::warn!(%volume, "an append takes too long; taking another volume");
             }
         }
-        inner.control.report_failed(volume).await;
+        store.control.report_failed(volume).await;
     }
-    Err(ObjectError::unavailable("the bytes could not be stored"))
+    Err(ChunkError::unavailable("the bytes could not be stored"))
 }
 
-fn control_error(error: ControlError) -> ObjectError {
+fn control_error(error: ControlError) -> ChunkError {
     match error {
         // The error states what is missing. Retrying does not help until the bucket's replica code or the datacenter's
         // machines change (code-fits-machines).
-        ControlError::Placement(error) => {
-            ObjectError::InvalidArgument { argument: "replication", reason: error.to_string() }
-        }
+        ControlError::Placement(error) => ChunkError::Impossible(error.to_string()),
         ControlError::NoWritableVolume { code, reason } => {
-            ObjectError::unavailable(format!("no volume of code {code} accepts writes now: {reason}"))
+            ChunkError::unavailable(format!("no volume of code {code} accepts writes now: {reason}"))
         }
         error => {
             tracing::error!(%error, "no volume for the bytes");
-            ObjectError::unavailable("no volume accepts writes now")
+            ChunkError::unavailable("no volume accepts writes now")
         }
     }
 }
 
-impl Inner {
+impl ChunkStore {
+    /// Stores a body of at most `size_max` bytes. If `length` is given, the body must have exactly that length. The
+    /// chunks are encrypted if `cipher` is given. The spans of the first appends are children of `parent`.
+    ///
+    /// # Errors
+    /// `EntityTooLarge`, `IncompleteBody`, `BodyTooLong`, `Body`, `Impossible`, `Busy`, `Unavailable`. The stored
+    /// chunks are then discarded.
+    #[boxed]
+    pub async fn store_body(
+        self: &Arc<Self>,
+        code: ReplicaCode,
+        body: ByteStream,
+        length: Option<u64>,
+        size_max: u64,
+        cipher: Option<BodyCipher>,
+        parent: Parent,
+    ) -> Result<StoredBody, ChunkError> {
+        if let Some(size) = length.filter(|length| *length > size_max) {
+            return Err(ChunkError::EntityTooLarge { size, size_max });
+        }
+        // With encryption, each chunk is in memory twice: as plaintext and as ciphertext.
+        let copies = if cipher.is_some() { 2 } else { 1 };
+        let mut source = Incoming::new(body, Some(BodyMd5::new()), copies);
+        let mut chunks = UncommittedChunks::new(self, cipher.is_some());
+        let mut names = Names::default();
+        let mut size = 0u64;
+        let mut index = 0;
+        loop {
+            let left = length.map_or(CHUNK_SIZE_MAX as u64, |length| length - size);
+            let wanted = usize::try_from(left).unwrap_or(CHUNK_SIZE_MAX).min(CHUNK_SIZE_MAX);
+            if wanted == 0 {
+                break;
+            }
+            // Wait here if replication to another datacenter is too slow (backpressure). Reads use the same memory
+            // budget and must not be delayed by this wait, so the chunk's memory is reserved only afterwards.
+            self.remote.before_append(wanted).await;
+            let Gathered { bytes: data, permit } = source.gather(&self.memory, &self.spool, wanted).await?;
+            size += data.len() as u64;
+            if size > size_max {
+                return Err(ChunkError::EntityTooLarge { size, size_max });
+            }
+            if data.is_empty() {
+                break;
+            }
+            chunks.settle(CHUNKS_IN_FLIGHT_MAX - 1).await?;
+            let sealed = cipher.clone().map(|cipher| (cipher, index));
+            let more = match length {
+                Some(length) => (length - size).div_ceil(CHUNK_SIZE_MAX as u64) as usize,
+                // The length is unknown, so guess that about as many chunks will follow as have been read.
+                None => index as usize,
+            };
+            let name = names.take(self, code, more).await;
+            let append = append_chunk(Arc::clone(self), code, name, data, sealed, permit);
+            let span = if index < CHUNKS_TRACED_MAX { parent.child("append") } else { Span::default() };
+            let append = match span.is_on() {
+                true => Either::Left(span.around(append).boxed()),
+                false => Either::Right(append),
+            };
+            let is_all = length == Some(size) && index == 0 && size <= APPEND_INLINE_SIZE_MAX as u64;
+            chunks.appends.push_back(match is_all {
+                true => Append::Here { append: append.boxed(), begun: false },
+                false => Append::Beside(tokio::spawn(append)),
+            });
+            index += 1;
+            // Hash the buffered bytes now, because their memory reservation ends with the chunk's append.
+            source.settle().await?;
+            if source.is_over() {
+                break;
+            }
+        }
+        if let Some(expected) = length {
+            if size < expected {
+                return Err(ChunkError::IncompleteBody { expected, received: size });
+            }
+            // The stream verifies the checksums in trailers only when it is read to its end.
+            if !source.take(1).await?.is_empty() {
+                return Err(ChunkError::BodyTooLong { expected });
+            }
+        }
+        let md5 = source.finish().await?;
+        chunks.settle(0).await?;
+        Ok(StoredBody { size, md5, chunks })
+    }
+
     /// Deletes orphan chunks. Needles that can't be deleted now are left to the search for unused needles
     /// (horizon-before-sweep).
     async fn delete_chunks(&self, chunks: Vec<ChunkRef>) {

@@ -1,5 +1,5 @@
-//! Streams stored bytes to a reader piece by piece. Each piece is verified before it is sent. An object is stored in
-//! chunks, and each chunk is one record (a needle) in a volume. A piece is a byte range of one chunk.
+//! Streams stored bytes to a reader piece by piece. Each piece is verified before it is sent. A piece is a byte range
+//! of one chunk.
 //!
 //! The piece size depends on free memory and on the reader's speed (`Pace`). Pieces are large while memory is
 //! plentiful, or if the reader has proved to be fast. Otherwise they are small. For a fast reader, the next piece is
@@ -13,8 +13,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use meridian_boxed::boxed;
 use meridian_cipher::{BLOCK_SIZE, ChunkPosition, DataKey, Window, plain_length, window};
 use meridian_index::{ChunkRef, PartSize};
 use meridian_types::limits::CHUNK_SIZE_MAX;
@@ -23,10 +25,11 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::memory::{SMALL_SIZE_MAX, trim};
-use crate::objects::Inner;
-use crate::read_lease::ReadLease;
-use crate::{ByteStream, ObjectError, RemoteError, StreamError};
+use crate::body::{ByteStream, StreamError};
+use crate::error::ChunkError;
+use crate::memory::{SMALL_SIZE_MAX, reserved, trim};
+use crate::remote::RemoteError;
+use crate::store::ChunkStore;
 
 /// Largest piece of a local chunk.
 const LOCAL_PIECE_SIZE_MAX: u32 = 1 << 20;
@@ -46,12 +49,24 @@ const DELAY_MAX: Duration = Duration::from_millis(20);
 const REMOTE_WAIT: Duration = Duration::from_secs(30);
 
 /// An object's bytes: its chunks, and its data key if they are encrypted.
-pub(crate) struct Source<'a> {
-    pub(crate) chunks: &'a [ChunkRef],
+pub struct Source<'a> {
+    pub chunks: &'a [ChunkRef],
     /// The parts of a multipart object. Decryption needs them, because chunks are numbered from the start of their
     /// part.
-    pub(crate) parts: &'a [PartSize],
-    pub(crate) key: Option<Arc<DataKey>>,
+    pub parts: &'a [PartSize],
+    pub key: Option<Arc<DataKey>>,
+}
+
+/// The permission to read chunks. They are reclaimed some time after their object was replaced or deleted, so a long
+/// read must renew it.
+#[async_trait]
+pub trait ReadLease: Send {
+    /// Whether `renew` must be called before the next piece is read.
+    fn is_due(&self) -> bool;
+
+    /// # Errors
+    /// The chunks may be gone, and the stream must end.
+    async fn renew(&mut self) -> Result<(), ChunkError>;
 }
 
 /// A range of one needle.
@@ -78,36 +93,15 @@ impl Piece {
     }
 }
 
-/// Opens `range` of an object. `lease` limits how long the stream may continue after the object was replaced or
-/// deleted. The first piece is read here, so that missing bytes fail the request before the response has begun.
-pub(crate) async fn open_stream(
-    inner: &Inner,
-    source: &Source<'_>,
-    range: Range<u64>,
-    lease: Option<ReadLease>,
-) -> Result<ByteStream, ObjectError> {
-    let pieces = Pieces::new(source, range)?;
-    if pieces.is_empty() {
-        return Ok(stream::empty().boxed());
-    }
-    let mut rest =
-        Rest { inner: inner.clone(), key: source.key.clone(), pieces, pace: Pace::default(), ahead: None, lease };
-    let first = rest.next().await?;
-    if rest.pieces.is_empty() {
-        return Ok(stream::once(async move { Ok(first) }).boxed());
-    }
-    Ok(stream::once(async move { Ok(first) }).chain(stream::unfold(Some(rest), next_piece)).boxed())
-}
-
 /// The remaining data of a running stream.
 struct Rest {
-    inner: Inner,
+    store: Arc<ChunkStore>,
     key: Option<Arc<DataKey>>,
     pieces: Pieces,
     pace: Pace,
-    ahead: Option<JoinHandle<Result<Bytes, ObjectError>>>,
+    ahead: Option<JoinHandle<Result<Bytes, ChunkError>>>,
     /// `None` for a blob of the REST interface, because a blob has no row in the index.
-    lease: Option<ReadLease>,
+    lease: Option<Box<dyn ReadLease>>,
 }
 
 async fn next_piece(rest: Option<Rest>) -> Option<(Result<Bytes, StreamError>, Option<Rest>)> {
@@ -126,33 +120,33 @@ async fn next_piece(rest: Option<Rest>) -> Option<(Result<Bytes, StreamError>, O
 
 impl Rest {
     /// Reads the next piece. Must not be called after the last piece.
-    async fn next(&mut self) -> Result<Bytes, ObjectError> {
+    async fn next(&mut self) -> Result<Bytes, ChunkError> {
         self.pace.piece_requested();
-        if let Some(lease) = &mut self.lease {
-            lease.check(&self.inner).await?;
+        if let Some(lease) = self.lease.as_mut().filter(|lease| lease.is_due()) {
+            lease.renew().await?;
         }
         let bytes = match self.ahead.take() {
             Some(task) => match task.await {
                 Ok(read) => read?,
-                Err(error) => return Err(ObjectError::Storage(format!("a read ended early: {error}"))),
+                Err(error) => return Err(ChunkError::Storage(format!("a read ended early: {error}"))),
             },
             None => {
                 if let Some((piece, permit)) = self.large_piece() {
-                    self.inner.read_piece(piece, self.key.as_deref(), permit).await?
+                    self.store.read_piece(piece, self.key.as_deref(), permit).await?
                 } else {
                     let (piece, permit) = self.small_piece().await?;
                     let is_part = piece.size() <= SLOW_PIECE_SIZE && !self.pieces.is_empty();
-                    let bytes = self.inner.read_bytes(piece, self.key.as_deref()).await?;
+                    let bytes = self.store.read_bytes(piece, self.key.as_deref()).await?;
                     // Copy the piece, because a slice would keep its whole block in memory.
                     let bytes = if is_part { Bytes::copy_from_slice(&bytes) } else { bytes };
-                    Bytes::from_owner(Reserved { bytes, _permit: permit })
+                    reserved(bytes, permit)
                 }
             }
         };
         if self.pace.is_fast() {
             self.ahead = self.large_piece().map(|(piece, permit)| {
-                let (inner, key) = (self.inner.clone(), self.key.clone());
-                tokio::spawn(async move { inner.read_piece(piece, key.as_deref(), permit).await })
+                let (store, key) = (self.store.clone(), self.key.clone());
+                tokio::spawn(async move { store.read_piece(piece, key.as_deref(), permit).await })
             });
         }
         self.pace.give(bytes.len());
@@ -162,22 +156,22 @@ impl Rest {
     /// The next piece, with its memory reservation, if that piece can be large. Returns `None` if the reader is slow,
     /// if little data is left, or if too little memory is free.
     fn large_piece(&mut self) -> Option<(Piece, OwnedSemaphorePermit)> {
-        let size_max = self.pace.size_max(self.inner.is_here(self.pieces.chunk()?));
+        let size_max = self.pace.size_max(self.store.is_here(self.pieces.chunk()?));
         let size = self.pieces.size(size_max);
         if size <= SMALL_SIZE_MAX {
             return None;
         }
-        let mut permit = self.inner.memory.spare(size, self.pace.is_fast())?;
+        let mut permit = self.store.memory.spare(size, self.pace.is_fast())?;
         let piece = self.pieces.next(size_max)?;
         trim(&mut permit, piece.size());
         Some((piece, permit))
     }
 
-    async fn small_piece(&mut self) -> Result<(Piece, OwnedSemaphorePermit), ObjectError> {
-        let is_slow = self.pace.was_slow || self.inner.memory.has_many_pieces();
-        let is_here = self.pieces.chunk().is_some_and(|chunk| self.inner.is_here(chunk));
+    async fn small_piece(&mut self) -> Result<(Piece, OwnedSemaphorePermit), ChunkError> {
+        let is_slow = self.pace.was_slow || self.store.memory.has_many_pieces();
+        let is_here = self.pieces.chunk().is_some_and(|chunk| self.store.is_here(chunk));
         let size_max = if is_slow && is_here { SLOW_PIECE_SIZE } else { SMALL_SIZE_MAX } as u32;
-        let mut permit = self.inner.memory.small(self.pieces.size(size_max)).await?;
+        let mut permit = self.store.memory.small(self.pieces.size(size_max)).await?;
         let piece = self.pieces.next(size_max).expect("the stream has not ended");
         trim(&mut permit, piece.size());
         Ok((piece, permit))
@@ -257,7 +251,7 @@ struct Pieces {
 }
 
 impl Pieces {
-    fn new(source: &Source<'_>, range: Range<u64>) -> Result<Self, ObjectError> {
+    fn new(source: &Source<'_>, range: Range<u64>) -> Result<Self, ChunkError> {
         let mut spans = Vec::new();
         let mut places = Places::new(source.parts);
         let mut start = 0u64;
@@ -277,10 +271,7 @@ impl Pieces {
         }
         if range.end > start {
             // The row's size exceeds its chunks. Fail instead of returning a short body.
-            return Err(ObjectError::Storage(format!(
-                "the row has chunks for {start} bytes, {} are needed",
-                range.end
-            )));
+            return Err(ChunkError::Storage(format!("the row has chunks for {start} bytes, {} are needed", range.end)));
         }
         Ok(Self { spans: spans.into_iter(), range, is_sealed: source.key.is_some() })
     }
@@ -355,8 +346,8 @@ fn sealed_piece(place: ChunkPosition, range: Range<u32>, chunk_length: u32) -> P
     Piece { fid, range, sealed: Some(SealedPiece { place, chunk_length, window }) }
 }
 
-fn damaged(what: &str) -> ObjectError {
-    ObjectError::Storage(what.to_owned())
+fn damaged(what: &str) -> ChunkError {
+    ChunkError::Storage(what.to_owned())
 }
 
 /// Computes each chunk's part number and its index within that part. Decryption needs the same values that encryption
@@ -390,26 +381,45 @@ impl<'a> Places<'a> {
     }
 }
 
-/// Bytes with their reservation of memory.
-struct Reserved {
-    bytes: Bytes,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Reserved {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 impl SealedPiece {
-    fn open(&self, key: &DataKey, stored: &[u8]) -> Result<Vec<u8>, ObjectError> {
+    fn open(&self, key: &DataKey, stored: &[u8]) -> Result<Vec<u8>, ChunkError> {
         let cipher = key.chunk(self.place, self.chunk_length);
-        cipher.open(&self.window, stored).map_err(|error| ObjectError::Storage(error.to_string()))
+        cipher.open(&self.window, stored).map_err(|error| ChunkError::Storage(error.to_string()))
     }
 }
 
-impl Inner {
+impl ChunkStore {
+    /// Opens `range` of an object. `lease` limits how long the stream may continue after the object was replaced or
+    /// deleted. The first piece is read here, so that missing bytes fail the request before the response has begun.
+    ///
+    /// # Errors
+    /// `Busy`, `Unavailable`, `Storage`. The stream reports the failures of later pieces.
+    #[boxed]
+    pub async fn open_stream(
+        self: &Arc<Self>,
+        source: &Source<'_>,
+        range: Range<u64>,
+        lease: Option<Box<dyn ReadLease>>,
+    ) -> Result<ByteStream, ChunkError> {
+        let pieces = Pieces::new(source, range)?;
+        if pieces.is_empty() {
+            return Ok(stream::empty().boxed());
+        }
+        let mut rest = Rest {
+            store: Arc::clone(self),
+            key: source.key.clone(),
+            pieces,
+            pace: Pace::default(),
+            ahead: None,
+            lease,
+        };
+        let first = rest.next().await?;
+        if rest.pieces.is_empty() {
+            return Ok(stream::once(async move { Ok(first) }).boxed());
+        }
+        Ok(stream::once(async move { Ok(first) }).chain(stream::unfold(Some(rest), next_piece)).boxed())
+    }
+
     fn is_here(&self, chunk: &ChunkRef) -> bool {
         self.replicas.is_here(chunk.fid.volume, chunk.end_offset)
     }
@@ -420,13 +430,13 @@ impl Inner {
         piece: Piece,
         key: Option<&DataKey>,
         permit: OwnedSemaphorePermit,
-    ) -> Result<Bytes, ObjectError> {
+    ) -> Result<Bytes, ChunkError> {
         let bytes = self.read_bytes(piece, key).await?;
-        Ok(Bytes::from_owner(Reserved { bytes, _permit: permit }))
+        Ok(reserved(bytes, permit))
     }
 
     /// Reads a piece from a replica or mirror in this datacenter. If that fails, reads it from another datacenter.
-    async fn read_bytes(&self, piece: Piece, key: Option<&DataKey>) -> Result<Bytes, ObjectError> {
+    async fn read_bytes(&self, piece: Piece, key: Option<&DataKey>) -> Result<Bytes, ChunkError> {
         let size = piece.size();
         let bytes = match self.replicas.read(piece.fid, piece.range.clone()).await {
             Ok(bytes) => bytes,
@@ -438,11 +448,7 @@ impl Inner {
             }
         };
         if bytes.len() != size {
-            return Err(ObjectError::Storage(format!(
-                "read {} bytes of {:?}, expected {size}",
-                bytes.len(),
-                piece.fid
-            )));
+            return Err(ChunkError::Storage(format!("read {} bytes of {:?}, expected {size}", bytes.len(), piece.fid)));
         }
         match (&piece.sealed, key) {
             (None, _) => Ok(bytes),
@@ -451,16 +457,16 @@ impl Inner {
         }
     }
 
-    async fn fetch_piece(&self, piece: &Piece) -> Result<Bytes, ObjectError> {
+    async fn fetch_piece(&self, piece: &Piece) -> Result<Bytes, ChunkError> {
         match tokio::time::timeout(REMOTE_WAIT, self.remote.fetch(piece.fid, piece.range.clone())).await {
             Ok(Ok(bytes)) => Ok(bytes),
             Ok(Err(error @ (RemoteError::Unreachable { .. } | RemoteError::NotFound { .. }))) => {
-                Err(ObjectError::unavailable(format!("the object's bytes are not here: {error}")))
+                Err(ChunkError::unavailable(format!("the object's bytes are not here: {error}")))
             }
             Err(_) => {
                 let datacenter = piece.fid.volume.datacenter();
                 let reason = format!("the object's bytes are not here, and datacenter {datacenter} is too slow");
-                Err(ObjectError::unavailable(reason))
+                Err(ChunkError::unavailable(reason))
             }
         }
     }
@@ -478,7 +484,7 @@ mod tests {
         ChunkRef { fid, whole_before: 0, length, end_offset: 0, stamp: Timestamp::ZERO }
     }
 
-    fn pieces_of(source: &Source<'_>, range: &Range<u64>, step: u32) -> Result<Vec<Piece>, ObjectError> {
+    fn pieces_of(source: &Source<'_>, range: &Range<u64>, step: u32) -> Result<Vec<Piece>, ChunkError> {
         let mut pieces = Pieces::new(source, range.clone())?;
         Ok(std::iter::from_fn(|| pieces.next(step)).collect())
     }
@@ -517,7 +523,7 @@ mod tests {
     #[test]
     fn missing_chunks_are_reported_as_damage() {
         let short = pieces_of(&plain(&[chunk(1, 10)]), &(0..11), 100);
-        assert!(matches!(short, Err(ObjectError::Storage(_))));
+        assert!(matches!(short, Err(ChunkError::Storage(_))));
     }
 
     #[test]
@@ -572,6 +578,6 @@ mod tests {
             }
         }
         let odd = Source { chunks: &[chunk(1, 16)], parts: &[], key: source.key.clone() };
-        assert!(matches!(pieces_of(&odd, &(0..1), 100), Err(ObjectError::Storage(_))));
+        assert!(matches!(pieces_of(&odd, &(0..1), 100), Err(ChunkError::Storage(_))));
     }
 }

@@ -8,6 +8,7 @@
 //! most a small reservation, so bodies can't deadlock while they wait for each other's memory. A chunk has the same
 //! bytes whether it was gathered in memory or on disk.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -15,10 +16,11 @@ use futures::StreamExt;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use crate::body::{ByteStream, StreamError};
+use crate::error::ChunkError;
 use crate::md5_lanes::{BodyMd5, UNHASHED_SIZE_MAX};
 use crate::memory::{MEMORY_WAIT, SMALL_SIZE_MAX, TransferMemory, trim};
-use crate::objects::Inner;
-use crate::{ByteStream, ObjectError, StreamError};
+use crate::spool::Spool;
 
 /// A body fails if the client sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -36,9 +38,9 @@ const SPOOLED_PIECE_SIZE: usize = 32 << 10;
 const SPOOLED_WAIT: Duration = Duration::from_secs(60);
 
 /// Bytes of a body, and their reservation of memory.
-pub(crate) struct Gathered {
-    pub(crate) bytes: Bytes,
-    pub(crate) permit: OwnedSemaphorePermit,
+pub struct Gathered {
+    pub bytes: Bytes,
+    pub permit: OwnedSemaphorePermit,
 }
 
 /// A body, read in pieces of the requested size.
@@ -63,7 +65,7 @@ impl Incoming {
     }
 
     /// Hashes all bytes read so far, which frees the hasher's buffer.
-    pub(crate) async fn settle(&mut self) -> Result<(), ObjectError> {
+    pub(crate) async fn settle(&mut self) -> Result<(), ChunkError> {
         match &mut self.md5 {
             Some(md5) => md5.settle().await,
             None => Ok(()),
@@ -71,7 +73,7 @@ impl Incoming {
     }
 
     /// The MD5 of all bytes that were read.
-    pub(crate) async fn finish(self) -> Result<[u8; 16], ObjectError> {
+    pub(crate) async fn finish(self) -> Result<[u8; 16], ChunkError> {
         self.md5.expect("the body was hashed").finish().await
     }
 
@@ -79,33 +81,38 @@ impl Incoming {
     ///
     /// # Errors
     /// `Body`, `Busy`, `Unavailable`.
-    pub(crate) async fn gather(&mut self, inner: &Inner, size: usize) -> Result<Gathered, ObjectError> {
+    pub(crate) async fn gather(
+        &mut self,
+        memory: &TransferMemory,
+        spool: &Arc<Spool>,
+        size: usize,
+    ) -> Result<Gathered, ChunkError> {
         self.receive().await?;
         let (small, started) = (size.min(SMALL_SIZE_MAX), Instant::now());
-        let mut permit = inner.memory.small(self.copies * small).await?;
+        let mut permit = memory.small(self.copies * small).await?;
         let bytes = self.take(small).await?;
         if bytes.len() < small || small == size || self.is_over() {
             trim(&mut permit, self.copies * bytes.len());
             return Ok(Gathered { bytes, permit });
         }
-        if inner.memory.is_short() && started.elapsed() > SMALL_FILL_TIME_MAX {
-            return self.spool(inner, bytes, permit, size).await;
+        if memory.is_short() && started.elapsed() > SMALL_FILL_TIME_MAX {
+            return self.spool(memory, spool, bytes, permit, size).await;
         }
-        let mut whole = inner.memory.large(self.cost(size), MEMORY_WAIT).await?;
+        let mut whole = memory.large(self.cost(size), MEMORY_WAIT).await?;
         let mut gathered = BytesMut::with_capacity(size);
         gathered.extend_from_slice(&bytes);
         drop((bytes, permit));
-        let is_gathered = self.fill(&mut gathered, size, &inner.memory).await?;
+        let is_gathered = self.fill(&mut gathered, size, memory).await?;
         let bytes = gathered.freeze();
         if !is_gathered {
-            return self.spool(inner, bytes, whole, size).await;
+            return self.spool(memory, spool, bytes, whole, size).await;
         }
         trim(&mut whole, self.cost(bytes.len()));
         Ok(Gathered { bytes, permit: whole })
     }
 
     /// Reads `size` bytes into one buffer, without reserving memory. Returns fewer bytes only at the end of the body.
-    pub(crate) async fn take(&mut self, size: usize) -> Result<Bytes, ObjectError> {
+    pub(crate) async fn take(&mut self, size: usize) -> Result<Bytes, ChunkError> {
         self.receive().await?;
         if self.rest.len() >= size || self.ended {
             let whole = self.rest.split_to(size.min(self.rest.len()));
@@ -136,7 +143,7 @@ impl Incoming {
         gathered: &mut BytesMut,
         size: usize,
         memory: &TransferMemory,
-    ) -> Result<bool, ObjectError> {
+    ) -> Result<bool, ChunkError> {
         let started = Instant::now();
         let mut silence = Duration::ZERO;
         while gathered.len() < size {
@@ -163,19 +170,20 @@ impl Incoming {
     /// reservation.
     async fn spool(
         &mut self,
-        inner: &Inner,
+        memory: &TransferMemory,
+        spool: &Arc<Spool>,
         bytes: Bytes,
         permit: OwnedSemaphorePermit,
         size: usize,
-    ) -> Result<Gathered, ObjectError> {
-        let mut spooled = inner.spool.begin().await?;
+    ) -> Result<Gathered, ChunkError> {
+        let mut spooled = spool.begin().await?;
         self.settle().await?;
         spooled.append(bytes).await?;
         drop(permit);
         while spooled.length() < size {
             self.receive().await?;
             let wanted = SPOOLED_PIECE_SIZE.min(size - spooled.length());
-            let _held = inner.memory.small(wanted).await?;
+            let _held = memory.small(wanted).await?;
             let piece = self.take(wanted).await?;
             self.settle().await?;
             let is_last = piece.len() < wanted;
@@ -186,18 +194,18 @@ impl Incoming {
                 break;
             }
         }
-        let permit = inner.memory.large(self.cost(spooled.length()), SPOOLED_WAIT).await?;
+        let permit = memory.large(self.cost(spooled.length()), SPOOLED_WAIT).await?;
         Ok(Gathered { bytes: spooled.read().await?, permit })
     }
 
     /// Moves received bytes to the end of `gathered`, up to `size` bytes in all.
-    async fn move_rest(&mut self, gathered: &mut BytesMut, size: usize) -> Result<(), ObjectError> {
+    async fn move_rest(&mut self, gathered: &mut BytesMut, size: usize) -> Result<(), ChunkError> {
         let piece = self.rest.split_to((size - gathered.len()).min(self.rest.len()));
         gathered.extend_from_slice(&piece);
         self.hash(&piece).await
     }
 
-    async fn hash(&mut self, bytes: &[u8]) -> Result<(), ObjectError> {
+    async fn hash(&mut self, bytes: &[u8]) -> Result<(), ChunkError> {
         match &mut self.md5 {
             Some(md5) => md5.update(bytes).await,
             None => Ok(()),
@@ -205,16 +213,16 @@ impl Incoming {
     }
 
     /// Waits until `rest` is not empty, or the body has ended.
-    async fn receive(&mut self) -> Result<(), ObjectError> {
+    async fn receive(&mut self) -> Result<(), ChunkError> {
         if self.receive_within(SILENCE_MAX).await? { Ok(()) } else { Err(silent()) }
     }
 
     /// Like `receive`, but waits at most `wait`; returns false if nothing arrived.
-    async fn receive_within(&mut self, wait: Duration) -> Result<bool, ObjectError> {
+    async fn receive_within(&mut self, wait: Duration) -> Result<bool, ChunkError> {
         while self.rest.is_empty() && !self.ended {
             match tokio::time::timeout(wait, self.body.next()).await {
                 Ok(Some(Ok(piece))) => self.rest = piece,
-                Ok(Some(Err(error))) => return Err(ObjectError::Body(error)),
+                Ok(Some(Err(error))) => return Err(ChunkError::Body(error)),
                 Ok(None) => self.ended = true,
                 Err(_) => return Ok(false),
             }
@@ -223,6 +231,6 @@ impl Incoming {
     }
 }
 
-fn silent() -> ObjectError {
-    ObjectError::Body(StreamError::Client(format!("no byte for {} s", SILENCE_MAX.as_secs())))
+fn silent() -> ChunkError {
+    ChunkError::Body(StreamError::Client(format!("no byte for {} s", SILENCE_MAX.as_secs())))
 }

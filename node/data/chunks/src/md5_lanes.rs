@@ -19,7 +19,7 @@ use md5_many::{Md5Many, Md5State};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::ObjectError;
+use crate::error::ChunkError;
 
 /// The size of an MD5 block.
 const BLOCK_SIZE: usize = 64;
@@ -65,7 +65,7 @@ impl BodyMd5 {
     ///
     /// # Errors
     /// `Storage` if the hashing thread is not available.
-    pub(crate) async fn update(&mut self, mut data: &[u8]) -> Result<(), ObjectError> {
+    pub(crate) async fn update(&mut self, mut data: &[u8]) -> Result<(), ChunkError> {
         if let Hashed::Here(state) = &mut self.state
             && self.waiting.is_empty()
             && state.bytes_hashed() + data.len() as u64 <= INLINE_SIZE_MAX as u64
@@ -89,7 +89,7 @@ impl BodyMd5 {
     ///
     /// # Errors
     /// As `update`.
-    pub(crate) async fn settle(&mut self) -> Result<(), ObjectError> {
+    pub(crate) async fn settle(&mut self) -> Result<(), ChunkError> {
         if self.waiting.len() > INLINE_SIZE_MAX {
             self.hand_over().await?;
         }
@@ -102,13 +102,13 @@ impl BodyMd5 {
 
     /// # Errors
     /// As `update`.
-    pub(crate) async fn finish(mut self) -> Result<[u8; 16], ObjectError> {
+    pub(crate) async fn finish(mut self) -> Result<[u8; 16], ChunkError> {
         self.settle().await?;
         Ok(self.here().await?.finalize())
     }
 
     /// Whether the thread is still hashing a piece of this body.
-    fn is_away(&mut self) -> Result<bool, ObjectError> {
+    fn is_away(&mut self) -> Result<bool, ChunkError> {
         if let Hashed::Away(result) = &mut self.state {
             match result.try_recv() {
                 Ok(state) => self.state = Hashed::Here(state),
@@ -120,7 +120,7 @@ impl BodyMd5 {
     }
 
     /// Returns the state, waiting for the thread if necessary.
-    async fn here(&mut self) -> Result<Md5State, ObjectError> {
+    async fn here(&mut self) -> Result<Md5State, ChunkError> {
         if self.is_away()? {
             queue()?.send(Message::Hurry).await.map_err(|_| ended())?;
         }
@@ -131,7 +131,7 @@ impl BodyMd5 {
     }
 
     /// Passes all waiting bytes to the thread, once it has finished the previous piece.
-    async fn hand_over(&mut self) -> Result<(), ObjectError> {
+    async fn hand_over(&mut self) -> Result<(), ChunkError> {
         let state = self.here().await?;
         let (result, hashed) = oneshot::channel();
         let data = std::mem::replace(&mut self.waiting, Vec::with_capacity(WAITING_SIZE_MAX)).into();
@@ -183,12 +183,12 @@ impl Piece {
     }
 }
 
-fn ended() -> ObjectError {
-    ObjectError::Storage("hashing ended early".to_owned())
+fn ended() -> ChunkError {
+    ChunkError::Storage("hashing ended early".to_owned())
 }
 
 /// The queue of the process's hashing thread, which is started at its first use.
-fn queue() -> Result<&'static mpsc::Sender<Message>, ObjectError> {
+fn queue() -> Result<&'static mpsc::Sender<Message>, ChunkError> {
     static QUEUE: OnceLock<Option<mpsc::Sender<Message>>> = OnceLock::new();
     let queue = QUEUE.get_or_init(|| {
         let (sender, messages) = mpsc::channel(QUEUE_MAX);

@@ -1,9 +1,8 @@
 //! Limits the memory of running transfers with two budgets: one for small pieces, and one for chunks and large pieces.
 //!
-//! A chunk is the unit in which an object is stored, at most 4 MiB. A piece is the part of a body that a transfer holds
-//! in one buffer. A small piece has at most `SMALL_SIZE_MAX` bytes. Every transfer may hold a small piece, however
-//! slowly its client reads or sends. Whole chunks and large pieces are for clients that transfer quickly. So a slow
-//! client never holds memory that other clients need.
+//! A piece is the part of a body that a transfer holds in one buffer. A small piece has at most `SMALL_SIZE_MAX` bytes.
+//! Every transfer may hold a small piece, however slowly its client reads or sends. Whole chunks and large pieces are
+//! for clients that transfer quickly. So a slow client never holds memory that other clients need.
 //!
 //! Invariants: neither budget is exceeded. A wait for memory has a time limit, after which it fails with `Busy`. A
 //! write can't proceed without memory for a whole chunk, so reads use at most half of the budget for chunks and large
@@ -12,13 +11,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::ObjectError;
+use crate::error::ChunkError;
 
 /// The most memory held for a client that has not proved to be fast, in bytes. A volume verifies a large needle in
 /// blocks of the same size.
-pub(crate) const SMALL_SIZE_MAX: usize = 64 << 10;
+pub const SMALL_SIZE_MAX: usize = 64 << 10;
 /// The maximum number of small pieces that are held at the same time. It equals the connection limit of a port.
 const SMALL_PIECES_MAX: usize = 4096;
 /// How long a request waits for memory before it is refused with `Busy`.
@@ -45,7 +45,7 @@ impl TransferMemory {
     ///
     /// # Errors
     /// `Busy` if the memory does not become free within `MEMORY_WAIT`.
-    pub(crate) async fn small(&self, size: usize) -> Result<OwnedSemaphorePermit, ObjectError> {
+    pub(crate) async fn small(&self, size: usize) -> Result<OwnedSemaphorePermit, ChunkError> {
         acquire(&self.small, size, MEMORY_WAIT).await
     }
 
@@ -53,7 +53,7 @@ impl TransferMemory {
     ///
     /// # Errors
     /// `Busy` if the memory does not become free within `wait`.
-    pub(crate) async fn large(&self, size: usize, wait: Duration) -> Result<OwnedSemaphorePermit, ObjectError> {
+    pub(crate) async fn large(&self, size: usize, wait: Duration) -> Result<OwnedSemaphorePermit, ChunkError> {
         acquire(&self.large, size, wait).await
     }
 
@@ -88,7 +88,7 @@ fn permits(size: usize) -> u32 {
     u32::try_from(size).expect("a reservation is at most one needle")
 }
 
-async fn acquire(budget: &Arc<Semaphore>, size: usize, wait: Duration) -> Result<OwnedSemaphorePermit, ObjectError> {
+async fn acquire(budget: &Arc<Semaphore>, size: usize, wait: Duration) -> Result<OwnedSemaphorePermit, ChunkError> {
     // Usually there is enough memory, and no timer is needed. This fast path does not overtake waiting requests,
     // because the semaphore gives released memory to them first.
     if let Ok(permit) = Arc::clone(budget).try_acquire_many_owned(permits(size)) {
@@ -96,13 +96,29 @@ async fn acquire(budget: &Arc<Semaphore>, size: usize, wait: Duration) -> Result
     }
     match tokio::time::timeout(wait, Arc::clone(budget).acquire_many_owned(permits(size))).await {
         Ok(permit) => Ok(permit.expect("the budget is never closed")),
-        Err(_) => Err(ObjectError::Busy("the memory for transfers is exhausted")),
+        Err(_) => Err(ChunkError::Busy("the memory for transfers is exhausted")),
     }
 }
 
 /// Shrinks a reservation to at most `size` bytes.
-pub(crate) fn trim(permit: &mut OwnedSemaphorePermit, size: usize) {
+pub fn trim(permit: &mut OwnedSemaphorePermit, size: usize) {
     drop(permit.split(permit.num_permits().saturating_sub(size)));
+}
+
+/// Keeps a reservation until the last reference to `bytes` is dropped.
+pub fn reserved(bytes: Bytes, permit: OwnedSemaphorePermit) -> Bytes {
+    Bytes::from_owner(Reserved { bytes, _permit: permit })
+}
+
+struct Reserved {
+    bytes: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 #[cfg(test)]
@@ -113,7 +129,7 @@ mod tests {
     async fn transfers_without_memory_fail_as_busy_after_a_timeout() {
         let memory = TransferMemory::new(100);
         let held = memory.large(60, MEMORY_WAIT).await.unwrap();
-        assert!(matches!(memory.large(60, MEMORY_WAIT).await, Err(ObjectError::Busy(_))));
+        assert!(matches!(memory.large(60, MEMORY_WAIT).await, Err(ChunkError::Busy(_))));
         drop(memory.small(SMALL_SIZE_MAX).await.unwrap());
         drop(held);
         drop(memory.large(60, MEMORY_WAIT).await.unwrap());

@@ -1,6 +1,5 @@
-//! Stores the bytes of slow uploads on disk until a whole chunk has arrived. A chunk is the unit in which objects are
-//! stored, at most 4 MiB. With the spool, an incomplete chunk occupies no memory, and the objects of a slow client are
-//! stored like all other objects.
+//! Stores the bytes of slow uploads on disk until a whole chunk has arrived. So an incomplete chunk occupies no
+//! memory, and the objects of a slow client are stored like all other objects.
 //!
 //! Each chunk has its own file, which is unlinked once it is open, so a crash leaves nothing behind. The file is
 //! encrypted under keys that exist only in memory. So the plaintext of an encrypted object never reaches the disk, and
@@ -20,7 +19,7 @@ use meridian_control::PLACEMENT_FREE_BYTES_MIN;
 use meridian_env::{Disk, DiskError, DiskFile, entropy};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::ObjectError;
+use crate::error::ChunkError;
 
 /// The maximum number of chunks on disk at the same time. It equals the maximum number of connections to one port.
 const SPOOLED_CHUNKS_MAX: usize = 4096;
@@ -54,9 +53,9 @@ impl Spool {
 
     /// # Errors
     /// `Busy`, `Unavailable`.
-    pub(crate) async fn begin(self: &Arc<Self>) -> Result<SpooledChunk, ObjectError> {
+    pub(crate) async fn begin(self: &Arc<Self>) -> Result<SpooledChunk, ChunkError> {
         let place = Arc::clone(&self.files).try_acquire_owned();
-        let place = place.map_err(|_| ObjectError::Busy("too many slow uploads"))?;
+        let place = place.map_err(|_| ChunkError::Busy("too many slow uploads"))?;
         let spool = Arc::clone(self);
         let file = blocking(move || {
             let path = spool.directory.join(spool.next.fetch_add(1, Ordering::Relaxed).to_string());
@@ -111,7 +110,7 @@ impl SpooledChunk {
 
     /// # Errors
     /// `Unavailable`: the disk is nearly full, or failed.
-    pub(crate) async fn append(&mut self, bytes: Bytes) -> Result<(), ObjectError> {
+    pub(crate) async fn append(&mut self, bytes: Bytes) -> Result<(), ChunkError> {
         let mut piece = SpooledPiece { key: [0; DATA_KEY_LENGTH], length: bytes.len() as u32 };
         entropy::fill(&mut piece.key);
         let (spool, file, offset) = (Arc::clone(&self.spool), Arc::clone(&self.file), self.end);
@@ -124,7 +123,7 @@ impl SpooledChunk {
             Ok(true)
         });
         if !is_written.await? {
-            return Err(ObjectError::unavailable("the disk is nearly full"));
+            return Err(ChunkError::unavailable("the disk is nearly full"));
         }
         self.pieces.push(piece);
         self.end += piece.stored() as u64;
@@ -136,7 +135,7 @@ impl SpooledChunk {
     ///
     /// # Errors
     /// `Unavailable` when the disk fails, `Storage` when it returns corrupt bytes.
-    pub(crate) async fn read(self) -> Result<Bytes, ObjectError> {
+    pub(crate) async fn read(self) -> Result<Bytes, ChunkError> {
         let read = blocking(move || {
             let (mut plain, mut offset) = (BytesMut::with_capacity(self.length), 0);
             for piece in &self.pieces {
@@ -151,21 +150,21 @@ impl SpooledChunk {
             }
             Ok(Some(plain.freeze()))
         });
-        read.await?.ok_or_else(|| ObjectError::Storage("the disk changed bytes of an upload".to_owned()))
+        read.await?.ok_or_else(|| ChunkError::Storage("the disk changed bytes of an upload".to_owned()))
     }
 }
 
 /// Runs disk operations on a blocking thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DiskError> + Send + 'static,
-) -> Result<T, ObjectError> {
+) -> Result<T, ChunkError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(error)) => {
             tracing::error!(%error, "bytes of a slow upload could not be kept on disk");
-            Err(ObjectError::unavailable("the bytes could not be stored"))
+            Err(ChunkError::unavailable("the bytes could not be stored"))
         }
-        Err(error) => Err(ObjectError::Storage(format!("a disk access ended early: {error}"))),
+        Err(error) => Err(ChunkError::Storage(format!("a disk access ended early: {error}"))),
     }
 }
 
@@ -207,7 +206,7 @@ mod tests {
             let mut byte = [0];
             chunk.file.read_at(&mut byte, changed).unwrap();
             chunk.file.write_at(&[IoSlice::new(&[byte[0] ^ 1])], changed).unwrap();
-            assert!(matches!(chunk.read().await, Err(ObjectError::Storage(_))));
+            assert!(matches!(chunk.read().await, Err(ChunkError::Storage(_))));
         }
     }
 }

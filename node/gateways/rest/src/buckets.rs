@@ -102,7 +102,7 @@ pub(crate) fn routes() -> Router<AdminState> {
 }
 
 async fn list_buckets(State(state): State<AdminState>) -> Response {
-    let buckets = state.objects.list_buckets().await;
+    let buckets = state.objects.buckets().list_buckets().await;
     let objects = &state.objects;
     let usage = known_usage(objects).await;
     let info = |row: BucketRow| BucketInfo::new(objects, &row, usage.as_ref());
@@ -111,7 +111,7 @@ async fn list_buckets(State(state): State<AdminState>) -> Response {
 
 async fn show_bucket(State(state): State<AdminState>, Path(bucket): Path<String>) -> Response {
     let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    let bucket = match state.objects.head_bucket(&name).await {
+    let bucket = match state.objects.buckets().head_bucket(&name).await {
         Ok(row) => Ok(BucketInfo::of(&state.objects, &row).await),
         Err(error) => Err(error),
     };
@@ -128,7 +128,7 @@ async fn change_quota(State(state): State<AdminState>, Path(bucket): Path<String
 }
 
 async fn changed_quota(objects: &Objects, name: &BucketName, quota: QuotaInfo) -> Result<BucketInfo, ObjectError> {
-    let row = objects.set_bucket_quota(name, quota.into()).await?;
+    let row = objects.buckets().set_bucket_quota(name, quota.into()).await?;
     Ok(BucketInfo::of(objects, &row).await)
 }
 
@@ -153,7 +153,7 @@ async fn changed_max_loss(
     let budget = request.max_loss_ms;
     let budget =
         budget.map(|max_loss_ms| LossBudget { max_loss_ms, when_unreachable: when_unreachable.unwrap_or_default() });
-    let row = objects.set_loss_budget(name, budget).await?;
+    let row = objects.buckets().set_loss_budget(name, budget).await?;
     Ok(BucketInfo::of(objects, &row).await)
 }
 
@@ -167,8 +167,8 @@ async fn change_home(State(state): State<AdminState>, Path(bucket): Path<String>
 }
 
 async fn changed_home(objects: &Objects, name: &BucketName, home: &str) -> Result<BucketInfo, ObjectError> {
-    let home = objects.home_named(home)?;
-    let row = objects.set_home(name, home).await?;
+    let home = objects.buckets().home_named(home)?;
+    let row = objects.buckets().set_home(name, home).await?;
     Ok(BucketInfo::of(objects, &row).await)
 }
 
@@ -195,11 +195,11 @@ async fn created_bucket(
     let code = checked_code(objects, request.replication.as_deref())?;
     let owner = match request.owner.as_deref() {
         None | Some(ADMINISTRATOR) => ADMINISTRATOR.to_owned(),
-        Some(user) => objects.existing_user(user).await?.account().to_owned(),
+        Some(user) => objects.accounts().existing_user(user).await?.account().to_owned(),
     };
-    let home = request.home.as_deref().map(|name| objects.home_named(name)).transpose()?.flatten();
+    let home = request.home.as_deref().map(|name| objects.buckets().home_named(name)).transpose()?.flatten();
     let settings = BucketSettings { code, home, ..BucketSettings::default() };
-    let outcome = objects.create_bucket(&name, settings, &owner).await?;
+    let outcome = objects.buckets().create_bucket(&name, settings, &owner).await?;
     if outcome.existed {
         return Err(ObjectError::BucketAlreadyOwnedByYou(name));
     }
@@ -221,8 +221,8 @@ async fn changed_bucket(
     request: BucketChangeRequest,
 ) -> Result<BucketInfo, ObjectError> {
     let code = checked_code(objects, request.replication.as_deref())?;
-    objects.change_bucket(name, SettingChange::Code(code)).await?;
-    let row = objects.head_bucket(name).await?;
+    objects.buckets().change_bucket(name, SettingChange::Code(code)).await?;
+    let row = objects.buckets().head_bucket(name).await?;
     Ok(BucketInfo::of(objects, &row).await)
 }
 
@@ -231,7 +231,7 @@ fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaC
     let code: ReplicaCode = text
         .parse()
         .map_err(|error| ObjectError::InvalidArgument { argument: "replication", reason: format!("{error}") })?;
-    objects.check_code(code)?; // the cluster must have enough machines for the code (code-fits-machines)
+    objects.buckets().check_code(code)?; // the cluster must have enough machines for the code (code-fits-machines)
     Ok(Some(code))
 }
 
@@ -245,11 +245,11 @@ impl BucketInfo {
         BucketInfo {
             usage: usage.map(|report| UsageInfo::new(of_bucket(report), report.is_complete)),
             quota: Quota::of_bucket(row).into(),
-            max_loss: Objects::loss_budget(row).map(|budget| LossBudgetInfo {
+            max_loss: meridian_object::Buckets::loss_budget(row).map(|budget| LossBudgetInfo {
                 max_loss_ms: Some(budget.max_loss_ms),
                 when_unreachable: Some(budget.when_unreachable.name().to_owned()),
             }),
-            home: objects.home_of(row),
+            home: objects.buckets().home_of(row),
             name: row.name.to_string(),
             id: row.id.to_string(),
             owner: row.owner.clone(),

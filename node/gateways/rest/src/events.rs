@@ -42,7 +42,7 @@ fn rules_of(row: Arc<BucketRow>) -> Vec<EventRule> {
 
 async fn list(State(state): State<AdminState>, Path(bucket): Path<String>) -> Response {
     let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    json_outcome(state.objects.head_bucket(&name).await.map(rules_of))
+    json_outcome(state.objects.buckets().head_bucket(&name).await.map(rules_of))
 }
 
 async fn add(State(state): State<AdminState>, Path(bucket): Path<String>, body: Bytes) -> Response {
@@ -51,10 +51,10 @@ async fn add(State(state): State<AdminState>, Path(bucket): Path<String>, body: 
         Err(refusal) => return *refusal,
     };
     let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    json_outcome(state.objects.add_event_rule(&name, rule).await.map(rules_of))
+    json_outcome(state.objects.buckets().add_event_rule(&name, rule).await.map(rules_of))
 }
 
 async fn remove(State(state): State<AdminState>, Path((bucket, rule)): Path<(String, String)>) -> Response {
     let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    json_outcome(state.objects.remove_event_rule(&name, &rule).await.map(rules_of))
+    json_outcome(state.objects.buckets().remove_event_rule(&name, &rule).await.map(rules_of))
 }

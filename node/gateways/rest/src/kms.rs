@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Router<AdminState> {
 }
 
 async fn list_keys(State(state): State<AdminState>) -> Response {
-    json_outcome(state.objects.kms_keys().await)
+    json_outcome(state.objects.kms().kms_keys().await)
 }
 
 async fn change_key(State(state): State<AdminState>, body: Bytes) -> Response {
@@ -46,10 +46,10 @@ async fn change_key(State(state): State<AdminState>, body: Bytes) -> Response {
         Err(refusal) => return *refusal,
     };
     let key = match change {
-        KmsKeyAction::Create => state.objects.create_kms_key(&id).await,
-        KmsKeyAction::Rotate => state.objects.rotate_kms_key(&id).await,
-        KmsKeyAction::Disable => state.objects.set_kms_key_disabled(&id, true).await,
-        KmsKeyAction::Enable => state.objects.set_kms_key_disabled(&id, false).await,
+        KmsKeyAction::Create => state.objects.kms().create_kms_key(&id).await,
+        KmsKeyAction::Rotate => state.objects.kms().rotate_kms_key(&id).await,
+        KmsKeyAction::Disable => state.objects.kms().set_kms_key_disabled(&id, true).await,
+        KmsKeyAction::Enable => state.objects.kms().set_kms_key_disabled(&id, false).await,
     };
     change_outcome(&state, key.map(|key| serde_json::json!(key))).await
 }

@@ -62,6 +62,6 @@ impl From<QuotaInfo> for Quota {
 
 /// The usage of all buckets. `None` if a partition can't be read now; callers then respond without the usage.
 pub(crate) async fn known_usage(objects: &Objects) -> Option<UsageReport> {
-    let report = objects.usage().await;
+    let report = objects.buckets().usage().await;
     report.inspect_err(|error| tracing::info!(%error, "the usage of buckets can't be read")).ok()
 }

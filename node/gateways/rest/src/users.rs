@@ -149,7 +149,7 @@ async fn explain_access(State(state): State<AdminState>, body: Bytes) -> Respons
 }
 
 async fn list_users(State(state): State<AdminState>) -> Response {
-    let users = match state.objects.list_users().await {
+    let users = match state.objects.accounts().list_users().await {
         Ok(rows) => Ok(with_usage(&state.objects, rows).await),
         Err(error) => Err(error),
     };
@@ -175,11 +175,11 @@ async fn create_user(State(state): State<AdminState>, body: Bytes) -> Response {
         admin: request.admin,
         key,
     };
-    json_outcome(state.objects.create_user(new).await.map(|(user, key)| created(Some(user), key)))
+    json_outcome(state.objects.accounts().create_user(new).await.map(|(user, key)| created(Some(user), key)))
 }
 
 async fn show_user(State(state): State<AdminState>, Path(user): Path<String>) -> Response {
-    json_outcome(one_with_usage(&state.objects, state.objects.existing_user(&user).await).await)
+    json_outcome(one_with_usage(&state.objects, state.objects.accounts().existing_user(&user).await).await)
 }
 
 async fn change_quota(State(state): State<AdminState>, Path(user): Path<String>, body: Bytes) -> Response {
@@ -187,7 +187,9 @@ async fn change_quota(State(state): State<AdminState>, Path(user): Path<String>,
         Ok(quota) => quota,
         Err(refusal) => return *refusal,
     };
-    json_outcome(one_with_usage(&state.objects, state.objects.set_user_quota(&user, quota.into()).await).await)
+    json_outcome(
+        one_with_usage(&state.objects, state.objects.accounts().set_user_quota(&user, quota.into()).await).await,
+    )
 }
 
 async fn one_with_usage(objects: &Objects, row: Result<UserRow, ObjectError>) -> Result<UserInfo, ObjectError> {
@@ -196,7 +198,7 @@ async fn one_with_usage(objects: &Objects, row: Result<UserRow, ObjectError>) ->
 
 /// Converts user rows for a response, and adds the total usage of each user's buckets.
 async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Vec<UserInfo> {
-    let (report, buckets) = (known_usage(objects).await, objects.list_buckets().await.unwrap_or_default());
+    let (report, buckets) = (known_usage(objects).await, objects.buckets().list_buckets().await.unwrap_or_default());
     let mut by_owner: HashMap<&str, Usage> = HashMap::new();
     for bucket in &buckets {
         let usage = report.as_ref().and_then(|report| report.buckets.get(&bucket.id)).copied().unwrap_or_default();
@@ -217,7 +219,7 @@ async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) 
 }
 
 async fn list_keys(State(state): State<AdminState>, Path(user): Path<String>) -> Response {
-    json_outcome(state.objects.existing_user(&user).await.map(|user| UserInfo::from(user).access_keys))
+    json_outcome(state.objects.accounts().existing_user(&user).await.map(|user| UserInfo::from(user).access_keys))
 }
 
 async fn create_key(State(state): State<AdminState>, Path(user): Path<String>, body: Bytes) -> Response {
@@ -229,7 +231,7 @@ async fn create_key(State(state): State<AdminState>, Path(user): Path<String>, b
         Ok(key) => key,
         Err(refusal) => return *refusal,
     };
-    json_outcome(state.objects.create_access_key(&user, key).await.map(|key| created(None, Some(key))))
+    json_outcome(state.objects.accounts().create_access_key(&user, key).await.map(|key| created(None, Some(key))))
 }
 
 async fn set_key(
@@ -273,7 +275,7 @@ async fn leave_group(State(state): State<AdminState>, Path((user, name)): Path<(
 }
 
 async fn list_groups(State(state): State<AdminState>) -> Response {
-    let groups = state.objects.list_groups().await;
+    let groups = state.objects.accounts().list_groups().await;
     json_outcome(groups.map(|groups| groups.into_iter().map(GroupInfo::from).collect::<Vec<_>>()))
 }
 
@@ -304,11 +306,13 @@ async fn delete_group_policy(State(state): State<AdminState>, Path((group, name)
 }
 
 async fn change(state: &AdminState, user: &str, change: UserChange) -> Response {
-    change_outcome(state, state.objects.change_user(user, change).await.map(|()| serde_json::json!({}))).await
+    change_outcome(state, state.objects.accounts().change_user(user, change).await.map(|()| serde_json::json!({})))
+        .await
 }
 
 async fn change_group(state: &AdminState, group: &str, change: GroupChange) -> Response {
-    change_outcome(state, state.objects.change_group(group, change).await.map(|()| serde_json::json!({}))).await
+    change_outcome(state, state.objects.accounts().change_group(group, change).await.map(|()| serde_json::json!({})))
+        .await
 }
 
 /// The response to a change that may take a right away. Adds the field `not_confirmed_by` to a JSON object: the

@@ -5,12 +5,13 @@
 //! under its unique id, which is never reused. The member's name is unique among the account's members of the same
 //! kind, ignoring case. That uniqueness is checked only against the rows that this datacenter has.
 
+use meridian_boxed::boxed;
+use meridian_env::entropy;
 use meridian_index::{MemberKind, Profile, UserChange, UserRow, queries};
+use meridian_rows::{ObjectError, index_error};
 use meridian_types::PartitionId;
 
-use crate::read_row::index_error;
-use crate::user::random;
-use crate::{ObjectError, Objects};
+use crate::accounts::Accounts;
 
 /// The characters of unique ids.
 const ID_ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
@@ -26,16 +27,17 @@ pub struct NewMember {
     pub profile: Profile,
 }
 
-impl Objects {
+impl Accounts {
     /// # Errors
     /// `UserRefused` when the account already has a member of that name; `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn create_member(&self, new: NewMember) -> Result<UserRow, ObjectError> {
         let id = unique_id(new.kind);
         let profile = Profile {
             id: id.clone(),
             account: Some(new.account),
             kind: new.kind,
-            created_unix_ms: self.now_unix_ms(),
+            created_unix_ms: self.rows.now_unix_ms(),
             ..new.profile
         };
         self.change_user(&id, UserChange::Create { profile, access_key: None }).await?;
@@ -47,6 +49,7 @@ impl Objects {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn members(&self, account: &str, kind: MemberKind) -> Result<Vec<UserRow>, ObjectError> {
         let mut rows = self.all_members().await?;
         rows.retain(|row| row.profile.account.as_deref() == Some(account) && row.profile.kind == kind);
@@ -58,8 +61,9 @@ impl Objects {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn all_members(&self) -> Result<Vec<UserRow>, ObjectError> {
-        let view = self.inner.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         queries::all_members(&view).map_err(index_error)
     }
 }
@@ -77,7 +81,7 @@ fn unique_id(kind: MemberKind) -> String {
 
 /// Random letters and digits.
 pub(crate) fn unique_digits<const N: usize>() -> String {
-    random::<N>().iter().map(|byte| char::from(ID_ALPHABET[usize::from(byte % 32)])).collect()
+    entropy::secret::<N>().iter().map(|byte| char::from(ID_ALPHABET[usize::from(byte % 32)])).collect()
 }
 
 #[cfg(test)]

@@ -18,26 +18,20 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use meridian_boxed::boxed;
+use meridian_env::entropy;
 use meridian_index::{MemberKind, UserRow, queries};
-use meridian_sigv4::{ClusterKey, ClusterKeys, KeyVersion, NONCE_LENGTH, Purpose, SealError, SecretKey};
+use meridian_rows::{ObjectError, index_error};
+use meridian_sigv4::{ClusterKey, KeyVersion, NONCE_LENGTH, Purpose, SecretKey};
 use meridian_types::PartitionId;
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{Identity, identity};
+use crate::accounts::Accounts;
+use crate::identity::{ADMINISTRATOR, Identity, identity};
+use crate::key_format::{ACCESS_KEY_LENGTH, ACCESS_KEY_PREFIX, KEY_VERSION_DIGITS, session_key_version};
 use crate::member::unique_digits;
-use crate::propose::meta_error;
-use crate::read_row::index_error;
-use crate::user::{ADMINISTRATOR, random};
-use crate::{ObjectError, Objects};
 
 const VERSION: u8 = 1;
-/// The prefix of the access keys of sessions. Callers can't create a long-lived access key in this format.
-const ACCESS_KEY_PREFIX: &str = "ASIA";
-const ACCESS_KEY_LENGTH: usize = 20;
-/// The access key of a session ends with the version of the cluster key, in this many hex digits. Version 0 is omitted.
-/// The version must be in the access key because it is needed to derive the secret key, which happens before the token
-/// is read.
-const KEY_VERSION_DIGITS: usize = 8;
 /// The longest duration of a session. When this time has passed since the cluster key was replaced, all tokens under
 /// the old key have expired.
 pub const SESSION_MS_MAX: u64 = 36 * 3600 * 1000;
@@ -122,53 +116,24 @@ pub enum SessionError {
     Unknown(#[from] ObjectError),
 }
 
-/// Whether an access key belongs to a session.
-pub(crate) fn is_session_key(access_key: &str) -> bool {
-    key_version(access_key).is_some()
-}
-
-/// Checks that this node knows the version of the cluster key that a session's access key names. Without this check, a
-/// node that does not know the version yet would refuse a valid access key as invalid.
-///
-/// # Errors
-/// `Unavailable`: the version is not known yet. This node gets it within seconds.
-pub(crate) fn check_key_version(keys: &ClusterKeys, access_key: &str) -> Result<(), ObjectError> {
-    match key_version(access_key).map(|version| keys.get(version)) {
-        Some(Err(error @ SealError::UnknownKey(_))) => Err(ObjectError::unavailable(error.to_string())),
-        _ => Ok(()),
-    }
-}
-
-/// The version of the cluster key that a session's access key was made under.
-fn key_version(access_key: &str) -> Option<u32> {
-    let is_session = access_key.starts_with(ACCESS_KEY_PREFIX) && access_key.is_ascii();
-    match access_key.len() {
-        ACCESS_KEY_LENGTH if is_session => Some(0),
-        length if is_session && length == ACCESS_KEY_LENGTH + KEY_VERSION_DIGITS => {
-            u32::from_str_radix(&access_key[ACCESS_KEY_LENGTH..], 16).ok()
-        }
-        _ => None,
-    }
-}
-
-impl Objects {
+impl Accounts {
     /// Creates temporary credentials that become invalid when the access key `source` does.
     pub fn create_session(&self, mut claims: SessionClaims, source: &SourceKey) -> Session {
         claims.tags.insert(SOURCE_TAG.to_owned(), source.to_text());
         let digits = unique_digits::<{ ACCESS_KEY_LENGTH - ACCESS_KEY_PREFIX.len() }>();
-        let KeyVersion { version, key, .. } = self.inner.config.cluster_keys.in_use();
+        let KeyVersion { version, key, .. } = self.cluster_keys.in_use();
         let access_key = match version {
             0 => format!("{ACCESS_KEY_PREFIX}{digits}"),
             _ => format!("{ACCESS_KEY_PREFIX}{digits}{version:0KEY_VERSION_DIGITS$X}"),
         };
-        let (claims, nonce) = (encode(&claims), random::<NONCE_LENGTH>());
+        let (claims, nonce) = (encode(&claims), entropy::secret::<NONCE_LENGTH>());
         let sealed = key.seal_as(version, Purpose::SessionToken, &access_key, &claims, nonce);
         Session { secret_key: secret_text(&key, &access_key), token: BASE64.encode(sealed), access_key }
     }
 
     /// The secret key of a session, which does not depend on its token; `None` if the access key is not a session's.
     pub fn session_secret(&self, access_key: &str) -> Option<SecretKey> {
-        let version = self.inner.config.cluster_keys.get(key_version(access_key)?).ok()?;
+        let version = self.cluster_keys.get(session_key_version(access_key)?).ok()?;
         Some(SecretKey::new(secret_text(&version.key, access_key)))
     }
 
@@ -176,10 +141,11 @@ impl Objects {
     ///
     /// # Errors
     /// `SessionError`.
+    #[boxed]
     pub async fn session_holder(&self, access_key: &str, token: &str) -> Result<SessionHolder, SessionError> {
         let mut claims = self.claims(access_key, token)?;
         let source = claims.tags.remove(SOURCE_TAG).and_then(|text| SourceKey::from_text(&text));
-        if claims.expires_unix_ms <= self.now_unix_ms() {
+        if claims.expires_unix_ms <= self.rows.now_unix_ms() {
             return Err(SessionError::Expired);
         }
         let identity = Arc::new(self.session_identity(&claims).await?.ok_or(SessionError::Gone)?);
@@ -189,10 +155,10 @@ impl Objects {
     }
 
     fn claims(&self, access_key: &str, token: &str) -> Result<SessionClaims, SessionError> {
-        let version = key_version(access_key).filter(|_| token.len() <= TOKEN_LENGTH_MAX);
-        let version = version.and_then(|version| self.inner.config.cluster_keys.get(version).ok());
+        let version = session_key_version(access_key).filter(|_| token.len() <= TOKEN_LENGTH_MAX);
+        let version = version.and_then(|version| self.cluster_keys.get(version).ok());
         let version = version.ok_or(SessionError::Invalid)?;
-        if !version.is_recent(SESSION_MS_MAX, self.now_unix_ms()) {
+        if !version.is_recent(SESSION_MS_MAX, self.rows.now_unix_ms()) {
             return Err(SessionError::Expired);
         }
         let sealed = BASE64.decode(token).map_err(|_| SessionError::Invalid)?;
@@ -207,12 +173,12 @@ impl Objects {
             SessionOf::Role { role, .. } => (role, MemberKind::Role),
         };
         let is_wanted = |row: &UserRow| row.profile.kind == kind;
-        let view = self.inner.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
         let found = match queries::user(&view, name).map_err(index_error)?.filter(is_wanted) {
             Some(row) => Some(identity(&view, row)?),
             // A role that was just created may not be applied here yet.
             None => {
-                let view = self.inner.read(PartitionId::CATALOG).await?;
+                let view = self.rows.read(PartitionId::CATALOG).await?;
                 let row = queries::user(&view, name).map_err(index_error)?.filter(is_wanted);
                 row.map(|row| identity(&view, row)).transpose()?
             }
@@ -276,25 +242,5 @@ mod tests {
         assert_eq!(SourceKey::from_text(&source.to_text()), Some(source.clone()));
         assert_ne!(source, SourceKey::new("AK/1", &SecretKey::new("t")));
         assert_ne!(source, SourceKey::new("AK/2", &SecretKey::new("s")));
-    }
-
-    /// The node learns a new cluster key within seconds. So it must report a retryable error, not an invalid session.
-    #[test]
-    fn an_unknown_cluster_key_version_is_reported_as_unavailable() {
-        let keys = ClusterKeys::from(ClusterKey::new([1; 32]));
-        let of_version = |version: u32| check_key_version(&keys, &format!("ASIAABCDEFGHIJKLMNOP{version:08X}"));
-        assert!(matches!(of_version(7), Err(ObjectError::Unavailable { .. })));
-        for other in ["ASIAABCDEFGHIJKLMNOP", "MRDNABCDEFGHIJKLMNOP", ""] {
-            check_key_version(&keys, other).unwrap();
-        }
-    }
-
-    #[test]
-    fn session_keys_are_recognized_by_their_format() {
-        assert!(is_session_key("ASIAABCDEFGHIJKLMNOP"));
-        assert!(!is_session_key("ASIAABC") && !is_session_key("MRDNABCDEFGHIJKLMNOP"));
-        assert_eq!(key_version("ASIAABCDEFGHIJKLMNOP"), Some(0));
-        assert_eq!(key_version("ASIAABCDEFGHIJKLMNOP0102A304"), Some(0x0102_a304));
-        assert!(!is_session_key("ASIAABCDEFGHIJKLMNOP0102X304"));
     }
 }

@@ -10,21 +10,20 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{
     AccessKey, GroupChange, GroupRow, Operation, Outcome, Profile, Secret, UserChange, UserRefusal, UserRow, queries,
 };
+use meridian_rows::{ObjectError, index_error, unexpected};
 use meridian_sigv4::{NONCE_LENGTH, Purpose};
 use meridian_types::{PartitionId, Timestamp};
 
-use crate::objects::Inner;
-use crate::propose::unexpected;
-use crate::read_row::index_error;
-use crate::session::is_session_key;
-use crate::{ObjectError, Objects};
+use crate::accounts::Accounts;
+use crate::identity::ADMINISTRATOR;
+use crate::key_format::is_session_key;
+use crate::quota::{Quota, is_account};
 
-/// The name and id of the cluster's initial user. The access key of this user is stored in the nodes' secrets.
-pub const ADMINISTRATOR: &str = "admin";
 /// The maximum lengths, in characters, of an access key and a secret key that are supplied by the caller. Unlike IAM,
 /// Meridian also accepts very short keys.
 const ACCESS_KEY_LENGTH_MAX: usize = 128;
@@ -68,13 +67,14 @@ impl fmt::Debug for PlainKey {
     }
 }
 
-impl Objects {
+impl Accounts {
     /// # Errors
     /// `UserRefused` when the name, id, e-mail address or access key is already in use; `InvalidArgument`, `Busy`,
     /// `Unavailable`.
+    #[boxed]
     pub async fn create_user(&self, new: NewUser) -> Result<(UserRow, Option<PlainKey>), ObjectError> {
         let key = new.key.chosen()?;
-        let id = new.id.unwrap_or_else(|| hex::encode(random::<32>()));
+        let id = new.id.unwrap_or_else(|| hex::encode(entropy::secret::<32>()));
         for (argument, text) in [("name", &new.name), ("id", &id)] {
             check_text(argument, text)?;
         }
@@ -92,10 +92,10 @@ impl Objects {
             tenant: new.tenant,
             account,
             admin: new.admin,
-            created_unix_ms: self.inner.now_unix_ms(),
+            created_unix_ms: self.rows.now_unix_ms(),
             ..Profile::default()
         };
-        let access_key = key.as_ref().map(|key| (key.access_key.clone(), self.inner.sealed(key)));
+        let access_key = key.as_ref().map(|key| (key.access_key.clone(), self.sealed(key)));
         self.change_user(&new.name, UserChange::Create { profile, access_key }).await?;
         Ok((self.existing_user(&new.name).await?, key))
     }
@@ -115,31 +115,35 @@ impl Objects {
     ///
     /// # Errors
     /// `UserRefused`, `InvalidArgument`, `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn create_access_key(&self, name: &str, key: NewKey) -> Result<PlainKey, ObjectError> {
         let key = key.chosen()?.ok_or_else(|| invalid("access_key", "no key was requested"))?;
-        let (access_key, sealed) = (key.access_key.clone(), self.inner.sealed(&key));
+        let (access_key, sealed) = (key.access_key.clone(), self.sealed(&key));
         self.change_user(name, UserChange::PutAccessKey { access_key, key: sealed }).await?;
         Ok(key)
     }
 
     /// # Errors
     /// `UserRefused`, `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn change_user(&self, name: &str, change: UserChange) -> Result<(), ObjectError> {
         let operation = Operation::ChangeUser { name: name.to_owned(), change };
-        self.inner.propose_user(name, operation).await
+        self.propose_user(name, operation).await
     }
 
     /// # Errors
     /// `UserRefused`, `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn change_group(&self, name: &str, change: GroupChange) -> Result<(), ObjectError> {
         check_text("name", name)?;
-        self.inner.propose_user(name, Operation::ChangeGroup { name: name.to_owned(), change }).await
+        self.propose_user(name, Operation::ChangeGroup { name: name.to_owned(), change }).await
     }
 
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn user(&self, name: &str) -> Result<Option<UserRow>, ObjectError> {
-        let view = self.inner.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         queries::user(&view, name).map_err(index_error)
     }
 
@@ -154,8 +158,9 @@ impl Objects {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn list_users(&self) -> Result<Vec<UserRow>, ObjectError> {
-        let view = self.inner.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         queries::users(&view).map_err(index_error)
     }
 
@@ -163,15 +168,32 @@ impl Objects {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn list_groups(&self) -> Result<Vec<GroupRow>, ObjectError> {
-        let view = self.inner.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         queries::groups(&view).map_err(index_error)
     }
-}
 
-impl Inner {
+    /// Limits the total usage of all buckets of a user.
+    ///
+    /// # Errors
+    /// `UserRefused` with `NotFound`; `InvalidArgument` for a user that belongs to another account, and so can't own
+    /// buckets; `Busy`, `Unavailable`.
+    #[boxed]
+    pub async fn set_user_quota(&self, name: &str, quota: Quota) -> Result<UserRow, ObjectError> {
+        let profile = self.existing_user(name).await?.profile;
+        if !is_account(&profile) {
+            let account = profile.account.unwrap_or_default();
+            let reason =
+                format!("{name} belongs to the account {account}, which owns its buckets: set the quota there");
+            return Err(ObjectError::InvalidArgument { argument: "quota", reason });
+        }
+        self.change_user(name, UserChange::Profile(Profile { document: quota.text(), ..profile })).await?;
+        self.existing_user(name).await
+    }
+
     async fn propose_user(&self, name: &str, operation: Operation) -> Result<(), ObjectError> {
-        match self.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::UserStored => Ok(()),
             Outcome::UserRefused(refusal) => Err(ObjectError::UserRefused { name: name.to_owned(), refusal }),
             outcome => Err(unexpected("a change of a user", &outcome)),
@@ -180,13 +202,9 @@ impl Inner {
 
     fn sealed(&self, key: &PlainKey) -> AccessKey {
         let plain = key.secret_key.as_bytes();
-        let nonce = random::<NONCE_LENGTH>();
-        let sealed = self.config.cluster_keys.seal(Purpose::SecretKey, &key.access_key, plain, nonce);
-        AccessKey { secret_key: Secret(BASE64.encode(sealed)), active: true, created_unix_ms: self.now_unix_ms() }
-    }
-
-    pub(crate) fn now_unix_ms(&self) -> u64 {
-        self.clock.wall().unix_ms()
+        let nonce = entropy::secret::<NONCE_LENGTH>();
+        let sealed = self.cluster_keys.seal(Purpose::SecretKey, &key.access_key, plain, nonce);
+        AccessKey { secret_key: Secret(BASE64.encode(sealed)), active: true, created_unix_ms: self.rows.now_unix_ms() }
     }
 }
 
@@ -195,8 +213,8 @@ impl NewKey {
         let key = match self {
             NewKey::None => return Ok(None),
             NewKey::Generated => PlainKey {
-                access_key: format!("MRDN{}", hex::encode_upper(random::<8>())),
-                secret_key: hex::encode(random::<20>()),
+                access_key: format!("MRDN{}", hex::encode_upper(entropy::secret::<8>())),
+                secret_key: hex::encode(entropy::secret::<20>()),
             },
             NewKey::Given(key) => key,
         };
@@ -226,12 +244,6 @@ fn check_text(argument: &'static str, text: &str) -> Result<(), ObjectError> {
 
 fn invalid(argument: &'static str, reason: &str) -> ObjectError {
     ObjectError::InvalidArgument { argument, reason: reason.to_owned() }
-}
-
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    entropy::fill(&mut bytes);
-    bytes
 }
 
 pub(crate) fn unsealed_text(secret: &Secret) -> Option<Vec<u8>> {

@@ -89,7 +89,7 @@ impl Imports {
         if let Some(known) = self.linked.lock().get(&bucket.name).filter(|known| known.document == document) {
             return Ok(Some(Arc::clone(known)));
         }
-        let Some((secret, text)) = self.objects.import_of(bucket)? else { return Ok(None) };
+        let Some((secret, text)) = self.objects.buckets().import_of(bucket)? else { return Ok(None) };
         let link: ImportLink = serde_json::from_str(text)
             .map_err(|error| ObjectError::Storage(format!("the import of bucket {}: {error}", bucket.name)))?;
         let source = Arc::new(Source::new(&link, &secret).map_err(unavailable)?);

@@ -146,7 +146,7 @@ impl Imports {
         let mut new = Vec::with_capacity(request.buckets.len());
         for StartBucket { name, expected } in &request.buckets {
             let bucket = name.parse::<BucketName>().map_err(|error| invalid(format!("bucket {name}: {error}")))?;
-            let row = self.objects.head_bucket(&bucket).await?;
+            let row = self.objects.buckets().head_bucket(&bucket).await?;
             match self.linked(&row)? {
                 None => {
                     // Clients write under the bucket's default encryption, even if no imported object uses its key.
@@ -164,7 +164,7 @@ impl Imports {
                     let source = source.map_err(|error| invalid(error.to_string()))?;
                     source.has_bucket().await.map_err(|error| invalid(error.to_string()))?;
                     let revise = |text: &str| text_of(&with_new_key(serde_json::from_str(text).ok()?)).ok();
-                    if !self.objects.revise_import(&bucket, Some(&request.secret_key), revise).await? {
+                    if !self.objects.buckets().revise_import(&bucket, Some(&request.secret_key), revise).await? {
                         return Err(invalid(format!("the import of bucket {name} has ended meanwhile")));
                     }
                 }
@@ -197,8 +197,11 @@ impl Imports {
             }
             // An import stores its progress as a document in the bucket's settings. Remove the document of an earlier
             // import, because it would make the new import look finished.
-            self.objects.change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None)).await?;
-            let row = self.objects.set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
+            self.objects
+                .buckets()
+                .change_bucket(&bucket, SettingChange::Document(DocumentKind::ImportProgress, None))
+                .await?;
+            let row = self.objects.buckets().set_import(&bucket, Some((&request.secret_key, &text_of(&link)?))).await?;
             // Create a progress document now. An operator may end the import before the worker has stored any progress,
             // and ending an import removes its `ImportLink`. Without the progress document, such an import would leave
             // no record, and would be neither reported nor cleaned up.
@@ -206,14 +209,15 @@ impl Imports {
             let progress = ImportProgress { name, datacenter, ..ImportProgress::default() };
             let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;
             let first = |read: Option<&str>| if read.is_none() { Ok(Some(text.clone())) } else { Err(()) };
-            let _is_first = self.objects.revise_document(&bucket, DocumentKind::ImportProgress, first).await?;
+            let _is_first =
+                self.objects.buckets().revise_document(&bucket, DocumentKind::ImportProgress, first).await?;
             begun.push(row);
         }
         // Wait until every gateway knows of the import. Until then a gateway does not look for objects at the source,
         // and its deletes leave no delete markers.
         let known = async {
             for row in &begun {
-                while !self.objects.knows_import_everywhere(row).await? {
+                while !self.objects.buckets().knows_import_everywhere(row).await? {
                     tokio::time::sleep(KNOWN_PAUSE).await;
                 }
             }
@@ -232,13 +236,13 @@ impl Imports {
     /// `InvalidArgument` if there is no such import; the errors of `set_import`.
     pub async fn change(&self, name: &str, request: &ChangeRequest) -> Result<(), ObjectError> {
         let mut is_there = false;
-        for row in self.objects.list_buckets().await? {
+        for row in self.objects.buckets().list_buckets().await? {
             let is_named = |text: &str| serde_json::from_str(text).ok().filter(|link: &ImportLink| link.name == name);
-            if self.objects.import_of(&row)?.and_then(|(_, text)| is_named(text)).is_none() {
+            if self.objects.buckets().import_of(&row)?.and_then(|(_, text)| is_named(text)).is_none() {
                 continue;
             }
             if request.without_source {
-                self.objects.set_import(&row.name, None).await?;
+                self.objects.buckets().set_import(&row.name, None).await?;
                 is_there = true;
                 continue;
             }
@@ -258,7 +262,7 @@ impl Imports {
                 }
                 text_of(&link).ok()
             };
-            is_there |= self.objects.revise_import(&row.name, None, revise).await?;
+            is_there |= self.objects.buckets().revise_import(&row.name, None, revise).await?;
         }
         match is_there {
             true => Ok(()),
@@ -276,8 +280,8 @@ impl Imports {
     pub async fn report(&self) -> Result<Vec<ImportReport>, ObjectError> {
         let mut reports: BTreeMap<String, ImportReport> = BTreeMap::new();
         let now_ms = self.objects.now_unix_ms();
-        for row in self.objects.list_buckets().await? {
-            let link = match self.objects.import_of(&row)? {
+        for row in self.objects.buckets().list_buckets().await? {
+            let link = match self.objects.buckets().import_of(&row)? {
                 Some((_, text)) => serde_json::from_str::<ImportLink>(text).ok(),
                 None => None,
             };

@@ -61,7 +61,7 @@ impl Imports {
                 () = &mut stop => return,
                 () = tokio::time::sleep(LOOK) => {}
             }
-            if !self.objects.leads_catalog() {
+            if !self.objects.buckets().leads_catalog() {
                 running.clear();
                 continue;
             }
@@ -84,13 +84,14 @@ impl Imports {
 
     /// The buckets that have an unfinished import in this datacenter.
     async fn due(&self) -> Result<Vec<BucketName>, ObjectError> {
-        let buckets = self.objects.list_buckets().await?;
+        let buckets = self.objects.buckets().list_buckets().await?;
         let is_due = |bucket: &BucketRow| match self.linked(bucket) {
-            Ok(Some(linked)) => self.objects.runs_job_of(linked.link.datacenter, bucket),
+            Ok(Some(linked)) => self.objects.buckets().runs_job_of(linked.link.datacenter, bucket),
             // The bucket has no link (`ImportLink`), the setting that names its source. When an import ends, it removes
             // the link first, and cleans up afterwards. The saved progress shows whether the cleanup has finished.
             Ok(None) => progress_of(bucket).is_some_and(|progress| {
-                !progress.finished && progress.datacenter.is_some_and(|it| self.objects.runs_job_of(it, bucket))
+                !progress.finished
+                    && progress.datacenter.is_some_and(|it| self.objects.buckets().runs_job_of(it, bucket))
             }),
             Err(error) => {
                 tracing::warn!(%error, "imports: a bucket can't be imported");
@@ -103,10 +104,10 @@ impl Imports {
     /// Imports one bucket until the import ends or the bucket is gone.
     async fn import(&self, name: BucketName) {
         let outcome = async {
-            let row = self.objects.head_bucket(&name).await?;
+            let row = self.objects.buckets().head_bucket(&name).await?;
             let progress = progress_of(&row).unwrap_or_default();
             self.wait_until_known(&row, &progress).await?;
-            let row = self.objects.head_bucket(&name).await?;
+            let row = self.objects.buckets().head_bucket(&name).await?;
             let mut progress = progress_of(&row).unwrap_or(progress);
             if progress.datacenter.is_some_and(|before| before != self.objects.datacenter()) {
                 // What the running pass has imported may have been lost with its datacenter, so begin a new pass.
@@ -162,7 +163,7 @@ impl Imports {
     /// these markers; otherwise the import could restore a deleted object (import-yields).
     async fn wait_until_known(&self, bucket: &BucketRow, progress: &ImportProgress) -> Result<(), ObjectError> {
         let mut waited = Duration::ZERO;
-        while !self.objects.knows_import_everywhere(bucket).await? {
+        while !self.objects.buckets().knows_import_everywhere(bucket).await? {
             tokio::time::sleep(RETRY).await;
             waited += RETRY;
             if waited == SHOW_WAIT {
@@ -178,13 +179,13 @@ impl Imports {
     }
 
     async fn step(&self, job: &mut Job, name: &BucketName, event: Event) -> Result<Vec<Effect>, ObjectError> {
-        let row = self.objects.head_bucket(name).await?;
+        let row = self.objects.buckets().head_bucket(name).await?;
         let linked = self.linked(&row)?;
         Ok(job.step(self.objects.now_unix_ms(), linked.as_ref().map(|linked| &linked.link), event))
     }
 
     async fn with_source(&self, name: &BucketName) -> Result<Option<(Copier, Arc<Linked>)>, ObjectError> {
-        let row = self.objects.head_bucket(name).await?;
+        let row = self.objects.buckets().head_bucket(name).await?;
         Ok(self.linked(&row)?.map(|linked| (self.copier(&row, &linked), linked)))
     }
 
@@ -287,7 +288,7 @@ impl Imports {
         let text = serde_json::to_string(&progress).map_err(|error| ObjectError::Storage(error.to_string()))?;
         loop {
             let change = SettingChange::Document(DocumentKind::ImportProgress, Some(text.clone()));
-            match self.objects.change_bucket(name, change).await {
+            match self.objects.buckets().change_bucket(name, change).await {
                 Ok(()) => return Ok(()),
                 Err(error @ ObjectError::NoSuchBucket(_)) => return Err(error),
                 Err(error) => {
@@ -301,9 +302,9 @@ impl Imports {
     /// Ends the import for all gateways. If the bucket is unversioned, the function then removes the bucket's delete
     /// markers, because only the import needed them.
     async fn clean(&self, progress: &ImportProgress, name: &BucketName) -> Result<(), ObjectError> {
-        let mut row = self.objects.head_bucket(name).await?;
+        let mut row = self.objects.buckets().head_bucket(name).await?;
         if row.settings.document(DocumentKind::Import).is_some() {
-            row = self.objects.set_import(name, None).await?;
+            row = self.objects.buckets().set_import(name, None).await?;
         }
         self.wait_until_known(&row, progress).await?;
         if row.settings.versioning != Versioning::Off {

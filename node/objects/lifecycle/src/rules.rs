@@ -1,23 +1,4 @@
-//! Lifecycle rules: which objects a bucket's owner wants to be deleted, and when. This module defines the rules. The
-//! module `walk` evaluates them for the versions of a key, without I/O. The module `worker` reads the rows and performs
-//! the resulting actions.
-//!
-//! A version is expired by the datacenter that wrote it. Another datacenter expires the version only when the expiry is
-//! overdue by `Clock::grace_ms`. So an expiry leaves one delete marker instead of one per datacenter, and versions
-//! still expire when a datacenter is lost.
-//!
-//! Invariants: each action carries the stamp (unique timestamp) of the version that was evaluated. The action is
-//! refused if a newer version has been written since the evaluation. If the evaluation begins in the middle of a key's
-//! versions, it does not know when the first version that it sees became noncurrent. So it takes no action on that
-//! version.
-//!
-//! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/intro-lifecycle-rules.html>
-
-mod walk;
-mod worker;
-
-pub(crate) use walk::{Action, Clock, KeyWalk, Seen};
-pub use worker::{LifecycleConfig, LifecycleCounts};
+//! The rules, and when they are due.
 
 /// A day in milliseconds.
 pub const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -74,14 +55,14 @@ impl LifecycleFilter {
 
     /// Whether the filter has conditions other than a prefix. A rule with such a filter does not apply to delete
     /// markers.
-    fn needs_object(&self) -> bool {
+    pub(crate) fn needs_object(&self) -> bool {
         !self.tags.is_empty() || self.size_above.is_some() || self.size_below.is_some()
     }
 }
 
 /// The due time of an action that happens `days` after `from_unix_ms`. `day_ms` is the length of a day, which tests
 /// shorten. If `day_ms` equals `DAY_MS`, the due time is rounded up to midnight UTC, as in S3.
-pub fn due_unix_ms(from_unix_ms: u64, days: u32, day_ms: u64) -> u64 {
+pub(crate) fn due_unix_ms(from_unix_ms: u64, days: u32, day_ms: u64) -> u64 {
     let due = from_unix_ms.saturating_add(u64::from(days).saturating_mul(day_ms));
     if day_ms == DAY_MS { due.div_ceil(DAY_MS).saturating_mul(DAY_MS) } else { due }
 }
@@ -100,7 +81,7 @@ pub fn expiry_of<'r>(
     due.min_by_key(|(at, _)| *at)
 }
 
-fn at(expiry: Expiry, written_unix_ms: u64, day_ms: u64) -> u64 {
+pub(crate) fn at(expiry: Expiry, written_unix_ms: u64, day_ms: u64) -> u64 {
     match expiry {
         Expiry::Days(days) => due_unix_ms(written_unix_ms, days, day_ms),
         Expiry::At(at) => at,

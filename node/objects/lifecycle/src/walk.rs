@@ -9,7 +9,7 @@
 use meridian_index::{VersionId, is_derived};
 use meridian_types::{DatacenterId, Stamp, Timestamp};
 
-use super::{LifecycleRule, at, due_unix_ms};
+use crate::rules::{LifecycleRule, at, due_unix_ms};
 
 /// The current time, and the other values that determine what this datacenter may expire.
 #[derive(Debug, Clone, Copy)]
@@ -155,7 +155,7 @@ fn is_noncurrent_due(rule: &LifecycleRule, seen: &Seen, since_unix_ms: u64, plac
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lifecycle::{Expiry, LifecycleFilter, NoncurrentExpiry};
+    use crate::{Expiry, LifecycleFilter, NoncurrentExpiry};
 
     const DAY: u64 = 1000;
 

@@ -14,19 +14,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use meridian_control::Control;
 use meridian_index::{
     BucketRow, ChunkRef, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, queries,
 };
+use meridian_rows::{DERIVED_LEVEL, ObjectError, Rows, expires_unix_ms, index_error, is_importing, on_blocking_thread};
 use meridian_types::{ObjectKey, PartitionId, Timestamp};
+use meridian_workers::Workers;
 
-use super::{Action, Clock, KeyWalk, LifecycleRule, Seen, due_unix_ms};
-use crate::expiring::expires_unix_ms;
-use crate::list::on_blocking_thread;
-use crate::objects::Inner;
-use crate::old_store::is_importing;
-use crate::propose::{DERIVED_LEVEL, meta_error};
-use crate::read_row::index_error;
-use crate::{ObjectError, Objects};
+use crate::rules::{LifecycleRule, due_unix_ms};
+use crate::walk::{Action, Clock, KeyWalk, Seen};
 
 /// The number of rows read from a partition at a time.
 const PAGE_ROWS: usize = 1000;
@@ -81,50 +78,39 @@ pub struct LifecycleCounts {
     pub refused: AtomicU64,
 }
 
-impl Objects {
-    /// Applies the lifecycle rules periodically, until `stop` completes.
-    pub async fn run_lifecycle(
-        &self,
-        config: LifecycleConfig,
-        counts: Arc<LifecycleCounts>,
-        stop: impl Future<Output = ()>,
-    ) {
-        let interval = (config.day / ROUNDS_IN_DAY).clamp(INTERVAL_MIN, INTERVAL_MAX);
-        tokio::pin!(stop);
-        loop {
-            let round = async {
-                tokio::time::sleep(interval).await;
-                Worker { inner: &self.inner, config: &config, counts: &counts }.round().await;
-            };
-            tokio::select! {
-                () = &mut stop => return,
-                () = round => {}
-            }
-        }
+/// The worker that applies the lifecycle rules.
+pub struct Lifecycle {
+    rows: Rows,
+    control: Control,
+    config: LifecycleConfig,
+    counts: Arc<LifecycleCounts>,
+}
+
+impl Lifecycle {
+    pub fn new(rows: Rows, control: Control, config: LifecycleConfig, counts: Arc<LifecycleCounts>) -> Self {
+        Self { rows, control, config, counts }
     }
-}
 
-struct Worker<'a> {
-    inner: &'a Inner,
-    config: &'a LifecycleConfig,
-    counts: &'a LifecycleCounts,
-}
+    /// Starts the worker. The first round begins after one interval.
+    pub fn start(self, workers: &Workers) {
+        let interval = (self.config.day / ROUNDS_IN_DAY).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        let lifecycle = Arc::new(self);
+        workers.every("lifecycle", interval, move || {
+            let lifecycle = Arc::clone(&lifecycle);
+            async move { Ok(lifecycle.round().await?) }
+        });
+    }
 
-impl Worker<'_> {
-    async fn round(&self) {
+    /// Returns the last failure of the round. A failure in one bucket or partition does not hold up the others.
+    async fn round(&self) -> Result<(), ObjectError> {
         let led: Vec<PartitionId> =
-            (0..self.inner.config.partitions).map(PartitionId).filter(|one| self.inner.meta.serving(*one)).collect();
+            (0..self.rows.partitions()).map(PartitionId).filter(|one| self.rows.meta().serving(*one)).collect();
         if led.is_empty() {
-            return;
+            return Ok(());
         }
-        let buckets = match self.buckets().await {
-            Ok(buckets) => buckets,
-            Err(failure) => {
-                tracing::warn!(%failure, "lifecycle: the buckets can't be read; the next round tries again");
-                return;
-            }
-        };
-        let began = self.inner.clock.wall();
+        let buckets = self.buckets().await?;
+        let mut result = Ok(());
+        let began = self.rows.wall();
         for (bucket, rules) in &buckets {
             for &partition in &led {
                 if let Err(failure) = self.walk(partition, bucket, rules, began).await {
@@ -135,15 +121,17 @@ impl Worker<'_> {
                         %partition,
                         "lifecycle: a walk ended early; the next round starts over"
                     );
+                    result = Err(failure);
                 }
             }
         }
         self.counts.rounds.fetch_add(1, Ordering::Relaxed);
+        result
     }
 
     /// Returns the buckets that have enabled rules or contain objects with a time to live.
     async fn buckets(&self) -> Result<Vec<(BucketRow, Vec<LifecycleRule>)>, ObjectError> {
-        let view = self.inner.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         let rows = on_blocking_thread(move || queries::buckets(&view).map_err(index_error)).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
             if is_importing(&row) {
@@ -166,8 +154,8 @@ impl Worker<'_> {
         began: Timestamp,
     ) -> Result<(), ObjectError> {
         let prefix = if has_expiring(bucket) { String::new() } else { common_prefix(rules) };
-        let is_elsewhere = bucket.settings.home.is_some_and(|home| home != self.inner.config.datacenter);
-        if is_elsewhere || self.inner.buckets.feature_level() < DERIVED_LEVEL {
+        let is_elsewhere = bucket.settings.home.is_some_and(|home| home != self.rows.datacenter());
+        if is_elsewhere || self.rows.others().feature_level() < DERIVED_LEVEL {
             // Only the bucket's home may delete objects (home-takes-all-writes), and only once every datacenter
             // understands such deletes. Local uploads are still aborted here.
             return self.abort_uploads(partition, bucket, rules, &prefix).await;
@@ -181,7 +169,7 @@ impl Worker<'_> {
             let (page, clock) = self.page(partition, bucket, &query, began).await?;
             let mut actions = Vec::new();
             for listed in &page.versions {
-                walk.visit(&seen(listed, self.inner), rules, &clock, &mut actions);
+                walk.visit(&seen(listed, &self.control), rules, &clock, &mut actions);
             }
             if !page.truncated {
                 walk.end(&mut actions);
@@ -193,7 +181,7 @@ impl Worker<'_> {
                 Some(last) => query.after = Some((last.key.as_str().to_owned(), Some(last.row.place()))),
                 None => break,
             }
-            if !self.inner.meta.serving(partition) {
+            if !self.rows.meta().serving(partition) {
                 // This node is no longer the leader. The new leader scans the partition in its next round.
                 return Ok(());
             }
@@ -203,7 +191,7 @@ impl Worker<'_> {
 
     /// Waits until the partition has the writes of the other datacenters up to `began`, or for `LAG_MS_MAX` since then.
     async fn await_others(&self, partition: PartitionId, began: Timestamp) -> Result<(), ObjectError> {
-        while self.inner.clock.wall().ms_since(began) < LAG_MS_MAX && self.received(partition)? < began {
+        while self.rows.wall().ms_since(began) < LAG_MS_MAX && self.received(partition)? < began {
             tokio::time::sleep(LAG_PAUSE).await;
         }
         Ok(())
@@ -211,8 +199,8 @@ impl Worker<'_> {
 
     /// The time up to which the partition has every write of the other datacenters.
     fn received(&self, partition: PartitionId) -> Result<Timestamp, ObjectError> {
-        let view = self.inner.meta.local_view(partition).map_err(meta_error)?;
-        self.inner.buckets.members().into_iter().try_fold(Timestamp::MAX, |received, (other, _)| {
+        let view = self.rows.local_view(partition)?;
+        self.rows.others().members().into_iter().try_fold(Timestamp::MAX, |received, (other, _)| {
             Ok(received.min(queries::cursor(&view, other).map_err(index_error)?.applied_through))
         })
     }
@@ -225,8 +213,8 @@ impl Worker<'_> {
         began: Timestamp,
     ) -> Result<(VersionListPage, Clock), ObjectError> {
         let received = self.received(partition)?;
-        let is_up_to_date = received >= began && self.inner.clock.wall().ms_since(received) <= LAG_MS_MAX;
-        let view = self.inner.meta.local_view(partition).map_err(meta_error)?;
+        let is_up_to_date = received >= began && self.rows.wall().ms_since(received) <= LAG_MS_MAX;
+        let view = self.rows.local_view(partition)?;
         let (bucket, query) = (bucket.id, query.clone());
         let (page, stable) = on_blocking_thread(move || {
             let stable = queries::stable(&view).map_err(index_error)?;
@@ -234,7 +222,7 @@ impl Worker<'_> {
         })
         .await?;
         // A cluster of one datacenter does not wait for others.
-        let is_alone = self.inner.buckets.others_count() == 0;
+        let is_alone = self.rows.others().others_count() == 0;
         let (everywhere, bytes_everywhere) =
             if is_alone { (Timestamp::MAX, Timestamp::MAX) } else { (stable.meta, stable.data) };
         Ok((page, Clock { bytes_everywhere, is_up_to_date, ..self.clock(everywhere) }))
@@ -243,10 +231,10 @@ impl Worker<'_> {
     fn clock(&self, everywhere: Timestamp) -> Clock {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Clock {
-            now_unix_ms: self.inner.now_unix_ms(),
+            now_unix_ms: self.rows.now_unix_ms(),
             day_ms: millis(self.config.day),
             grace_ms: millis(self.config.day.max(GRACE_MIN)),
-            own: self.inner.config.datacenter,
+            own: self.rows.datacenter(),
             everywhere,
             bytes_everywhere: Timestamp::ZERO,
             is_up_to_date: false,
@@ -256,13 +244,13 @@ impl Worker<'_> {
     async fn act(&self, partition: PartitionId, bucket: &BucketRow, actions: Vec<Action>) -> Result<(), ObjectError> {
         let mutations = actions.into_iter().filter_map(|action| operation(bucket, action));
         let running = mutations.map(|(operation, counter)| async move {
-            let proposed = self.inner.propose(partition, operation, Timestamp::ZERO).await;
+            let proposed = self.rows.propose(partition, operation, Timestamp::ZERO).await;
             match proposed.outcome? {
-                Outcome::Deleted { .. } => counter(self.counts).fetch_add(1, Ordering::Relaxed),
+                Outcome::Deleted { .. } => counter(&self.counts).fetch_add(1, Ordering::Relaxed),
                 // The version stays, because of a newer write, a lock or the bucket's deletion.
                 _ => self.counts.refused.fetch_add(1, Ordering::Relaxed),
             };
-            Ok(())
+            Ok::<(), ObjectError>(())
         });
         let mut running = stream::iter(running).buffer_unordered(ACTIONS_IN_FLIGHT_MAX);
         while let Some(done) = running.next().await {
@@ -284,17 +272,17 @@ impl Worker<'_> {
         }
         let mut after: Option<UploadRow> = None;
         loop {
-            let view = self.inner.meta.local_view(partition).map_err(meta_error)?;
+            let view = self.rows.local_view(partition)?;
             let (id, prefix, behind) = (bucket.id, prefix.to_owned(), after.take());
             let rows = on_blocking_thread(move || {
                 let marker = behind.as_ref().map(|row| (&row.key, Some(row.upload)));
                 queries::uploads(&view, id, &prefix, marker, PAGE_ROWS).map_err(index_error)
             })
             .await?;
-            let (now_unix_ms, day_ms) = (self.inner.now_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
+            let (now_unix_ms, day_ms) = (self.rows.now_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
             for row in rows.iter().filter(|row| is_upload_due(row, rules, now_unix_ms, day_ms)) {
                 let operation = Operation::AbortUpload { bucket: id, key: row.key.clone(), upload: row.upload };
-                let counter = match self.inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+                let counter = match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
                     Outcome::Aborted => &self.counts.aborted,
                     _ => &self.counts.refused,
                 };
@@ -330,10 +318,10 @@ fn operation(bucket: &BucketRow, action: Action) -> Option<(Operation, Counter)>
     })
 }
 
-fn seen(listed: &meridian_index::ListedVersion, inner: &Inner) -> Seen {
+fn seen(listed: &meridian_index::ListedVersion, control: &Control) -> Seen {
     // A volume loses its end with the only node that had it.
     let is_lost = |chunk: &ChunkRef| {
-        let length = inner.control.volume(chunk.fid.volume).and_then(|volume| volume.sealed_length);
+        let length = control.volume(chunk.fid.volume).and_then(|volume| volume.sealed_length);
         length.is_some_and(|length| chunk.end_offset > length)
     };
     Seen {
@@ -369,7 +357,7 @@ fn common_prefix(rules: &[LifecycleRule]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lifecycle::LifecycleFilter;
+    use crate::LifecycleFilter;
 
     #[test]
     fn a_walk_starts_at_the_common_prefix_of_its_rules() {

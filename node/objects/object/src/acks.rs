@@ -10,29 +10,20 @@
 //! have no remote copy is refused before any of its bytes are accepted. Another datacenter counts as having the write
 //! only after that datacenter itself has confirmed the write.
 
+mod loss_budget;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use meridian_boxed::boxed;
+use meridian_chunks::RemoteError;
+use meridian_control::Control;
+use meridian_rows::{ACK_HEADER, Ack, ObjectError, RemoteBytes, RequestTrace, Rows};
 use meridian_types::{DatacenterId, Timestamp, VolumeId};
-use tokio::sync::OwnedSemaphorePermit;
-
-use crate::loss_budget::BudgetOf;
-use crate::objects::Inner;
-use crate::{ObjectError, Objects, RemoteError, RequestTrace};
-
-/// The request header that selects whose acknowledgement the response waits for: `local` (default) or `remote`.
-pub const ACK_HEADER: &str = "x-meridian-ack";
-
-/// The acknowledgement that a response waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Ack {
-    #[default]
-    Local,
-    Remote,
-}
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The maximum number of writes that wait for other datacenters at once. Each holds its connection while it waits.
-pub(crate) const REMOTE_WAITS_MAX: usize = 1024;
+const REMOTE_WAITS_MAX: usize = 1024;
 
 /// The acknowledgement that a request waits for, and the request's slot among the waiting writes. The request acquires
 /// the slot before it writes anything and holds it until the response.
@@ -48,24 +39,20 @@ impl AckTurn {
     }
 }
 
-/// The writes of one request. The response may have to wait until they are replicated.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Written {
-    /// The volumes that contain the written chunks.
-    pub(crate) volumes: BTreeSet<VolumeId>,
-    /// The number of copies in other datacenters (the first digit of the replica code). If the request accessed several
-    /// buckets, this is the greatest such number.
-    pub(crate) copies: u8,
-    /// True if the location of the bytes is unknown. The response then waits for all datacenters.
-    pub(crate) everywhere: bool,
-    /// True if the request committed a mutation whose stamp (its timestamp in the log) is unknown.
-    pub(crate) unstamped: bool,
-    /// The loss budget of the bucket that was written to: the longest time span of writes that may be lost with a
-    /// datacenter.
-    pub(crate) budget: Option<BudgetOf>,
+/// Decides when the response to a write may be sent.
+pub struct Acks {
+    rows: Rows,
+    control: Control,
+    remote: Arc<dyn RemoteBytes>,
+    /// Limits the number of writes whose responses wait for other datacenters.
+    remote_waits: Arc<Semaphore>,
 }
 
-impl Objects {
+impl Acks {
+    pub(crate) fn new(rows: Rows, control: Control, remote: Arc<dyn RemoteBytes>) -> Self {
+        Self { rows, control, remote, remote_waits: Arc::new(Semaphore::new(REMOTE_WAITS_MAX)) }
+    }
+
     /// Parses the value of a request's `x-meridian-ack`.
     ///
     /// # Errors
@@ -75,8 +62,8 @@ impl Objects {
         let refused = |reason: &str| ObjectError::InvalidArgument { argument: ACK_HEADER, reason: reason.to_owned() };
         match value {
             None | Some(b"local") => Ok(AckTurn::default()),
-            Some(b"remote") if self.inner.buckets.others_count() > 0 => {
-                let turn = Arc::clone(&self.inner.remote_waits).try_acquire_owned();
+            Some(b"remote") if self.rows.others().others_count() > 0 => {
+                let turn = Arc::clone(&self.remote_waits).try_acquire_owned();
                 let turn = turn.map_err(|_| ObjectError::Busy("too many writes are waiting for other datacenters"))?;
                 Ok(AckTurn { ack: Ack::Remote, _turn: Some(turn) })
             }
@@ -91,10 +78,11 @@ impl Objects {
     ///
     /// # Errors
     /// `NotAcknowledged`: no acknowledgement arrived within the time limit. The write is kept.
+    #[boxed]
     pub async fn await_ack(&self, trace: &RequestTrace) -> Result<(), ObjectError> {
-        let (config, written) = (&self.inner.config, trace.written());
+        let written = trace.written();
         let token = trace.token();
-        let own = token.iter().find(|(origin, _)| *origin == config.datacenter).map(|(_, through)| through);
+        let own = token.iter().find(|(origin, _)| *origin == self.rows.datacenter()).map(|(_, through)| through);
         if trace.ack() == Ack::Local {
             let Some(budget) = written.budget else { return Ok(()) };
             let through = own.or(written.unstamped.then_some(Timestamp::ZERO));
@@ -105,42 +93,40 @@ impl Objects {
             // To confirm a write, other datacenters report whether they have everything up to its stamp. So a write
             // with an unknown stamp can't be confirmed.
             return Err(ObjectError::NotAcknowledged {
-                region: config.region.to_string(),
+                region: self.rows.region().to_string(),
                 datacenters: "any other datacenter".to_owned(),
                 reason: "the log position of the write could not be read".to_owned(),
             });
         }
         let Some(through) = own else { return Ok(()) };
-        let others = self.inner.buckets.others_count();
-        if self.inner.is_kept_here_alone(&written.volumes) {
+        let others = self.rows.others().others_count();
+        if self.is_kept_here_alone(&written.volumes) {
             // This can happen if parts were uploaded without `x-meridian-ack: remote`, or under an earlier replica
             // code.
             return Err(ObjectError::NotAcknowledged {
-                region: config.region.to_string(),
+                region: self.rows.region().to_string(),
                 datacenters: "any other datacenter".to_owned(),
                 reason: "some of its data has a replica code with no remote copy".to_owned(),
             });
         }
-        let holders = self.inner.holders(&written.volumes);
+        let holders = self.holders(&written.volumes);
         let everywhere = written.everywhere || holders.is_none();
         let needed = if everywhere { others } else { usize::from(written.copies).clamp(1, others.max(1)) };
-        let waited = self.inner.remote.await_copies(through, &holders.unwrap_or_default(), needed).await;
-        waited.map_err(|error| self.inner.not_acknowledged(error))
+        let waited = self.remote.await_copies(through, &holders.unwrap_or_default(), needed).await;
+        waited.map_err(|error| self.not_acknowledged(error))
     }
-}
 
-impl Inner {
     /// The error for a write that is committed here, but that other datacenters did not confirm.
-    pub(crate) fn not_acknowledged(&self, error: RemoteError) -> ObjectError {
+    fn not_acknowledged(&self, error: RemoteError) -> ObjectError {
         let (datacenters, reason) = match error {
             RemoteError::Unreachable { datacenter, reason } => (datacenter, reason),
             RemoteError::NotFound { reason } => ("another datacenter".to_owned(), reason),
         };
-        ObjectError::NotAcknowledged { region: self.config.region.to_string(), datacenters, reason }
+        ObjectError::NotAcknowledged { region: self.rows.region().to_string(), datacenters, reason }
     }
 
     /// The datacenters that mirror the given volumes of this datacenter; `None` when one of the volumes is unknown.
-    pub(crate) fn holders(&self, volumes: &BTreeSet<VolumeId>) -> Option<BTreeSet<DatacenterId>> {
+    fn holders(&self, volumes: &BTreeSet<VolumeId>) -> Option<BTreeSet<DatacenterId>> {
         let mut holders = BTreeSet::new();
         for volume in volumes {
             holders.extend(self.control.volume(*volume)?.mirrors);
@@ -149,17 +135,7 @@ impl Inner {
     }
 
     /// Whether any of the given volumes of this datacenter has no mirror.
-    pub(crate) fn is_kept_here_alone(&self, volumes: &BTreeSet<VolumeId>) -> bool {
+    fn is_kept_here_alone(&self, volumes: &BTreeSet<VolumeId>) -> bool {
         volumes.iter().filter_map(|volume| self.control.volume(*volume)).any(|record| record.mirrors.is_empty())
-    }
-
-    /// Refuses the write if the client waits for a remote copy but the replica code keeps no copy in another
-    /// datacenter.
-    pub(crate) fn check_copies(&self, copies: u8) -> Result<(), ObjectError> {
-        if self.trace.ack() == Ack::Remote && copies == 0 {
-            let reason = "the bucket's replica code keeps no copy in another datacenter".to_owned();
-            return Err(ObjectError::InvalidArgument { argument: ACK_HEADER, reason });
-        }
-        Ok(())
     }
 }

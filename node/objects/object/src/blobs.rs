@@ -12,22 +12,57 @@
 //! - Only needles that begin with a blob header (see `envelope`) are read or deleted here. An object's chunk has no
 //!   such header (docs/formats/blob.md).
 
-mod capability;
+pub(crate) mod capability;
 mod delete;
-mod envelope;
-mod error;
-mod open;
-mod places;
-mod put;
+pub(crate) mod envelope;
+pub(crate) mod error;
+pub(crate) mod open;
+pub(crate) mod places;
+pub(crate) mod put;
 
-pub(crate) use capability::Capabilities;
+use std::sync::Arc;
 
-pub use capability::{BlobAddress, BlobGrant, COUNT_MAX, TOKEN_LIFETIME_MS};
-pub use envelope::{BLOB_START_SIZE, blob_expiry};
-pub use error::BlobError;
-pub use open::{BlobBody, BlobInfo, OpenBlob};
-pub use places::{BlobNode, VolumeLocations};
-pub use put::{BLOB_SIZE_MAX, BlobOutcome, PutBlob};
+use meridian_chunks::ChunkStore;
+use meridian_control::Control;
+use meridian_replicas::Replicas;
+use meridian_rows::{RemoteBytes, Rows};
+use meridian_sigv4::ClusterKeys;
+use meridian_types::ReplicaCode;
+
+use self::capability::Capabilities;
+use self::error::BlobError;
 
 /// Longest name and longest media type of a blob, in bytes.
 pub const BLOB_WORD_LENGTH_MAX: usize = 255;
+
+/// Assigns fids, and stores, reads and deletes blobs.
+pub struct Blobs {
+    /// Blobs have no rows. This gives the time and the state of this datacenter.
+    rows: Rows,
+    chunks: Arc<ChunkStore>,
+    replicas: Replicas,
+    control: Control,
+    remote: Arc<dyn RemoteBytes>,
+    capabilities: Capabilities,
+    default_code: ReplicaCode,
+}
+
+impl Blobs {
+    pub(crate) fn new(
+        rows: Rows,
+        chunks: Arc<ChunkStore>,
+        replicas: Replicas,
+        control: Control,
+        remote: Arc<dyn RemoteBytes>,
+        cluster_keys: ClusterKeys,
+        default_code: ReplicaCode,
+    ) -> Self {
+        Self { rows, chunks, replicas, control, remote, capabilities: Capabilities::new(cluster_keys), default_code }
+    }
+
+    /// Checks that new volumes can have this replica code (code-fits-machines).
+    fn check_code(&self, code: ReplicaCode) -> Result<(), BlobError> {
+        self.rows.check_writable()?;
+        self.control.check_code(code).map_err(|error| BlobError::Impossible(error.to_string()))
+    }
+}

@@ -1,23 +1,57 @@
-//! Buckets: lookup, create, settings, list. Deletion is in the module `bucket_delete`.
+//! Buckets: lookup, create, settings, list. Deletion is in the module `delete`.
 //!
 //! Invariants: a bucket that is absent from the local view is looked up linearizably before it is reported as missing.
 //! The lookup does not protect a write against a concurrent deletion of the bucket. Instead, a deletion first blocks
 //! the bucket's writes in every partition, with a write freeze (freeze-bucket-everywhere).
 
+mod cache;
+mod delete;
+pub(crate) mod event_rules;
+mod home;
+pub(crate) mod import_document;
+pub(crate) mod left_write_freezes;
+pub(crate) mod limits;
+pub(crate) mod write_freezing;
+
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use meridian_control::ControlError;
+use meridian_boxed::boxed;
+use meridian_control::{Control, ControlError};
 use meridian_index::kv::KvRead;
-use meridian_index::{BucketRow, BucketSettings, DocumentKind, Operation, Outcome, SettingChange, queries};
-use meridian_types::{BucketName, PartitionId, ReplicaCode, Timestamp};
+use meridian_index::{
+    BucketRow, BucketSettings, DocumentKind, Operation, Outcome, SettingChange, WriteFreezeAttempt, queries,
+};
+use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, unexpected};
+use meridian_sigv4::ClusterKeys;
+use meridian_types::{BucketId, BucketName, PartitionId, ReplicaCode, Timestamp};
+use parking_lot::Mutex;
 
-use crate::objects::Inner;
-use crate::propose::{meta_error, refusal, unexpected};
-use crate::read_row::index_error;
-use crate::{ObjectError, Objects};
+use self::cache::BucketCache;
 
 /// The maximum number of attempts at a change that conflicts with concurrent changes.
 const REVISIONS_MAX: usize = 64;
+
+/// The buckets of the cluster. Cheap to clone. Each handle belongs to the request of its `rows`.
+#[derive(Clone)]
+pub struct Buckets {
+    rows: Rows,
+    node: Arc<Node>,
+}
+
+/// What all requests of a node share.
+struct Node {
+    control: Control,
+    /// The replica code of buckets that have none of their own.
+    default_code: ReplicaCode,
+    cluster_keys: ClusterKeys,
+    /// The names of the webhooks that event rules may use.
+    webhooks: BTreeSet<String>,
+    cache: BucketCache,
+    /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
+    /// (freeze-bucket-everywhere).
+    write_freezing: Mutex<HashMap<BucketId, WriteFreezeAttempt>>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateBucketOutcome {
@@ -26,11 +60,27 @@ pub struct CreateBucketOutcome {
     pub existed: bool,
 }
 
-impl Objects {
+impl Buckets {
+    pub(crate) fn new(
+        rows: Rows,
+        control: Control,
+        default_code: ReplicaCode,
+        cluster_keys: ClusterKeys,
+        webhooks: BTreeSet<String>,
+    ) -> Self {
+        let (cache, write_freezing) = Default::default();
+        Self { rows, node: Arc::new(Node { control, default_code, cluster_keys, webhooks, cache, write_freezing }) }
+    }
+
+    pub(crate) fn traced(&self, trace: &RequestTrace) -> Self {
+        Self { rows: self.rows.traced(trace), node: Arc::clone(&self.node) }
+    }
+
     /// Creates a bucket. If it has a home datacenter, every datacenter must agree (home-takes-all-writes).
     ///
     /// # Errors
     /// `BucketAlreadyExists` when the bucket exists and has another owner; `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn create_bucket(
         &self,
         name: &BucketName,
@@ -42,12 +92,12 @@ impl Objects {
             return owned(outcome, name, owner);
         }
         let operation = Operation::CreateBucket { name: name.clone(), settings, owner: owner.to_owned() };
-        let proposed = self.inner.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
+        let proposed = self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
         let existed = match proposed.outcome? {
             Outcome::BucketCreated { existed, .. } => existed,
             outcome => return Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("a creation", &outcome))),
         };
-        let bucket = self.inner.bucket_row_linearizable(name).await?;
+        let bucket = self.bucket_row_linearizable(name).await?;
         owned(CreateBucketOutcome { bucket, existed }, name, owner)
     }
 
@@ -55,15 +105,16 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn update_bucket(
         &self,
         name: &BucketName,
         settings: BucketSettings,
     ) -> Result<Arc<BucketRow>, ObjectError> {
-        let bucket = self.inner.bucket_row(name).await?.id;
+        let bucket = self.bucket_row(name).await?.id;
         let operation = Operation::UpdateBucket { bucket, settings };
-        match self.inner.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
-            Outcome::BucketUpdated => self.inner.bucket_row_linearizable(name).await,
+        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+            Outcome::BucketUpdated => self.bucket_row_linearizable(name).await,
             outcome => Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("an update", &outcome))),
         }
     }
@@ -72,10 +123,11 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchBucket`, `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn change_bucket(&self, name: &BucketName, change: SettingChange) -> Result<(), ObjectError> {
-        let bucket = self.inner.bucket_row(name).await?.id;
+        let bucket = self.bucket_row(name).await?.id;
         let operation = Operation::ChangeBucket { bucket, change };
-        match self.inner.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::BucketUpdated => Ok(()),
             outcome => Err(refusal(&outcome, name).unwrap_or_else(|| unexpected("a change", &outcome))),
         }
@@ -94,7 +146,7 @@ impl Objects {
         revise: impl Fn(Option<&str>) -> Result<Option<String>, E>,
     ) -> Result<Result<(), E>, ObjectError> {
         for _ in 0..REVISIONS_MAX {
-            let row = self.inner.bucket_row_linearizable(name).await?;
+            let row = self.bucket_row_linearizable(name).await?;
             let read = row.settings.document(kind).map(str::to_owned);
             let text = match revise(read.as_deref()) {
                 Ok(text) => text,
@@ -116,19 +168,18 @@ impl Objects {
     pub fn check_code(&self, code: ReplicaCode) -> Result<(), ObjectError> {
         let missing =
             |error: ControlError| ObjectError::InvalidArgument { argument: "replication", reason: error.to_string() };
-        if let Some(reason) = self.inner.remote.write_refusal() {
-            return Err(ObjectError::unavailable(reason));
-        }
-        self.inner.control.check_code(code).map_err(missing)
+        self.rows.check_writable()?;
+        self.node.control.check_code(code).map_err(missing)
     }
 
     /// All buckets, sorted by name.
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn list_buckets(&self) -> Result<Vec<BucketRow>, ObjectError> {
-        let view = self.inner.read(PartitionId::CATALOG).await?;
-        self.inner.trace.note_view(PartitionId::CATALOG, &view, self.inner.config.datacenter);
+        let view = self.rows.read(PartitionId::CATALOG).await?;
+        self.rows.trace().note_view(PartitionId::CATALOG, &view, self.rows.datacenter());
         let mut buckets = queries::buckets(&view).map_err(index_error)?;
         buckets.retain(BucketRow::is_active);
         Ok(buckets)
@@ -137,49 +188,63 @@ impl Objects {
     /// # Errors
     /// `NoSuchBucket`, `Unavailable`.
     pub async fn head_bucket(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
-        self.inner.bucket_row(name).await
+        self.bucket_row(name).await
     }
-}
 
-impl Inner {
+    /// Whether a bucket's replica code places a copy of its bytes in other datacenters.
+    pub fn keeps_copies_elsewhere(&self, bucket: &BucketRow) -> bool {
+        self.code_of(bucket).other_datacenters() > 0
+    }
+
+    /// The name of a bucket, for messages.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub fn bucket_name(&self, bucket: BucketId) -> Result<Option<String>, ObjectError> {
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let rows = queries::buckets(&view).map_err(index_error)?;
+        Ok(rows.iter().find(|row| row.id == bucket).map(|row| row.name.to_string()))
+    }
+
     /// The active bucket with this name. It is read from this node's applied state. The raft leader is asked only if
     /// the bucket is missing from that state.
     pub(crate) async fn bucket_row(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         // Read the counter `applied` before taking the view. A row is cached under this counter value, so the row must
         // be at least as recent as the value.
-        let applied = self.meta.applied(PartitionId::CATALOG).map_err(meta_error)?;
-        if let Some(row) = self.bucket_cache.get(applied, name) {
-            self.trace.note_copies(self.code_of(&row).other_datacenters());
+        let applied = self.rows.meta().applied(PartitionId::CATALOG).map_err(meta_error)?;
+        if let Some(row) = self.node.cache.get(applied, name) {
+            self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
             return Ok(row);
         }
-        let view = self.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
         match self.active_bucket(&view, name)? {
             Some(row) => {
-                self.trace.note_copies(self.code_of(&row).other_datacenters());
-                self.bucket_cache.remember(applied, &row);
+                self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
+                self.node.cache.remember(applied, &row);
                 Ok(row)
             }
             None => self.bucket_row_linearizable(name).await,
         }
     }
 
+    #[boxed]
     pub(crate) async fn bucket_row_linearizable(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
-        let view = self.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         let row = self.active_bucket(&view, name)?.ok_or_else(|| ObjectError::NoSuchBucket(name.clone()))?;
-        self.trace.note_copies(self.code_of(&row).other_datacenters());
+        self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
         Ok(row)
     }
 
     fn active_bucket(&self, view: &dyn KvRead, name: &BucketName) -> Result<Option<Arc<BucketRow>>, ObjectError> {
         let row = queries::bucket(view, name).map_err(index_error)?;
-        let own = self.config.datacenter;
-        row.iter().for_each(|row| self.trace.note_entry(PartitionId::CATALOG, row.updated, own));
+        let own = self.rows.datacenter();
+        row.iter().for_each(|row| self.rows.trace().note_entry(PartitionId::CATALOG, row.updated, own));
         Ok(row.filter(BucketRow::is_active).map(Arc::new))
     }
 
     /// The replica code for new data in a bucket: the bucket's own code, or else the default (code-fits-machines).
     pub(crate) fn code_of(&self, bucket: &BucketRow) -> ReplicaCode {
-        bucket.settings.code.unwrap_or(self.config.default_code)
+        bucket.settings.code.unwrap_or(self.node.default_code)
     }
 }
 

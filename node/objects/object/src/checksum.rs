@@ -11,14 +11,14 @@ use std::sync::Arc;
 use crc_fast::{CrcAlgorithm, Digest as Crc, checksum_combine};
 use futures::TryStreamExt;
 use md5::Md5;
+use meridian_chunks::ByteStream;
 use meridian_index::{Checksum, ChecksumAlgorithm};
+use meridian_rows::ObjectError;
 use parking_lot::Mutex;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
 use xxhash_rust::xxh3::Xxh3;
 use xxhash_rust::xxh64::Xxh64;
-
-use crate::{BodyFinish, ByteStream};
 
 /// The algorithm that is used when the client neither sends nor requests a checksum, as in S3.
 pub(crate) const ALGORITHM_DEFAULT: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
@@ -123,6 +123,11 @@ pub(crate) fn of_parts(algorithm: ChecksumAlgorithm, composite: bool, parts: &[(
     let whole = parts.fold(number(first), |whole, (value, size)| checksum_combine(crc, whole, number(value), *size));
     Some(Checksum { algorithm, value: whole.to_be_bytes()[8 - length..].to_vec(), composite })
 }
+
+/// Called once after the last byte of a body was received and before the object's metadata is proposed. Returns the
+/// checksums that the gateway verified during the transfer. They are not known earlier, because a checksum may arrive
+/// in a trailer. If the hook returns an error, nothing is committed.
+pub type BodyFinish = Box<dyn FnOnce() -> Result<Vec<Checksum>, ObjectError> + Send>;
 
 #[cfg(test)]
 mod tests {

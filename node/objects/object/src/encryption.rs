@@ -14,19 +14,22 @@
 //! of them differs. A customer's key is neither stored nor logged. A client with a wrong customer key learns only that
 //! access is denied.
 
+pub(crate) mod bucket_default;
+pub(crate) mod kms;
+
 use std::fmt;
 use std::sync::Arc;
 
 use meridian_cipher::{DATA_KEY_LENGTH, DataKey};
 use meridian_env::entropy;
 use meridian_index::{Attributes, BucketRow, Encryption, EncryptionMethod};
-use meridian_sigv4::{ClusterKey, NONCE_LENGTH, Purpose, SealError, key_version};
+use meridian_rows::ObjectError;
+use meridian_sigv4::{ClusterKey, ClusterKeys, NONCE_LENGTH, Purpose, SealError, key_version};
 use meridian_types::{BucketId, ObjectKey};
 use zeroize::{Zeroize, Zeroizing};
 
-use crate::ObjectError;
-use crate::default_encryption::{DefaultEncryption, DefaultMethod};
-use crate::objects::Inner;
+use self::bucket_default::{DefaultEncryption, DefaultMethod};
+use self::kms::Kms;
 
 /// The id of the built-in key. This key seals the data keys of SSE-S3. It is also used for SSE-KMS if no key id is
 /// given.
@@ -114,7 +117,17 @@ impl NewEncryption {
     }
 }
 
-impl Inner {
+/// Creates and unseals the data keys of objects.
+pub(crate) struct DataKeys {
+    kms: Kms,
+    cluster_keys: ClusterKeys,
+}
+
+impl DataKeys {
+    pub(crate) fn new(kms: Kms, cluster_keys: ClusterKeys) -> Self {
+        Self { kms, cluster_keys }
+    }
+
     /// Creates the data key of a new object, or of an upload.
     ///
     /// # Errors
@@ -146,7 +159,7 @@ impl Inner {
         default: Option<DefaultEncryption>,
         requested: &RequestedEncryption,
     ) -> Result<Option<(EncryptionMethod, ClusterKey, u32)>, ObjectError> {
-        let cluster_key = self.config.cluster_keys.in_use();
+        let cluster_key = self.cluster_keys.in_use();
         let default_bucket_key = default.as_ref().is_some_and(|default| default.bucket_key);
         let (key_id, context, bucket_key) = match (requested, default.map(|default| default.method)) {
             (RequestedEncryption::Customer(key), _) => {
@@ -154,7 +167,7 @@ impl Inner {
             }
             (RequestedEncryption::BucketDefault, None) => return Ok(None),
             (RequestedEncryption::Managed, _) | (RequestedEncryption::BucketDefault, Some(DefaultMethod::Managed)) => {
-                let version = self.version_to_seal(MANAGED_KEY_ID)?;
+                let version = self.kms.version_to_seal(MANAGED_KEY_ID)?;
                 let sealer = named_key(&cluster_key.key, MANAGED_KEY_ID, version);
                 return Ok(Some((EncryptionMethod::Managed { version }, sealer, cluster_key.version)));
             }
@@ -166,7 +179,7 @@ impl Inner {
             }
         };
         let key_id = key_id.unwrap_or_else(|| MANAGED_KEY_ID.to_owned());
-        let version = self.version_to_seal(key_name(&key_id))?;
+        let version = self.kms.version_to_seal(key_name(&key_id))?;
         let sealer = named_key(&cluster_key.key, key_name(&key_id), version);
         Ok(Some((EncryptionMethod::Kms { key_id, version, context, bucket_key }, sealer, cluster_key.version)))
     }
@@ -232,7 +245,7 @@ impl Inner {
         attributes: &Attributes,
         encryption: &Encryption,
     ) -> Result<Option<Encryption>, ObjectError> {
-        let cluster_key = self.config.cluster_keys.in_use();
+        let cluster_key = self.cluster_keys.in_use();
         let method = encryption.method.clone();
         let sealer = match &method {
             EncryptionMethod::Customer => return Ok(None),
@@ -249,8 +262,8 @@ impl Inner {
 
     /// Returns the key that unseals a sealed data key.
     fn opener(&self, sealed: &[u8], name: &str, version: u32) -> Result<ClusterKey, ObjectError> {
-        self.enabled_kms_key(name)?;
-        let cluster_key = key_version(sealed).and_then(|version| self.config.cluster_keys.get(version));
+        self.kms.enabled_kms_key(name)?;
+        let cluster_key = key_version(sealed).and_then(|version| self.cluster_keys.get(version));
         let cluster_key = cluster_key.map_err(|error| match error {
             SealError::UnknownKey(_) => ObjectError::unavailable(error.to_string()),
             _ => ObjectError::Storage(format!("an object's data key: {error}")),

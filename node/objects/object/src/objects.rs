@@ -1,37 +1,53 @@
-//! `Objects`, the handle through which gateways call object operations. It holds the configuration, the storage layers
-//! and the memory that all transfers share (`memory`).
+//! `Objects`, the handle through which gateways call the operations on objects, one file per operation. It also leads
+//! to the other parts of the object layer, which it connects. None of these parts knows `Objects`.
 
-use std::collections::{BTreeSet, HashMap};
-use std::ops::Deref;
+mod assembled;
+pub(crate) mod change;
+pub(crate) mod copy;
+pub(crate) mod delete;
+mod expiring;
+pub(crate) mod get;
+pub(crate) mod head;
+pub(crate) mod import;
+pub(crate) mod list;
+mod loans;
+mod merge;
+pub(crate) mod old_store;
+pub(crate) mod put;
+mod read_lease;
+mod read_row;
+pub(crate) mod rename;
+mod restore;
+mod sealed_texts;
+pub(crate) mod upload;
+pub(crate) mod upload_list;
+pub(crate) mod version;
+
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use meridian_accounts::Accounts;
+use meridian_chunks::{BodyCipher, ByteStream, ChunkStore, Spool, StoredBody};
 use meridian_control::Control;
 use meridian_env::HybridClock;
-use meridian_index::{BucketRow, WriteFreezeAttempt};
-use meridian_partitions::{Meta, ReadView};
+use meridian_index::BucketRow;
+use meridian_partitions::Meta;
 use meridian_replicas::Replicas;
+use meridian_rows::{ObjectError, RemoteBuckets, RemoteBytes, RequestTrace, Rows};
 use meridian_sigv4::ClusterKeys;
-use meridian_types::limits::CHUNK_SIZE_MAX;
-use meridian_types::{BucketId, DatacenterId, DatacenterName, ObjectKey, PartitionId, ReplicaCode, partition_of};
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use meridian_types::{BucketName, DatacenterId, DatacenterName, ReplicaCode};
+use meridian_workers::Workers;
 
-use crate::blob::Capabilities;
-use crate::bucket_cache::BucketCache;
-use crate::identity::Identities;
-use crate::md5_lanes::UNHASHED_SIZE_MAX;
-use crate::memory::TransferMemory;
-use crate::propose::meta_error;
-use crate::quota::KnownUsage;
-use crate::{KmsKeys, ObjectError, OldStore, RemoteBuckets, RemoteBytes, RequestTrace, Spool};
-
-/// How long one linearizable read waits for its partition.
-const READ_WAIT: Duration = Duration::from_secs(10);
-/// The smallest memory budget. It covers the chunk that is being written, the next chunk that is being filled, and the
-/// bytes of a body that wait to be hashed. The largest blobs of the REST interface need more than this minimum. A blob
-/// is refused if the budget is too small for it.
-const CHUNK_BUDGET_BYTES_MIN: usize = 2 * CHUNK_SIZE_MAX + UNHASHED_SIZE_MAX;
+use self::loans::finish_left_renames;
+use self::old_store::OldStore;
+use crate::acks::Acks;
+use crate::blobs::Blobs;
+use crate::buckets::Buckets;
+use crate::buckets::left_write_freezes::LeftWriteFreezes;
+use crate::encryption::DataKeys;
+use crate::encryption::kms::{Kms, KmsKeys, ListedKeys};
+use crate::quotas::Quotas;
 
 #[derive(Debug, Clone)]
 pub struct ObjectsConfig {
@@ -41,8 +57,8 @@ pub struct ObjectsConfig {
     pub region: DatacenterName,
     /// The replica code of buckets that have none of their own.
     pub default_code: ReplicaCode,
-    /// The memory budget for chunks and other large buffers, shared by all running requests. A value below
-    /// `CHUNK_BUDGET_BYTES_MIN` is raised to that minimum.
+    /// The memory budget for chunks and other large buffers, shared by all running requests. A value below 9 MiB
+    /// is raised to that minimum.
     pub chunk_budget_bytes: usize,
     /// How long a download may continue after its object was replaced or deleted.
     pub read_grace: Duration,
@@ -56,53 +72,28 @@ pub struct ObjectsConfig {
     pub webhooks: BTreeSet<String>,
 }
 
-/// Cheap to clone; all clones share the memory for transfers.
+/// Cheap to clone. Each handle belongs to one request (see `traced`), or to none.
 #[derive(Clone)]
 pub struct Objects {
-    pub(crate) inner: Inner,
-}
-
-/// The state that all operations share, and the trace of the current request.
-#[derive(Clone)]
-pub(crate) struct Inner {
-    shared: Arc<Shared>,
-    pub(crate) trace: RequestTrace,
+    rows: Rows,
+    buckets: Buckets,
+    parts: Arc<Parts>,
     /// If set, operations do not access the source store of a bucket that is being imported.
-    pub(crate) is_here_only: bool,
+    is_here_only: bool,
 }
 
-impl Deref for Inner {
-    type Target = Shared;
-
-    fn deref(&self) -> &Shared {
-        &self.shared
-    }
-}
-
-/// The state that the operations share.
-pub(crate) struct Shared {
-    pub(crate) config: ObjectsConfig,
-    pub(crate) meta: Meta,
-    pub(crate) replicas: Replicas,
-    pub(crate) control: Control,
-    /// Used only to read the wall time. Mutations are stamped by `meta`.
-    pub(crate) clock: Arc<HybridClock>,
-    pub(crate) remote: Arc<dyn RemoteBytes>,
-    pub(crate) buckets: Arc<dyn RemoteBuckets>,
-    /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
-    /// (freeze-bucket-everywhere).
-    pub(crate) write_freezing: Mutex<HashMap<BucketId, WriteFreezeAttempt>>,
-    pub(crate) identities: Identities,
-    pub(crate) capabilities: Capabilities,
-    pub(crate) bucket_cache: BucketCache,
-    pub(crate) known_usage: KnownUsage,
-    /// Limits the number of writes whose responses wait for other datacenters.
-    pub(crate) remote_waits: Arc<Semaphore>,
-    pub(crate) memory: TransferMemory,
-    pub(crate) spool: Arc<Spool>,
-    pub(crate) old_store: OnceLock<Arc<dyn OldStore>>,
-    /// Until when a change of a lock waits for the feature levels of the other datacenters (see `guard_locks`).
-    pub(crate) level_deadline: OnceLock<tokio::time::Instant>,
+/// The parts that all handles share. They are behind one `Arc`, because a handle is made for every request.
+struct Parts {
+    chunks: Arc<ChunkStore>,
+    control: Control,
+    accounts: Accounts,
+    acks: Acks,
+    blobs: Blobs,
+    data_keys: DataKeys,
+    kms: Kms,
+    quotas: Quotas,
+    old_store: OnceLock<Arc<dyn OldStore>>,
+    read_grace: Duration,
 }
 
 impl Objects {
@@ -113,87 +104,136 @@ impl Objects {
         control: Control,
         clock: Arc<HybridClock>,
         remote: Arc<dyn RemoteBytes>,
-        buckets: Arc<dyn RemoteBuckets>,
+        others: Arc<dyn RemoteBuckets>,
     ) -> Self {
-        assert!(config.partitions > 0, "a cluster has at least one partition");
-        let permits = config.chunk_budget_bytes.clamp(CHUNK_BUDGET_BYTES_MIN, Semaphore::MAX_PERMITS);
-        let shared = Shared {
-            memory: TransferMemory::new(permits),
-            spool: Arc::clone(&config.spool),
-            capabilities: Capabilities::new(config.cluster_keys.clone()),
-            config,
-            meta,
-            replicas,
-            control,
-            clock,
-            remote,
-            buckets,
-            write_freezing: Mutex::default(),
-            identities: Identities::default(),
-            bucket_cache: BucketCache::default(),
-            known_usage: KnownUsage::default(),
-            remote_waits: Arc::new(Semaphore::new(crate::ack::REMOTE_WAITS_MAX)),
+        let ObjectsConfig { datacenter, partitions, region, default_code: code, cluster_keys: keys, spool, .. } =
+            config;
+        let rows = Rows::new(datacenter, region, partitions, meta, clock, remote.clone(), others);
+        let chunks =
+            ChunkStore::new(config.chunk_budget_bytes, spool, replicas.clone(), control.clone(), remote.clone());
+        let (accounts, kms) = (Accounts::new(rows.clone(), keys.clone()), Kms::new(rows.clone(), config.kms));
+        let buckets = Buckets::new(rows.clone(), control.clone(), code, keys.clone(), config.webhooks);
+        let parts = Parts {
+            acks: Acks::new(rows.clone(), control.clone(), remote.clone()),
+            blobs: Blobs::new(rows.clone(), chunks.clone(), replicas, control.clone(), remote, keys.clone(), code),
+            data_keys: DataKeys::new(kms.clone(), keys),
+            quotas: Quotas::new(rows.clone(), accounts.clone()),
             old_store: OnceLock::new(),
-            level_deadline: OnceLock::new(),
+            read_grace: config.read_grace,
+            chunks,
+            control,
+            accounts,
+            kms,
         };
-        Self { inner: Inner { shared: Arc::new(shared), trace: RequestTrace::default(), is_here_only: false } }
+        Self { rows, buckets, parts: Arc::new(parts), is_here_only: false }
+    }
+
+    /// Starts the workers that finish what failed nodes have left behind, and the one that follows `kms.toml`.
+    pub fn start_workers(&self, workers: &Workers) {
+        workers.spawn(LeftWriteFreezes::new(self.buckets.clone()));
+        finish_left_renames(self.rows.clone(), workers);
+        workers.spawn(ListedKeys::new(self.kms()));
     }
 
     /// Returns a handle for one request. The handle records the reads and writes of its operations in `trace`.
     #[must_use]
     pub fn traced(&self, trace: &RequestTrace) -> Self {
-        Self { inner: Inner { trace: trace.clone(), ..self.inner.clone() } }
+        let (rows, buckets) = (self.rows.traced(trace), self.buckets.traced(trace));
+        Self { rows, buckets, parts: Arc::clone(&self.parts), is_here_only: self.is_here_only }
+    }
+
+    pub fn accounts(&self) -> Accounts {
+        self.parts.accounts.traced(self.rows.trace())
+    }
+
+    pub fn acks(&self) -> &Acks {
+        &self.parts.acks
+    }
+
+    pub fn blobs(&self) -> &Blobs {
+        &self.parts.blobs
+    }
+
+    pub fn buckets(&self) -> &Buckets {
+        &self.buckets
+    }
+
+    pub fn kms(&self) -> Kms {
+        self.parts.kms.traced(self.rows.trace())
+    }
+
+    pub fn quotas(&self) -> &Quotas {
+        &self.parts.quotas
+    }
+
+    /// For the workers of the object layer. Gateways do not use it.
+    pub fn rows(&self) -> &Rows {
+        &self.rows
     }
 
     pub fn datacenter(&self) -> DatacenterId {
-        self.inner.config.datacenter
-    }
-
-    /// Whether this datacenter runs a job on `bucket` that was given to the datacenter `given`. If that datacenter has
-    /// left the cluster, the job passes to the bucket's home, or to the member with the lowest id.
-    pub fn runs_job_of(&self, given: DatacenterId, bucket: &BucketRow) -> bool {
-        let (own, others) = (self.datacenter(), self.inner.buckets.members());
-        if given == own || others.iter().any(|(other, _)| *other == given) {
-            return given == own;
-        }
-        bucket.settings.home.map_or_else(|| others.iter().all(|(other, _)| own < *other), |home| home == own)
+        self.rows.datacenter()
     }
 
     /// The S3 region name of this datacenter.
     pub fn region(&self) -> &DatacenterName {
-        &self.inner.config.region
+        self.rows.region()
     }
 
-    /// Whether a bucket's replica code places a copy of its bytes in other datacenters.
-    pub fn keeps_copies_elsewhere(&self, bucket: &BucketRow) -> bool {
-        bucket.settings.code.unwrap_or(self.inner.config.default_code).other_datacenters() > 0
+    /// The number of partitions of the object index.
+    pub fn partitions(&self) -> u16 {
+        self.rows.partitions()
     }
 
     /// The node's wall clock, in milliseconds since the Unix epoch.
     pub fn now_unix_ms(&self) -> u64 {
-        self.inner.now_unix_ms()
+        self.rows.now_unix_ms()
     }
 
     /// The free transfer memory: the sum over the budgets for small and for large buffers.
     pub fn transfer_memory_free_bytes(&self) -> usize {
-        self.inner.memory.free()
-    }
-}
-
-impl Inner {
-    pub(crate) fn partition(&self, bucket: BucketId, key: &ObjectKey) -> PartitionId {
-        partition_of(bucket, key, self.config.partitions)
+        self.parts.chunks.memory_free_bytes()
     }
 
-    /// Returns a view of one partition. The view contains every write that was acknowledged before the call.
-    pub(crate) async fn read(&self, partition: PartitionId) -> Result<ReadView, ObjectError> {
-        if let Some(reason) = self.remote.missing_metadata() {
-            // Refuse the read, because rows that are not copied yet would appear not to exist.
-            return Err(ObjectError::unavailable(reason));
+    /// Waits until this datacenter has everything that a client has seen elsewhere. `text` is the client's token.
+    ///
+    /// # Errors
+    /// Those of `Rows::await_seen`.
+    pub async fn await_seen(&self, text: &str) -> Result<(), ObjectError> {
+        self.rows.await_seen(text).await
+    }
+
+    /// Looks up the active bucket with this name, and checks that this datacenter may write to it.
+    ///
+    /// # Errors
+    /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's limit on data loss (its loss budget) does
+    /// not allow the write.
+    async fn bucket_for_write(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
+        let row = self.buckets.bucket_row(name).await?;
+        match row.settings.home.filter(|home| *home != self.rows.datacenter()) {
+            Some(home) => Err(ObjectError::HomeElsewhere { bucket: row.name.clone(), home: self.rows.name_of(home) }),
+            None => self.acks().admit_within_budget(self.rows.trace(), &row, self.buckets.code_of(&row)).map(|()| row),
         }
-        match tokio::time::timeout(READ_WAIT, self.meta.read(partition)).await {
-            Ok(view) => view.map_err(meta_error),
-            Err(_) => Err(ObjectError::unavailable(format!("partition {partition} does not respond to reads"))),
+    }
+
+    /// Stores a body under the replica code of its bucket.
+    ///
+    /// # Errors
+    /// Those of `ChunkStore::store_body`. `InvalidArgument`, before any byte is received: the client sent
+    /// `x-meridian-ack: remote`, but the replica code keeps no copy in another datacenter.
+    async fn store_body(
+        &self,
+        bucket: &BucketRow,
+        body: ByteStream,
+        length: Option<u64>,
+        size_max: u64,
+        cipher: Option<BodyCipher>,
+    ) -> Result<StoredBody, ObjectError> {
+        let (code, trace) = (self.buckets.code_of(bucket), self.rows.trace());
+        // A body that is too large is refused for that reason.
+        if length.is_none_or(|length| length <= size_max) {
+            trace.check_copies(code.other_datacenters())?;
         }
+        Ok(self.parts.chunks.store_body(code, body, length, size_max, cipher, trace.parent()).await?)
     }
 }

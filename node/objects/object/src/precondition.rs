@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::ObjectError;
+use meridian_rows::ObjectError;
 
 /// The value of an If-Match or If-None-Match header; ETags without quotes.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,32 +12,21 @@
 //! partition can't be read: the last known usage then decides. A write that adds nothing is never refused. Deletes are
 //! not checked at all.
 
-use std::collections::{BTreeMap, HashMap};
-use std::fmt;
-use std::str::FromStr;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::try_join_all;
-use meridian_index::{
-    BucketRow, DocumentKind, MemberKind, Profile, SettingChange, Stored, Usage, UserChange, UserRow, VersionId,
-    VersionMode, queries,
-};
+use meridian_accounts::{ADMINISTRATOR, Accounts, Quota};
+use meridian_boxed::boxed;
+use meridian_index::{BucketRow, Stored, VersionId, VersionMode, queries};
 use meridian_partitions::ReadView;
-use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, PartitionId, UploadId, short_bytes};
+use meridian_rows::{ObjectError, Rows, index_error, on_blocking_thread};
+use meridian_types::{BucketId, ObjectKey, PartitionId, UploadId, short_bytes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::list::on_blocking_thread;
-use crate::objects::Inner;
-use crate::propose::meta_error;
-use crate::read_row::index_error;
-use crate::user::ADMINISTRATOR;
-use crate::{ObjectError, Objects};
-
-/// The feature level (version of the data formats) that all datacenters must support before a bucket can have a quota.
-const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A write is allowed only on the basis of a usage reading that is at most this old.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long a write waits for a new usage reading. After this timeout, the last known usage decides.
@@ -49,78 +38,6 @@ const EXACT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The maximum number of buckets and accounts whose usage is cached. When it would be exceeded, the whole cache is
 /// cleared.
 const SUBJECTS_MAX: usize = 1024;
-
-/// The most that a bucket or an account may store. A field that is `None` sets no limit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Quota {
-    pub bytes: Option<u64>,
-    /// The maximum number of objects. Every version counts.
-    pub objects: Option<u64>,
-}
-
-impl Quota {
-    pub fn of_bucket(row: &BucketRow) -> Self {
-        row.settings.document(DocumentKind::Quota).and_then(|text| text.parse().ok()).unwrap_or_default()
-    }
-
-    pub fn of_user(row: &UserRow) -> Self {
-        let text = row.profile.document.as_deref().filter(|_| is_account(&row.profile));
-        text.and_then(|text| text.parse().ok()).unwrap_or_default()
-    }
-
-    /// The text that the catalog stores, or `None` if no limit is set.
-    fn text(self) -> Option<String> {
-        (self != Self::default()).then(|| self.to_string())
-    }
-
-    /// Whether `added` may be stored in addition to `used`.
-    fn allows(self, used: Stored, added: Stored) -> bool {
-        let fits = |used: u64, added: u64, limit: Option<u64>| {
-            added == 0 || limit.is_none_or(|limit| used.saturating_add(added) <= limit)
-        };
-        fits(used.bytes, added.bytes, self.bytes) && fits(used.count, added.count, self.objects)
-    }
-}
-
-/// The form in which the catalog stores a quota: `bytes=1073741824 objects=1000`. Both limits are optional.
-impl fmt::Display for Quota {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let limits = [("bytes", self.bytes), ("objects", self.objects)];
-        let set = limits.iter().filter_map(|(name, limit)| Some(format!("{name}={}", (*limit)?)));
-        f.write_str(&set.collect::<Vec<_>>().join(" "))
-    }
-}
-
-impl FromStr for Quota {
-    type Err = std::num::ParseIntError;
-
-    /// Ignores unknown limits, because a newer release may have written them.
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let mut quota = Self::default();
-        for (name, limit) in text.split(' ').filter_map(|word| word.split_once('=')) {
-            match name {
-                "bytes" => quota.bytes = Some(limit.parse()?),
-                "objects" => quota.objects = Some(limit.parse()?),
-                _ => {}
-            }
-        }
-        Ok(quota)
-    }
-}
-
-fn is_account(profile: &Profile) -> bool {
-    profile.account.is_none() && profile.kind == MemberKind::User
-}
-
-/// The usage of the buckets in this datacenter.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct UsageReport {
-    /// Buckets that store nothing are omitted.
-    pub buckets: BTreeMap<BucketId, Usage>,
-    /// False after an upgrade, until everything that the earlier release wrote is counted. Until then the reported
-    /// usage is too low.
-    pub is_complete: bool,
-}
 
 /// The usage that a write adds to its bucket.
 pub(crate) enum Addition {
@@ -235,7 +152,7 @@ impl Known {
 /// The usage of buckets and accounts that have a quota. The entry of a bucket or account is locked while its usage is
 /// read, so that concurrent writes share one reading.
 #[derive(Default)]
-pub(crate) struct KnownUsage(Mutex<HashMap<Subject, Arc<tokio::sync::Mutex<Known>>>>);
+struct KnownUsage(Mutex<HashMap<Subject, Arc<tokio::sync::Mutex<Known>>>>);
 
 impl KnownUsage {
     fn of(&self, subject: &Subject) -> Arc<tokio::sync::Mutex<Known>> {
@@ -247,33 +164,16 @@ impl KnownUsage {
     }
 }
 
-impl Objects {
-    /// The usage of each bucket in this datacenter, including everything that was acknowledged before the call.
-    ///
-    /// # Errors
-    /// `Unavailable` when a partition can't be read.
-    pub async fn usage(&self) -> Result<UsageReport, ObjectError> {
-        let views = self.inner.read_all().await?;
-        on_blocking_thread(move || {
-            let mut report = UsageReport { buckets: BTreeMap::new(), is_complete: true };
-            for view in views {
-                report.is_complete &= queries::is_usage_counted(&view).map_err(index_error)?;
-                for (bucket, usage) in queries::usage(&view).map_err(index_error)? {
-                    let sum = report.buckets.entry(bucket).or_default();
-                    *sum = *sum + usage;
-                }
-            }
-            Ok(report)
-        })
-        .await
-    }
+/// Checks writes against the quotas of their buckets and of the buckets' owners.
+pub struct Quotas {
+    rows: Rows,
+    accounts: Accounts,
+    known_usage: KnownUsage,
+}
 
-    /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
-    pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
-        self.inner.require_level(QUOTA_LEVEL, "support quotas of buckets").await?;
-        self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
-        self.inner.bucket_row_linearizable(name).await
+impl Quotas {
+    pub(crate) fn new(rows: Rows, accounts: Accounts) -> Self {
+        Self { rows, accounts, known_usage: KnownUsage::default() }
     }
 
     /// Checks that the quotas of a bucket and of its owner have room for `added`. A request that makes many writes
@@ -281,35 +181,17 @@ impl Objects {
     ///
     /// # Errors
     /// `QuotaExceeded`, `Storage`, `Unavailable`.
+    #[boxed]
     pub async fn check_room(&self, bucket: &BucketRow, added: Stored) -> Result<(), ObjectError> {
         let arrived = Instant::now();
-        for limit in self.inner.limits(bucket)? {
-            if let Some(used) = self.inner.exceeds(&limit, added, Some(arrived)).await {
+        for limit in self.limits(bucket)? {
+            if let Some(used) = self.exceeds(&limit, added, Some(arrived)).await {
                 return Err(limit.exceeded(used, added));
             }
         }
         Ok(())
     }
 
-    /// Limits the total usage of all buckets of a user.
-    ///
-    /// # Errors
-    /// `UserRefused` with `NotFound`; `InvalidArgument` for a user that belongs to another account, and so can't own
-    /// buckets; `Busy`, `Unavailable`.
-    pub async fn set_user_quota(&self, name: &str, quota: Quota) -> Result<UserRow, ObjectError> {
-        let profile = self.existing_user(name).await?.profile;
-        if !is_account(&profile) {
-            let account = profile.account.unwrap_or_default();
-            let reason =
-                format!("{name} belongs to the account {account}, which owns its buckets: set the quota there");
-            return Err(ObjectError::InvalidArgument { argument: "quota", reason });
-        }
-        self.change_user(name, UserChange::Profile(Profile { document: quota.text(), ..profile })).await?;
-        self.existing_user(name).await
-    }
-}
-
-impl Inner {
     /// Refuses a write that would exceed the quota of its bucket or of the bucket's owner.
     pub(crate) async fn check_quota(
         &self,
@@ -332,7 +214,7 @@ impl Inner {
             limits.push(Limit { subject: Subject::Bucket(bucket.id), name: format!("bucket {}", bucket.name), quota });
         }
         if bucket.owner != ADMINISTRATOR
-            && let Some((user, quota)) = self.quota_of_account(&bucket.owner)?
+            && let Some((user, quota)) = self.accounts.quota_of_account(&bucket.owner)?
         {
             let subject = Subject::Account(bucket.owner.clone());
             limits.push(Limit { subject, name: format!("user {user}"), quota });
@@ -395,14 +277,14 @@ impl Inner {
 
     /// The usage of a subject in all partitions.
     async fn used(&self, subject: &Subject, is_exact: bool) -> Result<Stored, ObjectError> {
-        let views = (0..self.config.partitions).map(PartitionId).map(|partition| async move {
-            match self.meta.local_view(partition) {
+        let views = (0..self.rows.partitions()).map(PartitionId).map(|partition| async move {
+            match self.rows.meta().local_view(partition) {
                 Ok(view) if !is_exact => Ok(ReadView::Here(view)),
-                _ => self.read(partition).await,
+                _ => self.rows.read(partition).await,
             }
         });
         let views = try_join_all(views).await?;
-        let catalog = self.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+        let catalog = self.rows.local_view(PartitionId::CATALOG)?;
         let subject = subject.clone();
         on_blocking_thread(move || {
             let buckets = match subject {
@@ -425,7 +307,7 @@ impl Inner {
 
     /// The usage that a write frees by replacing stored data.
     async fn replaced(&self, bucket: &BucketRow, key: &ObjectKey, addition: &Addition) -> Result<Stored, ObjectError> {
-        let view = self.read(self.partition(bucket.id, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
         if let Addition::Part { upload, number, .. } = addition {
             let parts = queries::parts(&view, bucket.id, key, *upload, number - 1, 1).map_err(index_error)?;
             let replaced = parts.iter().find(|(found, _)| found == number);
@@ -443,25 +325,6 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn quotas_round_trip_through_their_text_form() {
-        for (bytes, objects) in [(None, None), (Some(0), None), (None, Some(7)), (Some(1 << 40), Some(9))] {
-            let quota = Quota { bytes, objects };
-            assert_eq!(quota.to_string().parse(), Ok(quota));
-        }
-        assert_eq!("bytes=5 later=x".parse(), Ok(Quota { bytes: Some(5), objects: None }));
-        assert!("bytes=x".parse::<Quota>().is_err());
-    }
-
-    #[test]
-    fn a_write_that_adds_nothing_is_allowed_above_the_quota() {
-        let quota = Quota { bytes: Some(10), objects: Some(2) };
-        let stored = |count, bytes| Stored { count, bytes };
-        assert!(quota.allows(stored(1, 5), stored(1, 5)) && !quota.allows(stored(1, 5), stored(1, 6)));
-        assert!(!quota.allows(stored(2, 5), stored(1, 0)));
-        assert!(quota.allows(stored(9, 99), stored(0, 0)));
-    }
 
     /// A client sends one write after the other, although its bucket is full.
     #[test]

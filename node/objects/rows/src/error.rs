@@ -1,12 +1,14 @@
 //! The errors of object operations, with S3's names where S3 has one.
 //!
-//! Invariants: the variant determines what the client can do next. Messages contain no needle cookie (the part of a
-//! blob's id that makes the id hard to guess), no secret and no file path of this node.
+//! Invariants: the variant determines what the client can do next. Messages contain no needle cookie, no secret and no
+//! file path of this node.
 
-use meridian_index::UserRefusal;
+use meridian_chunks::{ChunkError, StreamError};
+use meridian_index::{Outcome, UserRefusal};
+use meridian_partitions::MetaError;
 use meridian_types::{BucketName, DatacenterId, ObjectKey, UploadId};
 
-use crate::{StreamError, VersionName};
+use crate::version_name::VersionName;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
@@ -130,7 +132,7 @@ pub enum ObjectError {
 }
 
 impl ObjectError {
-    pub(crate) fn unavailable(reason: impl Into<String>) -> Self {
+    pub fn unavailable(reason: impl Into<String>) -> Self {
         Self::Unavailable { reason: reason.into(), retry_after_s: RETRY_AFTER_S }
     }
 }
@@ -151,4 +153,73 @@ fn refusal_text(refusal: UserRefusal) -> &'static str {
 }
 
 /// The default value of `Retry-After`: an election or a restart takes about that long.
-pub(crate) const RETRY_AFTER_S: u32 = 2;
+const RETRY_AFTER_S: u32 = 2;
+
+impl From<ChunkError> for ObjectError {
+    fn from(error: ChunkError) -> Self {
+        match error {
+            ChunkError::EntityTooLarge { size, size_max } => Self::EntityTooLarge { size, size_max },
+            ChunkError::IncompleteBody { expected, received } => Self::IncompleteBody { expected, received },
+            ChunkError::BodyTooLong { expected } => Self::BodyTooLong { expected },
+            ChunkError::Body(error) => Self::Body(error),
+            ChunkError::Impossible(reason) => Self::InvalidArgument { argument: "replication", reason },
+            ChunkError::Busy(what) => Self::Busy(what),
+            ChunkError::Unavailable(reason) => Self::unavailable(reason),
+            ChunkError::Storage(what) => Self::Storage(what),
+        }
+    }
+}
+
+/// The client's error for a partition's failure.
+pub fn meta_error(error: MetaError) -> ObjectError {
+    match error {
+        MetaError::Busy { .. } => ObjectError::Busy("too many mutations are waiting for their partition"),
+        MetaError::TooLarge { .. } => ObjectError::MetadataTooLarge,
+        MetaError::Damaged { .. } | MetaError::NoSuchPartition { .. } => ObjectError::Storage(error.to_string()),
+        MetaError::NotLeader { .. }
+        | MetaError::Unavailable { .. }
+        | MetaError::Unknown { .. }
+        | MetaError::Skewed { .. }
+        | MetaError::Clock { .. }
+        | MetaError::NotHere { .. }
+        | MetaError::DiskFailed { .. }
+        | MetaError::Stopped => ObjectError::unavailable(error.to_string()),
+    }
+}
+
+/// Converts an outcome that is a refusal to the client's error. Returns `None` for all other outcomes, which the caller
+/// must handle itself.
+pub fn refusal(outcome: &Outcome, bucket: &BucketName) -> Option<ObjectError> {
+    Some(match outcome {
+        Outcome::PreconditionFailed => ObjectError::PreconditionFailed("the object is not in the required state"),
+        Outcome::InvalidPart(number) => ObjectError::InvalidPart(*number),
+        Outcome::InvalidPartOrder => ObjectError::InvalidPartOrder,
+        Outcome::PartTooSmall(number) => ObjectError::EntityTooSmall(*number),
+        // The bucket's writes are blocked while the bucket is being deleted or its home moves. The client should retry:
+        // the bucket's deletion may fail, and a move of its home usually ends within a second.
+        Outcome::Frozen => ObjectError::BucketFrozen(bucket.clone()),
+        Outcome::BucketGone | Outcome::NoSuchBucket => ObjectError::NoSuchBucket(bucket.clone()),
+        Outcome::Locked => ObjectError::Locked,
+        Outcome::HomeElsewhere { home } => {
+            ObjectError::HomeElsewhere { bucket: bucket.clone(), home: format!("datacenter {home}") }
+        }
+        Outcome::TooLarge => ObjectError::MetadataTooLarge,
+        Outcome::Incomplete => ObjectError::unavailable(
+            "this datacenter is still copying its metadata from the others (meridian replication status); use another \
+             region until it is complete",
+        ),
+        Outcome::Lent { at: None } => ObjectError::Busy("the object is being renamed"),
+        Outcome::TookTooLong => ObjectError::unavailable("the request exceeded the time limit for a write; retry"),
+        _ => return None,
+    })
+}
+
+/// The error for an internal bug: an operation returned an outcome that belongs to another kind of operation.
+pub fn unexpected(operation: &'static str, outcome: &Outcome) -> ObjectError {
+    ObjectError::Storage(format!("{operation} returned {outcome:?}"))
+}
+
+/// Converts an index error to `Storage`. An unreadable row is reported as damage, never as a missing object.
+pub fn index_error(error: impl std::fmt::Display) -> ObjectError {
+    ObjectError::Storage(format!("read the object index: {error}"))
+}

@@ -1,13 +1,11 @@
 //! The interface through which object operations reach other datacenters. `meridian-replication` implements it. In a
 //! cluster of one datacenter, calls return `Unreachable`.
-//!
-//! Invariants: a datacenter never forwards a fetch request to another datacenter. Fetched bytes are verified.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use meridian_chunks::{RemoteChunks, RemoteError};
 use meridian_index::{BucketHome, WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_replicator::{KnownCopy, OriginCursor};
 use meridian_types::{
@@ -15,18 +13,9 @@ use meridian_types::{
     PartitionId, Sequence, Timestamp,
 };
 
-use crate::BudgetEvent;
-
-/// Reads the bytes of needles from a datacenter that has them. A needle is one record in a volume, identified by a
-/// `Fid`.
+/// What reads and writes need from the other datacenters.
 #[async_trait]
-pub trait RemoteBytes: Send + Sync {
-    /// `range` is relative to the needle's data. The result is exactly as long as the range.
-    ///
-    /// # Errors
-    /// `RemoteError` if no datacenter that stores the volume can be reached, or if none of them has the needle.
-    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError>;
-
+pub trait RemoteBytes: RemoteChunks {
     /// Returns up to `size_max` bytes from the start of a needle's data, and the total size of that data.
     ///
     /// # Errors
@@ -55,10 +44,6 @@ pub trait RemoteBytes: Send + Sync {
     fn write_refusal(&self) -> Option<String> {
         None
     }
-
-    /// Called before a chunk of `size` bytes is appended. Delays the append if a reachable datacenter is falling behind
-    /// in replication (`replication_backpressure`). The delay is limited.
-    async fn before_append(&self, _size: usize) {}
 
     /// A causal token contains, for each datacenter, the timestamp of the newest write that a client has seen. Waits
     /// until this datacenter has received the other datacenters' writes up to these timestamps
@@ -183,22 +168,24 @@ pub struct WriteFreezePosition {
 }
 
 impl WriteFreezePosition {
-    pub(crate) fn new(partition: PartitionId, position: LogPosition) -> Self {
+    pub fn new(partition: PartitionId, position: LogPosition) -> Self {
         let LogPosition { incarnation, sequence, hash, .. } = position;
         Self { partition, incarnation, sequence, hash }
     }
 
-    pub(crate) fn cursor(&self) -> OriginCursor {
+    pub fn cursor(&self) -> OriginCursor {
         OriginCursor { incarnation: self.incarnation, sequence: self.sequence }
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RemoteError {
-    /// `datacenter` names the datacenter that does not respond, or all datacenters that were tried.
-    #[error("datacenter {datacenter} is unreachable: {reason}")]
-    Unreachable { datacenter: String, reason: String },
-    /// Every datacenter that could have the data has responded, and none has it yet.
-    #[error("no datacenter has it: {reason}")]
-    NotFound { reason: String },
+/// The effect of a loss budget on a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BudgetEvent {
+    /// The write was acknowledged once another datacenter had it.
+    Waited,
+    /// The write was refused, or its response was an error.
+    Refused,
+    /// The lag exceeded the budget, and no other datacenter had the write. The write was still acknowledged, because
+    /// the budget's `when_unreachable` is `Accept`.
+    Uncovered,
 }

@@ -9,19 +9,22 @@
 //! Invariants: the token covers everything that a response reveals, including tombstones and the rows of buckets and
 //! users. Recording a stamp never fails a request.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_index::kv::KvRead;
-use meridian_index::{Attributes, ChunkRef, ObjectVersion, queries};
-use meridian_replicator::OriginCursor;
-use meridian_traces::{Parent, Span};
-use meridian_types::{BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Sequence, Stamp};
+use meridian_index::{Attributes, BucketRow, ChunkRef, DocumentKind, ObjectVersion, queries};
+use meridian_replicator::{LossBudget, OriginCursor};
+use meridian_traces::Parent;
+use meridian_types::{
+    BucketId, BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Sequence, Stamp, VolumeId,
+};
 use parking_lot::Mutex;
 
-use crate::ack::Written;
-use crate::authorized_reads::AuthorizedRead;
-use crate::loss_budget::BudgetOf;
-use crate::{Ack, ObjectError, Objects, RemoteError, VersionName, WrittenPlaces};
+use crate::authorized_read::AuthorizedRead;
+use crate::error::ObjectError;
+use crate::version_name::VersionName;
+use crate::written_places::WrittenPlaces;
 
 /// The request header that contains a causal token. The request waits until this datacenter has the writes that the
 /// token names.
@@ -61,9 +64,9 @@ impl RequestTrace {
         Self(Some(Arc::new(Trace { ack, parent, record: Mutex::default() })))
     }
 
-    /// Begins a span of the request. The span is empty if the request is not sampled.
-    pub(crate) fn span(&self, name: &'static str) -> Span {
-        self.0.as_ref().map_or_else(Span::default, |trace| trace.parent.child(name))
+    /// The parent of the request's spans. They are empty if the request is not sampled.
+    pub fn parent(&self) -> Parent {
+        self.0.as_ref().map(|trace| trace.parent.clone()).unwrap_or_default()
     }
 
     /// Makes the trace also record the partitions that the request writes or reads. This is for requests that another
@@ -96,7 +99,7 @@ impl RequestTrace {
         (!record.seen.is_empty()).then(|| record.seen.to_text())
     }
 
-    pub(crate) fn written(&self) -> Written {
+    pub fn written(&self) -> Written {
         self.0.as_ref().map(|trace| trace.record.lock().written.clone()).unwrap_or_default()
     }
 
@@ -106,12 +109,12 @@ impl RequestTrace {
         }
     }
 
-    pub(crate) fn note_authorized(&self, read: AuthorizedRead) {
+    pub fn note_authorized(&self, read: AuthorizedRead) {
         self.record(|record| record.authorized.push(read));
     }
 
     /// Whether the authorisation of the request depends on an object.
-    pub(crate) fn has_authorized_reads(&self) -> bool {
+    pub fn has_authorized_reads(&self) -> bool {
         self.0.as_ref().is_some_and(|trace| !trace.record.lock().authorized.is_empty())
     }
 
@@ -119,7 +122,7 @@ impl RequestTrace {
     ///
     /// # Errors
     /// Those of `AuthorizedRead::check`.
-    pub(crate) fn check_authorized(
+    pub fn check_authorized(
         &self,
         name: (&BucketName, &ObjectKey, Option<&VersionName>),
         attributes: &Attributes,
@@ -130,7 +133,7 @@ impl RequestTrace {
 
     /// Adds the stamp of a log entry to the token. If the stamp belongs to datacenter `own`, the entry's partition and
     /// timestamp are also recorded in `places`.
-    pub(crate) fn note_entry(&self, partition: PartitionId, stamp: Stamp, own: DatacenterId) {
+    pub fn note_entry(&self, partition: PartitionId, stamp: Stamp, own: DatacenterId) {
         self.record(|record| {
             record.seen.note(stamp);
             if let Some(places) = record.places.as_mut().filter(|_| stamp.datacenter == own) {
@@ -140,13 +143,13 @@ impl RequestTrace {
     }
 
     /// Notes the number of other datacenters that keep a copy of the data of the request's bucket.
-    pub(crate) fn note_copies(&self, copies: u8) {
+    pub fn note_copies(&self, copies: u8) {
         self.record(|record| record.written.copies = record.written.copies.max(copies));
     }
 
     /// Notes the loss budget of the bucket that the request writes to: the time span of writes that may be lost with a
     /// datacenter.
-    pub(crate) fn note_budget(&self, budget: BudgetOf) {
+    pub fn note_budget(&self, budget: BudgetOf) {
         self.record(|record| record.written.budget = Some(budget));
     }
 
@@ -156,12 +159,12 @@ impl RequestTrace {
     }
 
     /// Notes the location of the bytes being written.
-    pub(crate) fn note_chunks<'a>(&self, chunks: impl IntoIterator<Item = &'a ChunkRef>) {
+    pub fn note_chunks<'a>(&self, chunks: impl IntoIterator<Item = &'a ChunkRef>) {
         self.record(|record| record.written.volumes.extend(chunks.into_iter().map(|chunk| chunk.fid.volume)));
     }
 
     /// Notes that the location of the written bytes is unknown.
-    pub(crate) fn note_bytes_anywhere(&self) {
+    pub fn note_bytes_anywhere(&self) {
         self.record(|record| record.written.everywhere = true);
     }
 
@@ -171,7 +174,7 @@ impl RequestTrace {
     }
 
     /// Notes the stamp of a version, and the stamps of later changes to its tags and locks.
-    pub(crate) fn note_row(&self, partition: PartitionId, row: &ObjectVersion, own: DatacenterId) {
+    pub fn note_row(&self, partition: PartitionId, row: &ObjectVersion, own: DatacenterId) {
         self.note_entry(partition, row.stamp, own);
         if let Some(annotations) = row.body().and_then(|body| body.annotations.as_deref()) {
             annotations.stamps().for_each(|stamp| self.note_entry(partition, stamp, own));
@@ -180,7 +183,7 @@ impl RequestTrace {
 
     /// Notes everything that a partition has applied. This is for responses that reveal that a key does not exist. Such
     /// a key has no stamp that could be noted.
-    pub(crate) fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
+    pub fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
         self.record(|record| {
             // Note the stamp of the last entry of each log, not the log's closed timestamp (the time up to which the
             // log is known to be complete). A closed timestamp is not a write, so the client can't have seen it. Also,
@@ -198,28 +201,65 @@ impl RequestTrace {
             }
         });
     }
-}
 
-impl Objects {
-    /// Waits until this datacenter has everything that a client has seen elsewhere. `text` is the client's token.
+    /// Refuses the write if the client waits for a remote copy but the replica code keeps no copy in another
+    /// datacenter.
     ///
     /// # Errors
-    /// `InvalidArgument` if `text` is not a token of this cluster. `SessionBehind` if the writes do not arrive within
-    /// the time limit. That error names the datacenter that has the writes, and the link on which they are delayed.
-    pub async fn await_seen(&self, text: &str) -> Result<(), ObjectError> {
-        let refused = |reason| ObjectError::InvalidArgument { argument: AFTER_HEADER, reason };
-        let wanted =
-            CausalToken::from_text(text).map_err(|error| refused(format!("is not a session token: {error}")))?;
-        self.inner.remote.await_seen(&wanted).await.map_err(|error| match error {
-            RemoteError::NotFound { reason } => refused(reason),
-            RemoteError::Unreachable { datacenter, reason } => {
-                let reason = format!("this session still waits for writes from datacenter {datacenter}: {reason}");
-                ObjectError::SessionBehind { origin: self.inner.datacenter_named(&datacenter), reason }
-            }
-        })?;
-        // Merge the request's token into the response's token, so that a client needs to keep only its latest token.
-        self.inner.trace.record(|record| record.seen.merge(&wanted));
+    /// `InvalidArgument`.
+    pub fn check_copies(&self, copies: u8) -> Result<(), ObjectError> {
+        if self.ack() == Ack::Remote && copies == 0 {
+            let reason = "the bucket's replica code keeps no copy in another datacenter".to_owned();
+            return Err(ObjectError::InvalidArgument { argument: ACK_HEADER, reason });
+        }
         Ok(())
+    }
+
+    /// Adds the token of a request, so that a client needs to keep only its latest token.
+    pub(crate) fn note_token(&self, token: &CausalToken) {
+        self.record(|record| record.seen.merge(token));
+    }
+}
+
+/// The request header that selects whose acknowledgement the response waits for: `local` (default) or `remote`.
+pub const ACK_HEADER: &str = "x-meridian-ack";
+
+/// The acknowledgement that a response waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Ack {
+    #[default]
+    Local,
+    Remote,
+}
+
+/// The writes of one request. The response may have to wait until they are replicated.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Written {
+    /// The volumes that contain the written chunks.
+    pub volumes: BTreeSet<VolumeId>,
+    /// The number of copies in other datacenters (the first digit of the replica code). If the request accessed several
+    /// buckets, this is the greatest such number.
+    pub copies: u8,
+    /// True if the location of the bytes is unknown. The response then waits for all datacenters.
+    pub everywhere: bool,
+    /// True if the request committed a mutation whose stamp (its timestamp in the log) is unknown.
+    pub unstamped: bool,
+    /// The loss budget of the bucket that was written to: the longest time span of writes that may be lost with a
+    /// datacenter.
+    pub budget: Option<BudgetOf>,
+}
+
+/// The budget of a write's bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BudgetOf {
+    pub bucket: BucketId,
+    pub budget: LossBudget,
+}
+
+impl BudgetOf {
+    pub fn bucket(row: &BucketRow) -> Option<Self> {
+        let budget = row.settings.document(DocumentKind::LossBudget)?.parse().ok()?;
+        Some(Self { bucket: row.id, budget })
     }
 }
 

@@ -22,13 +22,13 @@ pub enum VersionName {
 
 impl VersionName {
     /// The name that clients use for a version.
-    pub(crate) fn of(row: &ObjectVersion) -> Self {
+    pub fn of(row: &ObjectVersion) -> Self {
         let original = row.original.as_ref().and_then(|original| original.version_id.clone());
         original.map_or(Self::Own(row.version), Self::Original)
     }
 
     /// The version with this name: an object or a delete marker.
-    pub(crate) fn find(
+    pub fn find(
         &self,
         view: &dyn KvRead,
         bucket: BucketId,

@@ -17,7 +17,8 @@ use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
-    BudgetEvent, RemoteBuckets, RemoteBytes, RemoteError, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep,
+    BudgetEvent, RemoteBuckets, RemoteBytes, RemoteChunks, RemoteError, WriteFreezePosition, WriteFreezeReport,
+    WriteFreezeStep,
 };
 use meridian_replicas::{PeerClient, PeerError};
 use meridian_replicator::{KnownCopy, Turn, WritePressure};
@@ -47,7 +48,7 @@ const HEDGE_AFTER: Duration = Duration::from_millis(300);
 const MIRROR_HEAD_START: Duration = Duration::from_millis(10);
 
 #[async_trait]
-impl RemoteBytes for Replication {
+impl RemoteChunks for Replication {
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
         tokio::select! {
             biased;
@@ -59,6 +60,23 @@ impl RemoteBytes for Replication {
         }
     }
 
+    async fn before_append(&self, size: usize) {
+        let inner = &self.inner;
+        let turn = inner.pressure.lock().enter(inner.monotonic_ms(), size);
+        let mut waiting = Waiting { pressure: &inner.pressure, turn: Some(turn) };
+        loop {
+            let wait_ms = inner.pressure.lock().wait_ms(inner.monotonic_ms(), &turn);
+            let Some(wait_ms) = wait_ms else {
+                waiting.turn = None;
+                return;
+            };
+            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        }
+    }
+}
+
+#[async_trait]
+impl RemoteBytes for Replication {
     async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
         let limit = size_max as usize + PREFIX_LENGTH_SIZE;
         let response =
@@ -79,20 +97,6 @@ impl RemoteBytes for Replication {
 
     fn write_refusal(&self) -> Option<String> {
         self.inner.write_refusal()
-    }
-
-    async fn before_append(&self, size: usize) {
-        let inner = &self.inner;
-        let turn = inner.pressure.lock().enter(inner.monotonic_ms(), size);
-        let mut waiting = Waiting { pressure: &inner.pressure, turn: Some(turn) };
-        loop {
-            let wait_ms = inner.pressure.lock().wait_ms(inner.monotonic_ms(), &turn);
-            let Some(wait_ms) = wait_ms else {
-                waiting.turn = None;
-                return;
-            };
-            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-        }
     }
 
     async fn await_seen(&self, wanted: &CausalToken) -> Result<(), RemoteError> {

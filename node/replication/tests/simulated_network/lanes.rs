@@ -230,9 +230,9 @@ impl Shared {
 
     async fn run(&self, index: usize, datacenter: Datacenter, plan: &Plan) -> Outcome {
         if index == 0 {
-            datacenter.objects.create_bucket(&bucket(), BucketSettings::default(), "owner").await?;
+            datacenter.objects.buckets().create_bucket(&bucket(), BucketSettings::default(), "owner").await?;
         }
-        let known = async || datacenter.objects.list_buckets().await.is_ok_and(|buckets| !buckets.is_empty());
+        let known = async || datacenter.objects.buckets().list_buckets().await.is_ok_and(|buckets| !buckets.is_empty());
         while !known().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use meridian_object::{LifecycleConfig, LifecycleCounts};
+use meridian_lifecycle::{LifecycleConfig, LifecycleCounts};
 use meridian_rest::NodeMetrics;
 use metrics::Label;
 

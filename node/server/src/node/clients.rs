@@ -8,7 +8,8 @@ use anyhow::Result;
 use meridian_env::RealDisk;
 use meridian_events::{Events, EventsConfig};
 use meridian_import::Imports;
-use meridian_object::{LifecycleCounts, Objects, ObjectsConfig, Spool};
+use meridian_lifecycle::{Lifecycle, LifecycleCounts};
+use meridian_object::{Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
 use meridian_rest::{BlobAuth, NodeMetrics, NodeView, RequestKind, RestConfig};
 use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config};
@@ -45,20 +46,17 @@ pub(super) fn serve(
     let imports = Imports::new(&objects);
     tasks.spawn(Arc::clone(&imports).run(tasks.stopped()));
     let lifecycle = Arc::new(LifecycleCounts::default());
+    let workers = meridian_workers::Workers::new(meridian_workers::end_process);
+    let (rules, control) = (lifecycle::config(config.lifecycle), consensus.control.clone());
+    Lifecycle::new(objects.rows().clone(), control, rules, Arc::clone(&lifecycle)).start(&workers);
+    objects.start_workers(&workers);
     tasks.spawn({
-        let (objects, counts, stopped) = (objects.clone(), Arc::clone(&lifecycle), tasks.stopped());
-        let config = lifecycle::config(config.lifecycle);
-        async move { objects.run_lifecycle(config, counts, stopped).await }
+        let stopped = tasks.stopped();
+        async move {
+            stopped.await;
+            workers.shutdown().await;
+        }
     });
-    tasks.spawn({
-        let (objects, stopped) = (objects.clone(), tasks.stopped());
-        async move { objects.lift_left_write_freezes(stopped).await }
-    });
-    tasks.spawn({
-        let (objects, stopped) = (objects.clone(), tasks.stopped());
-        async move { objects.finish_left_renames(stopped).await }
-    });
-    tasks.spawn_until_stop(objects.clone().adopt_listed_kms_keys());
     tasks.spawn_until_stop(ports.clone().follow());
     let events = events(&config, consensus)?;
     tasks.spawn_until_stop(events.clone().run());

@@ -10,7 +10,8 @@ use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_M
 use meridian_env::Room;
 use meridian_events::Events;
 use meridian_gossip::{ChitchatMembership, Membership};
-use meridian_object::{LifecycleCounts, ObjectError};
+use meridian_lifecycle::LifecycleCounts;
+use meridian_object::ObjectError;
 use meridian_partitions::Meta;
 use meridian_replication::{FullCopyProgress, Replication};
 use meridian_rest::{NodeMetrics, NodeView, Readiness, SealedReport, SecretsListing, SecretsStep};

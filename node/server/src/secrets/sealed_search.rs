@@ -97,7 +97,7 @@ impl SealedSearch {
             let found = self.objects.objects_under(version, PartitionId(partition)).await;
             let found = found.and_then(|found| {
                 let example = found.example.map(|(bucket, key)| {
-                    let bucket = self.objects.bucket_name(bucket)?.unwrap_or_default();
+                    let bucket = self.objects.buckets().bucket_name(bucket)?.unwrap_or_default();
                     Ok::<String, ObjectError>(format!("{bucket}/{key}"))
                 });
                 Ok((found.objects, found.superseded, example.transpose()?))

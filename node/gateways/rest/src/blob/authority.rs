@@ -67,7 +67,7 @@ impl BlobState {
             return Ok(Authority::default());
         }
         if let Some(token) = token(parts) {
-            if !self.objects.is_blob_token(address, &token)? {
+            if !self.objects.blobs().is_blob_token(address, &token)? {
                 return Err(NotAllowed::Unknown);
             }
             Caller::authenticated(parts, false)?;

@@ -27,7 +27,7 @@ pub(crate) async fn read(State(state): State<BlobState>, request: Request) -> Re
     let (parts, _) = request.into_parts();
     let uri = &parts.uri;
     let Some(blob) = NamedBlob::parse(uri.path()) else { return no_such_path(uri) };
-    let opened = match state.objects.open_blob(blob.address).await {
+    let opened = match state.objects.blobs().open_blob(blob.address).await {
         Ok(opened) => opened,
         Err(error) => return refuse_blob(uri, &error),
     };

@@ -62,7 +62,7 @@ pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> R
         content_md5,
         sha256: authority.sha256,
     };
-    match state.objects.put_blob(put).await {
+    match state.objects.blobs().put_blob(put).await {
         Ok(stored) => {
             let response = Stored { name: &name, size: stored.size, etag: &stored.etag };
             json_response(uri, StatusCode::CREATED, &response)
@@ -78,7 +78,7 @@ pub(crate) async fn delete(State(state): State<BlobState>, request: Request) -> 
     if let Err(error) = state.may_write(&parts, blob.address).await {
         return error.response(uri);
     }
-    match state.objects.delete_blob(blob.address).await {
+    match state.objects.blobs().delete_blob(blob.address).await {
         Ok(size) => json_response(uri, StatusCode::ACCEPTED, &json!({ "size": size })),
         Err(error) => refuse_blob(uri, &error),
     }

@@ -54,7 +54,7 @@ fn limit(uri: &Uri) -> Result<usize, ObjectError> {
 
 pub(super) async fn buckets(objects: &Objects, uri: &Uri) -> Result<Response, ObjectError> {
     let (limit, after) = (limit(uri)?, argument(uri, "lastFileName").unwrap_or_default());
-    let names = objects.list_buckets().await?.into_iter().map(|bucket| bucket.name.to_string());
+    let names = objects.buckets().list_buckets().await?.into_iter().map(|bucket| bucket.name.to_string());
     let mut names: Vec<String> = names.filter(|name| *name > after).take(limit + 1).collect();
     let more = names.len() > limit;
     names.truncate(limit);

@@ -134,9 +134,9 @@ async fn transfer_directory(
         let key = from.prefix.parse().map_err(|error| invalid("path", format!("{error}")))?;
         return Err(ObjectError::NoSuchKey { bucket: from.bucket.clone(), key });
     }
-    let target = objects.head_bucket(&to.bucket).await?;
+    let target = objects.buckets().head_bucket(&to.bucket).await?;
     if is_move && (from.bucket != to.bucket || target.settings.versioning == Versioning::Enabled) {
-        objects.check_room(&target, stored).await?;
+        objects.quotas().check_room(&target, stored).await?;
     }
     let mut done = Transferred::default();
     let Err(error) = transfer_files(objects, (from, to), is_move, &mut done).await else { return Ok(done.count) };

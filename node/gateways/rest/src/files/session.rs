@@ -40,7 +40,7 @@ pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>
     };
     let outcome = match running.await {
         Ok(response) if trace.awaits_others() && response.status().is_success() => {
-            objects.await_ack(&trace).await.map(|()| response)
+            objects.acks().await_ack(&trace).await.map(|()| response)
         }
         outcome => outcome,
     };
@@ -57,6 +57,6 @@ pub(super) async fn in_session<F: Future<Output = Result<Response, ObjectError>>
 fn requested_ack(objects: &Objects, method: &Method, headers: &HeaderMap) -> Result<AckTurn, ObjectError> {
     match *method {
         Method::GET | Method::HEAD => Ok(AckTurn::default()),
-        _ => objects.ack(headers.get(ACK_HEADER).map(HeaderValue::as_bytes)),
+        _ => objects.acks().ack(headers.get(ACK_HEADER).map(HeaderValue::as_bytes)),
     }
 }

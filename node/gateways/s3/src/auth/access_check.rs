@@ -78,7 +78,7 @@ impl AccessCheck {
     pub async fn explain(&self, question: &AccessQuestion) -> Result<AccessExplanation, ObjectError> {
         let (operation, is_versioned) = operation_of(&question.action, question.key.is_some())?;
         let user = match &question.user {
-            Some(name) => Some(self.objects.explained_user(name).await?),
+            Some(name) => Some(self.objects.accounts().explained_user(name).await?),
             None => None,
         };
         let principal = user.as_ref().map(|user| Principal {
@@ -153,7 +153,7 @@ impl AccessCheck {
 
     async fn has_only_disabled_keys(&self, user: Option<&str>) -> Result<bool, ObjectError> {
         let Some(name) = user.filter(|name| *name != ADMINISTRATOR) else { return Ok(false) };
-        let row = self.objects.existing_user(name).await?;
+        let row = self.objects.accounts().existing_user(name).await?;
         let active: Vec<bool> = present(&row.access_keys).map(|(_, key)| key.active).collect();
         Ok(!active.is_empty() && !active.contains(&true))
     }

@@ -105,7 +105,7 @@ impl Named<'_> {
         let failed = |failure| object_error(failure, None);
         match self {
             Named::Uri(uri) => Grantee::from_uri(uri).ok_or_else(|| invalid_argument("URI", "Invalid group uri")),
-            Named::Email(email) => match objects.identity_by_email(email).map_err(failed)? {
+            Named::Email(email) => match objects.accounts().identity_by_email(email).map_err(failed)? {
                 Some(identity) => Ok(Grantee::User(identity.account.clone())),
                 None => Err(error_with_status(
                     "UnresolvableGrantByEmailAddress",
@@ -113,7 +113,7 @@ impl Named<'_> {
                     "The e-mail address you provided does not match any account on record.",
                 )),
             },
-            Named::Id(id) => match objects.identity_by_id(id).map_err(failed)? {
+            Named::Id(id) => match objects.accounts().identity_by_id(id).map_err(failed)? {
                 Some(_) => Ok(Grantee::User((*id).to_owned())),
                 None => Err(error(S3ErrorCode::InvalidArgument, "Invalid id")),
             },
@@ -205,7 +205,7 @@ pub(crate) fn owner_of(objects: &Objects, id: &str) -> dto::Owner {
 }
 
 fn display_name(objects: &Objects, id: &str) -> String {
-    let identity = objects.identity_by_id(id).ok().flatten();
+    let identity = objects.accounts().identity_by_id(id).ok().flatten();
     identity.map_or_else(|| id.to_owned(), |identity| identity.display_name.clone())
 }
 

@@ -20,17 +20,18 @@ impl CatalogUsers {
 #[async_trait]
 impl CredentialsProvider for CatalogUsers {
     async fn principal(&self, access_key: &str) -> Result<Option<Principal>, CredentialsError> {
-        let holder = self.0.key_holder(access_key).await;
+        let holder = self.0.accounts().key_holder(access_key).await;
         let holder = holder.map_err(|failure| CredentialsError(failure.to_string()))?;
         Ok(holder.map(|KeyHolder { identity, secret_key }| Principal { secret_key, identity, session: None }))
     }
 
     fn session_secret(&self, access_key: &str) -> Option<SecretKey> {
-        self.0.session_secret(access_key)
+        self.0.accounts().session_secret(access_key)
     }
 
     async fn session(&self, access_key: &str, token: &str) -> Result<Principal, SessionError> {
-        let SessionHolder { identity, secret_key, policy, source } = self.0.session_holder(access_key, token).await?;
+        let SessionHolder { identity, secret_key, policy, source } =
+            self.0.accounts().session_holder(access_key, token).await?;
         Ok(Principal { secret_key, identity, session: Some(SessionLimits { policy, source }) })
     }
 }

@@ -111,7 +111,7 @@ pub(crate) async fn authorized_bucket(
     let known = context.and_then(RequestContext::bucket).filter(|row| row.name == *bucket);
     let row = match known {
         Some(row) => Arc::clone(row),
-        None => objects.head_bucket(bucket).await.map_err(|failure| object_error(failure, context))?,
+        None => objects.buckets().head_bucket(bucket).await.map_err(|failure| object_error(failure, context))?,
     };
     if expected_owner.is_some_and(|expected| expected != row.owner) {
         return Err(access_denied());

@@ -181,7 +181,8 @@ impl Guard {
         name: &BucketName,
         context: &RequestContext,
     ) -> S3Result<Arc<BucketRow>> {
-        let row = self.objects.head_bucket(name).await.map_err(|failure| object_error(failure, Some(context)))?;
+        let row =
+            self.objects.buckets().head_bucket(name).await.map_err(|failure| object_error(failure, Some(context)))?;
         if is_logged(&row) {
             let is_signed = request.principal.is_some() && request.operation != Operation::PostObject;
             context.set_logged(LoggedHead::of(request.uri, request.headers, is_signed));
@@ -208,7 +209,7 @@ impl Guard {
         else {
             return self.check(request, path, context).await.map(|_| ());
         };
-        let row = self.objects.head_bucket(&bucket_name(bucket)?).await;
+        let row = self.objects.buckets().head_bucket(&bucket_name(bucket)?).await;
         let row = row.map_err(|failure| object_error(failure, Some(context)))?;
         let access = self.bucket_access(&row)?;
         if access.policy.is_some() {
@@ -420,8 +421,12 @@ impl Guard {
         let Ok(dto::CopySource::Bucket { bucket, key, version_id }) = dto::CopySource::parse(source) else {
             return Ok(()); // the operation reports the error
         };
-        let row =
-            self.objects.head_bucket(&bucket_name(&bucket)?).await.map_err(|failure| object_error(failure, None))?;
+        let row = self
+            .objects
+            .buckets()
+            .head_bucket(&bucket_name(&bucket)?)
+            .await
+            .map_err(|failure| object_error(failure, None))?;
         let deletes = request.headers.contains_key(MOVE_HEADER);
         self.check_read_and_delete(request, user, &row, (&key, version_id.as_deref()), deletes).await?;
         if deletes && row.id == target.id && version_id.is_none() && !sets_attributes(request.headers) {
@@ -495,7 +500,7 @@ impl Guard {
         let status: dto::BucketLoggingStatus = from_text(std::str::from_utf8(body).map_err(|_| malformed_xml())?)?;
         let Some(enabled) = status.logging_enabled else { return Ok(()) };
         let Ok(name) = bucket_name(&enabled.target_bucket) else { return Ok(()) };
-        let row = match self.objects.head_bucket(&name).await {
+        let row = match self.objects.buckets().head_bucket(&name).await {
             Ok(row) if row.owner == logged.owner => row,
             Ok(_) | Err(ObjectError::NoSuchBucket(_)) => return Ok(()),
             Err(failure) => return Err(object_error(failure, None)),

@@ -9,7 +9,7 @@ use meridian_policy::{KnownPrincipal, UserCaller};
 /// # Errors
 /// `Unavailable`, `Storage`.
 pub(crate) async fn known_principals(objects: &Objects) -> Result<Vec<KnownPrincipal>, ObjectError> {
-    Ok(objects.principals().await?.into_iter().map(known_principal).collect())
+    Ok(objects.accounts().principals().await?.into_iter().map(known_principal).collect())
 }
 
 fn known_principal(identity: Identity) -> KnownPrincipal {

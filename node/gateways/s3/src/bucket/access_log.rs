@@ -139,12 +139,12 @@ impl BucketLogs {
     }
 
     async fn write(&self, objects: &Objects, bucket: &BucketName, lines: &str) -> Result<(), ObjectError> {
-        let row = objects.head_bucket(bucket).await?;
+        let row = objects.buckets().head_bucket(bucket).await?;
         let Some(enabled) = row.settings.document(DocumentKind::Logging).and_then(logging_enabled) else {
             return Ok(()); // logging was disabled meanwhile
         };
         let Ok(target) = bucket_name(&enabled.target_bucket) else { return Ok(()) };
-        let target = objects.head_bucket(&target).await?;
+        let target = objects.buckets().head_bucket(&target).await?;
         if target.owner != row.owner {
             return Ok(()); // the target's name now belongs to another owner
         }

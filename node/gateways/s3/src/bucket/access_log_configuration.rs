@@ -57,7 +57,7 @@ impl Gateway {
         };
         let absent = "The target bucket for logging does not exist";
         let target = bucket_name(&enabled.target_bucket).map_err(|_| bad_target(absent))?;
-        let target = self.objects.head_bucket(&target).await.map_err(|failure| match failure {
+        let target = self.objects.buckets().head_bucket(&target).await.map_err(|failure| match failure {
             ObjectError::NoSuchBucket(_) => bad_target(absent),
             failure => object_error(failure, None),
         })?;

@@ -98,6 +98,6 @@ impl Gateway {
         text: Option<String>,
     ) -> S3Result<()> {
         let change = SettingChange::Document(kind, text);
-        self.objects.change_bucket(bucket, change).await.map_err(failed(extensions))
+        self.objects.buckets().change_bucket(bucket, change).await.map_err(failed(extensions))
     }
 }

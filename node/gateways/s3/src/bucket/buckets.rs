@@ -54,7 +54,7 @@ impl Gateway {
     ) -> S3Result<S3Response<dto::ListBucketsOutput>> {
         let principal = principal_of(&request.extensions)?;
         let input = request.input;
-        let mut rows = self.objects.list_buckets().await.map_err(failed(&request.extensions))?;
+        let mut rows = self.objects.buckets().list_buckets().await.map_err(failed(&request.extensions))?;
         let after =
             input.continuation_token.as_deref().filter(|token| !token.is_empty()).map(open_token).transpose()?;
         let limit = match input.max_buckets {
@@ -117,7 +117,7 @@ impl Gateway {
             let tagging = checked_tagging(dto::Tagging { tag_set })?;
             settings.documents.insert(DocumentKind::Tagging, to_text(&tagging)?);
         }
-        let outcome = self.objects.create_bucket(&name, settings, principal.owner()).await;
+        let outcome = self.objects.buckets().create_bucket(&name, settings, principal.owner()).await;
         let outcome = outcome.map_err(failed(&request.extensions))?;
         if outcome.existed {
             // If the home of the existing bucket differs from the requested home, report a name conflict.
@@ -151,7 +151,7 @@ impl Gateway {
 
     /// Adds a bucket's usage and quota, so that `df` can show them for a mounted bucket.
     async fn add_usage(&self, row: &BucketRow, extensions: &Extensions, headers: &mut HeaderMap) -> S3Result<()> {
-        let usage = self.objects.usage().await.map_err(failed(extensions))?;
+        let usage = self.objects.buckets().usage().await.map_err(failed(extensions))?;
         let used = usage.buckets.get(&row.id).map_or(0, |stored| stored.versions.bytes + stored.parts.bytes);
         headers.insert("x-meridian-used-bytes", used.into());
         if let Some(limit) = Quota::of_bucket(row).bytes {
@@ -167,7 +167,7 @@ impl Gateway {
         refuse_subresources(&request.method, &request.uri, &[])?;
         let expected = request.input.expected_bucket_owner.as_deref();
         let bucket = self.bucket(&request.extensions, &request.input.bucket, expected).await?;
-        self.objects.delete_bucket(&bucket).await.map_err(failed(&request.extensions))?;
+        self.objects.buckets().delete_bucket(&bucket).await.map_err(failed(&request.extensions))?;
         Ok(S3Response::new(dto::DeleteBucketOutput {}))
     }
 
@@ -194,7 +194,7 @@ fn replica_code(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Repli
     let Some(value) = headers.get(REPLICATION_HEADER) else { return Ok(None) };
     let code = value.to_str().ok().and_then(|text| text.parse().ok());
     let code = code.ok_or_else(|| invalid_argument(REPLICATION_HEADER, "must be three digits, such as 110"))?;
-    objects.check_code(code).map_err(|failure| object_error(failure, None))?;
+    objects.buckets().check_code(code).map_err(|failure| object_error(failure, None))?;
     Ok(Some(code))
 }
 
@@ -206,7 +206,7 @@ fn replica_code(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<Repli
 fn requested_home(objects: &Objects, headers: &HeaderMap) -> S3Result<Option<DatacenterId>> {
     let Some(value) = headers.get(HOME_HEADER) else { return Ok(None) };
     let name = value.to_str().map_err(|_| invalid_argument(HOME_HEADER, "must be the name of a datacenter"))?;
-    objects.home_named(name).map_err(|failure| object_error(failure, None))
+    objects.buckets().home_named(name).map_err(|failure| object_error(failure, None))
 }
 
 /// Parses a location constraint. The bucket exists in every region, so the name has no effect: it is only stored and
@@ -222,7 +222,7 @@ fn region_named(objects: &Objects, headers: &HeaderMap, constraint: &str) -> S3R
         constraint => constraint,
     };
     let authorization = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let is_known = objects.home_named(constraint).is_ok_and(|home| home.is_some())
+    let is_known = objects.buckets().home_named(constraint).is_ok_and(|home| home.is_some())
         || is_region_of_aws(constraint)
         || authorization.contains(&format!("/{constraint}/s3/"));
     let region = constraint.parse().ok().filter(|_| is_known);

@@ -95,7 +95,7 @@ impl ControlTags {
             }
         };
         let gateway = self.gateway.for_request(context);
-        let revised = gateway.objects.revise_document(&row.name, DocumentKind::Tagging, revise).await;
+        let revised = gateway.objects.buckets().revise_document(&row.name, DocumentKind::Tagging, revise).await;
         revised.map_err(|failure| object_error(failure, Some(context)))??;
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;

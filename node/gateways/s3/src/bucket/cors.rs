@@ -91,7 +91,7 @@ fn wildcard_matches(pattern: &str, text: &str) -> bool {
 
 /// The rules of a bucket; `None` if it has none or does not exist.
 pub(crate) async fn rules_of(objects: &Objects, bucket: &str) -> Option<dto::CORSConfiguration> {
-    let row = objects.head_bucket(&bucket_name(bucket).ok()?).await.ok()?;
+    let row = objects.buckets().head_bucket(&bucket_name(bucket).ok()?).await.ok()?;
     from_text(row.settings.document(DocumentKind::Cors)?).ok()
 }
 
@@ -119,7 +119,8 @@ pub(crate) async fn preflight(
     let Some(bucket) = bucket else {
         return Err(method_not_allowed());
     };
-    let row = objects.head_bucket(&bucket_name(bucket)?).await.map_err(|failure| object_error(failure, None))?;
+    let row =
+        objects.buckets().head_bucket(&bucket_name(bucket)?).await.map_err(|failure| object_error(failure, None))?;
     let Some(text) = row.settings.document(DocumentKind::Cors) else {
         return Err(forbidden("CORSResponse: CORS is not enabled for this bucket."));
     };

@@ -86,7 +86,7 @@ impl Gateway {
         let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let replication = checked_replication(&row, input.replication_configuration)?;
         replication.rules.iter().try_for_each(|rule| check_effect(&row, rule))?;
-        if !self.objects.keeps_copies_elsewhere(&row) {
+        if !self.objects.buckets().keeps_copies_elsewhere(&row) {
             return Err(invalid_request(
                 "The replica code of this bucket keeps no copy in another datacenter. Change it with `meridian bucket \
                  set` first.",

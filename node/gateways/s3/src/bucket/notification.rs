@@ -25,7 +25,7 @@ impl Gateway {
         let S3Request { input, extensions, .. } = request;
         let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let rules = rules_of(input.notification_configuration)?;
-        self.objects.set_event_rules(&row.name, rules).await.map_err(failed(&extensions))?;
+        self.objects.buckets().set_event_rules(&row.name, rules).await.map_err(failed(&extensions))?;
         Ok(S3Response::new(dto::PutBucketNotificationConfigurationOutput::default()))
     }
 

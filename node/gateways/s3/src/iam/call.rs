@@ -117,7 +117,7 @@ impl Call<'_> {
             return self.named(MemberKind::User, action).await;
         }
         let identity = &self.principal.identity;
-        let rows = self.objects.all_members().await?;
+        let rows = self.objects.accounts().all_members().await?;
         let own = rows.into_iter().find(|row| row.profile.id == identity.id);
         self.may_with(action, &identity.arn(), own.as_ref())?;
         own.ok_or_else(|| IamError::no_such("user", &identity.name))
@@ -126,7 +126,7 @@ impl Call<'_> {
     /// Finds a row by name. An ordinary caller can find only its own row and the members of its account. An
     /// administrator can find any row, by name or by id.
     pub async fn find(&self, kind: MemberKind, name: &str) -> Result<Option<UserRow>, IamError> {
-        let mut rows = self.objects.all_members().await?;
+        let mut rows = self.objects.accounts().all_members().await?;
         rows.retain(|row| row.profile.kind == kind && reaches(&self.caller, row));
         let is_named = |row: &&UserRow| row.name == name || row.profile.id == name;
         let is_found = |row: &&UserRow| self.caller.admin || row.profile.id == self.caller.id;
@@ -136,7 +136,7 @@ impl Call<'_> {
     }
 
     pub async fn change(&self, row: &UserRow, change: UserChange) -> Result<(), IamError> {
-        Ok(self.objects.change_user(&row.name, change).await?)
+        Ok(self.objects.accounts().change_user(&row.name, change).await?)
     }
 
     /// ListUsers, ListGroups, ListRoles. For administrators, the list of users also contains all accounts.
@@ -144,9 +144,9 @@ impl Call<'_> {
         let Words { element, word, .. } = words(kind);
         let prefix = self.form.text("PathPrefix").unwrap_or("/");
         self.may(&format!("iam:List{element}s"), &format!("arn:aws:iam::{}:{word}{prefix}", self.account()))?;
-        let mut rows = self.objects.members(self.account(), kind).await?;
+        let mut rows = self.objects.accounts().members(self.account(), kind).await?;
         if self.caller.admin && kind == MemberKind::User {
-            let all = self.objects.all_members().await?;
+            let all = self.objects.accounts().all_members().await?;
             rows.extend(all.into_iter().filter(|row| row.profile.kind == kind && row.account() == row.profile.id));
         }
         if kind == MemberKind::Role {

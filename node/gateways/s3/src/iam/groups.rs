@@ -59,14 +59,14 @@ impl Call<'_> {
 
     pub async fn list_groups_for_user(&self) -> Result<String, IamError> {
         let user = self.named(MemberKind::User, "iam:ListGroupsForUser").await?;
-        let groups = self.objects.members(user.account(), MemberKind::Group).await?;
+        let groups = self.objects.accounts().members(user.account(), MemberKind::Group).await?;
         let of_user = groups.iter().filter(|group| present(&user.groups).any(|(name, ())| name == group.name));
         let item = |row: &UserRow| (name_of(row).to_lowercase(), format!("<member>{}</member>", described(row, false)));
         page(&self.form, "Groups", of_user.map(item).collect())
     }
 
     async fn users_of(&self, group: &UserRow) -> Result<Vec<UserRow>, IamError> {
-        let mut users = self.objects.members(group.account(), MemberKind::User).await?;
+        let mut users = self.objects.accounts().members(group.account(), MemberKind::User).await?;
         users.retain(|user| present(&user.groups).any(|(name, ())| name == group.name));
         Ok(users)
     }

@@ -16,7 +16,7 @@ impl Call<'_> {
         if present(&row.access_keys).count() >= KEYS_MAX {
             return Err(IamError::limit(format!("Cannot exceed quota for AccessKeysPerUser: {KEYS_MAX}")));
         }
-        let key = self.objects.create_access_key(&row.name, NewKey::Generated).await?;
+        let key = self.objects.accounts().create_access_key(&row.name, NewKey::Generated).await?;
         let parts = [
             element("UserName", name_of(&row)),
             element("AccessKeyId", &key.access_key),

@@ -92,7 +92,7 @@ impl Call<'_> {
 
     /// Finds the policy with this ARN among the policies of `account`.
     pub async fn find_policy(&self, account: &str, arn: &str) -> Result<Option<UserRow>, IamError> {
-        let rows = self.objects.members(account, MemberKind::Policy).await?;
+        let rows = self.objects.accounts().members(account, MemberKind::Policy).await?;
         Ok(rows.into_iter().find(|row| policy_arn(row) == arn))
     }
 
@@ -141,7 +141,7 @@ impl Call<'_> {
         let scope = self.form.text("Scope").unwrap_or("All");
         let prefix = self.form.text("PathPrefix").unwrap_or("/");
         let only_attached = self.form.text("OnlyAttached") == Some("true");
-        let own = self.objects.members(self.account(), MemberKind::Policy).await?;
+        let own = self.objects.accounts().members(self.account(), MemberKind::Policy).await?;
         let mut policies: Vec<PolicyDescription> = Vec::new();
         if matches!(scope, "All" | "Local") {
             policies.extend(own.iter().map(PolicyDescription::of_row));
@@ -195,13 +195,13 @@ impl Call<'_> {
 
     /// The users, groups and roles to which the policy `arn` is attached. Only the caller's account is searched.
     async fn attachments(&self, arn: &str) -> Result<Vec<UserRow>, IamError> {
-        let mut rows = self.objects.all_members().await?;
+        let mut rows = self.objects.accounts().all_members().await?;
         rows.retain(|row| row.account() == self.account() && present(&row.attached).any(|(known, ())| known == arn));
         Ok(rows)
     }
 
     async fn all_attached(&self) -> Result<Vec<String>, IamError> {
-        let rows = self.objects.all_members().await?;
+        let rows = self.objects.accounts().all_members().await?;
         let own = rows.iter().filter(|row| row.account() == self.account());
         Ok(own.flat_map(|row| present(&row.attached).map(|(arn, ())| arn.to_owned())).collect())
     }

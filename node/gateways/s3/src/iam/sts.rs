@@ -92,7 +92,7 @@ impl Call<'_> {
             // The built-in administrator has no row in which to look up its name.
             true => ADMINISTRATOR.to_owned(),
             false => {
-                let rows = self.objects.all_members().await?;
+                let rows = self.objects.accounts().all_members().await?;
                 let own = rows.into_iter().find(|row| row.profile.id == identity.id);
                 own.ok_or_else(|| IamError::no_such("user", &identity.name))?.name
             }
@@ -126,7 +126,7 @@ impl Call<'_> {
         let expires_unix_ms = now_unix_ms + u64::from(life_s) * 1000;
         // This can't overwrite a tag of the caller, because callers may not use this tag name.
         tags.insert(TOKEN_ISSUE_TIME.to_owned(), time(now_unix_ms));
-        let made = self.objects.create_session(SessionClaims { of, expires_unix_ms, policy, tags }, source);
+        let made = self.objects.accounts().create_session(SessionClaims { of, expires_unix_ms, policy, tags }, source);
         let Session { access_key, secret_key, token } = made;
         let parts = [
             element("AccessKeyId", &access_key),
@@ -145,7 +145,7 @@ impl Call<'_> {
         let (account, name) = rest.split_once(":role/").ok_or_else(invalid)?;
         let account = if account.is_empty() { self.account() } else { account };
         let wanted = format!("arn:aws:iam::{account}:role/{name}");
-        let roles = self.objects.members(account, MemberKind::Role).await?;
+        let roles = self.objects.accounts().members(account, MemberKind::Role).await?;
         let named = |row: &UserRow| arn_of(row).eq_ignore_ascii_case(&wanted);
         Ok(roles.into_iter().find(named))
     }

@@ -38,7 +38,7 @@ impl Call<'_> {
         }
         let profile = Profile { display_name: name.clone(), path, tags: self.form.tags()?, ..profile };
         let new = NewMember { account: self.account().to_owned(), kind, profile };
-        match self.objects.create_member(new).await.map_err(IamError::from) {
+        match self.objects.accounts().create_member(new).await.map_err(IamError::from) {
             Err(failure) if failure.code == "EntityAlreadyExists" => Err(IamError::exists(words.element, &name)),
             made => made,
         }
@@ -47,7 +47,7 @@ impl Call<'_> {
     /// Whether the account has a user of this name. The check includes the name of the account itself, and the names of
     /// users that administrators have created. Policies refer to all these names in the same form, `user/NAME`.
     pub async fn is_user_name_taken(&self, name: &str) -> Result<bool, IamError> {
-        let rows = self.objects.all_members().await?;
+        let rows = self.objects.accounts().all_members().await?;
         let mut users =
             rows.iter().filter(|row| row.profile.kind == MemberKind::User && row.account() == self.account());
         Ok(users.any(|row| name_of(row).eq_ignore_ascii_case(name)))

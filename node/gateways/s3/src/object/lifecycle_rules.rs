@@ -5,9 +5,8 @@
 
 use futures::FutureExt;
 use http::Extensions;
-use meridian_object::{
-    BucketRow, DocumentKind, Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpiry, ObjectInfo, expiry_of,
-};
+use meridian_lifecycle::{Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpiry, expiry_of};
+use meridian_object::{BucketRow, DocumentKind, ObjectInfo};
 use s3s::dto;
 
 use crate::auth::gateway::Gateway;

@@ -57,7 +57,7 @@ impl Gateway {
             return Err(error(S3ErrorCode::InvalidBucketState, text));
         }
         let change = SettingChange::ObjectLock(lock);
-        self.objects.change_bucket(&row.name, change).await.map_err(failed(&extensions))?;
+        self.objects.buckets().change_bucket(&row.name, change).await.map_err(failed(&extensions))?;
         Ok(S3Response::new(dto::PutObjectLockConfigurationOutput::default()))
     }
 

@@ -21,7 +21,7 @@ pub(crate) fn replication_status(
 ) -> Option<dto::ReplicationStatus> {
     let (bucket, durable) = (bucket?, durable?);
     let text = bucket.settings.document(DocumentKind::Replication)?;
-    if !objects.keeps_copies_elsewhere(bucket) || !covers(text, bucket.name.as_str(), info) {
+    if !objects.buckets().keeps_copies_elsewhere(bucket) || !covers(text, bucket.name.as_str(), info) {
         return None;
     }
     let status = if info.stamp.datacenter != objects.datacenter() {

@@ -28,7 +28,7 @@ pub(crate) fn home_elsewhere<B>(
     if request.extensions().get::<Forwarded>().is_some() || !is_write(request, key) {
         return None;
     }
-    let home = objects.home_elsewhere(&bucket?.parse().ok()?)?;
+    let home = objects.buckets().home_elsewhere(&bucket?.parse().ok()?)?;
     forward.is_other_member(home).then_some(home)
 }
 

@@ -24,7 +24,7 @@ pub(crate) fn requested_ack(objects: Option<&Objects>, method: &Method, headers:
     match objects {
         Some(objects) if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(method) => {
             let value = headers.get(ACK_HEADER).map(|value| value.as_bytes());
-            objects.ack(value).map_err(|failure| object_error(failure, None))
+            objects.acks().ack(value).map_err(|failure| object_error(failure, None))
         }
         _ => Ok(AckTurn::default()),
     }
@@ -44,7 +44,7 @@ pub(crate) async fn acknowledged(
     if !response.status().is_success() && response.status() != StatusCode::SEE_OTHER {
         return Ok(response);
     }
-    objects.await_ack(trace).await.map_err(|failure| {
+    objects.acks().await_ack(trace).await.map_err(|failure| {
         let mut failure = object_error(failure, Some(context));
         let mut headers = failure.headers().cloned().unwrap_or_default();
         for name in KEPT_HEADERS {

@@ -11,99 +11,31 @@
 //! error response says so. At most `REMOTE_WAITS_MAX` writes wait at once.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use meridian_index::{BucketRow, DocumentKind, SettingChange};
+use meridian_chunks::RemoteError;
+use meridian_index::BucketRow;
 use meridian_replicator::{Acknowledgement, LossBudget, WhenUnreachable};
-use meridian_types::{BucketId, BucketName, DatacenterId, FeatureLevel, Timestamp, VolumeId};
+use meridian_rows::{BudgetEvent, BudgetOf, ObjectError, RequestTrace, Written};
+use meridian_types::{DatacenterId, ReplicaCode, Timestamp, VolumeId};
 
-use crate::ack::Written;
-use crate::objects::Inner;
-use crate::{ObjectError, Objects, RemoteError};
+use super::Acks;
 
-/// The feature level from which all datacenters understand loss budgets.
-const LOSS_BUDGET_LEVEL: FeatureLevel = FeatureLevel(2);
-/// The smallest budget. With a smaller budget, most writes would wait, because other datacenters report their progress
-/// only about once a second.
-const MAX_LOSS_MS_MIN: u64 = 1_000;
-const ARGUMENT: &str = "max-loss";
-
-/// The effect of a loss budget on a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BudgetEvent {
-    /// The write was acknowledged once another datacenter had it.
-    Waited,
-    /// The write was refused, or its response was an error.
-    Refused,
-    /// The lag exceeded the budget, and no other datacenter had the write. The write was still acknowledged, because
-    /// the budget's `when_unreachable` is `Accept`.
-    Uncovered,
-}
-
-/// The budget of a write's bucket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct BudgetOf {
-    pub(crate) bucket: BucketId,
-    pub(crate) budget: LossBudget,
-}
-
-impl BudgetOf {
-    pub(crate) fn bucket(row: &BucketRow) -> Option<Self> {
-        let budget = row.settings.document(DocumentKind::LossBudget)?.parse().ok()?;
-        Some(Self { bucket: row.id, budget })
-    }
-}
-
-impl Objects {
-    /// The loss budget of a bucket, if it has one.
-    pub fn loss_budget(bucket: &BucketRow) -> Option<LossBudget> {
-        BudgetOf::bucket(bucket).map(|of| of.budget)
-    }
-
-    /// Changes or removes the loss budget of a bucket.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if the budget is less than a second, or if no other datacenter stores the bucket.
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
-    pub async fn set_loss_budget(
-        &self,
-        name: &BucketName,
-        budget: Option<LossBudget>,
-    ) -> Result<Arc<BucketRow>, ObjectError> {
-        let refused = |reason: &str| ObjectError::InvalidArgument { argument: ARGUMENT, reason: reason.to_owned() };
-        let bucket = self.inner.bucket_row_linearizable(name).await?;
-        if let Some(budget) = budget {
-            if budget.max_loss_ms < MAX_LOSS_MS_MIN {
-                return Err(refused(
-                    "must be at least 1s; to lose no writes, send the header `x-meridian-ack: remote`",
-                ));
-            }
-            if self.inner.code_of(&bucket).other_datacenters() == 0 {
-                return Err(refused("the bucket's replica code keeps no copy in another datacenter: change it first"));
-            }
-        }
-        self.inner.require_level(LOSS_BUDGET_LEVEL, "support loss budgets").await?;
-        let text = budget.map(|budget| budget.to_string());
-        self.change_bucket(name, SettingChange::Document(DocumentKind::LossBudget, text)).await?;
-        self.inner.bucket_row_linearizable(name).await
-    }
-
+impl Acks {
     /// Waits for a copy in another datacenter if the budget requires it.
     ///
     /// # Errors
     /// `NotAcknowledged` if no other datacenter has the write within the time limit, and the budget's
     /// `when_unreachable` is `Refuse`. The write is kept.
-    pub(crate) async fn await_within_budget(
+    pub(super) async fn await_within_budget(
         &self,
         through: Timestamp,
         written: &Written,
         BudgetOf { bucket, budget }: BudgetOf,
     ) -> Result<(), ObjectError> {
-        let inner = &self.inner;
-        let copied = match inner.acknowledgement(budget, inner.copies_of(written)) {
+        let copied = match self.acknowledgement(budget, self.copies_of(written)) {
             // The reported lag covers only mirrored bytes. A write with unmirrored bytes is never within the budget.
-            Acknowledgement::Now if !inner.is_kept_here_alone(&written.volumes) => return Ok(()),
-            Acknowledgement::Now | Acknowledgement::WithCopy => inner.await_one_copy(through, written).await,
+            Acknowledgement::Now if !self.is_kept_here_alone(&written.volumes) => return Ok(()),
+            Acknowledgement::Now | Acknowledgement::WithCopy => self.await_one_copy(through, written).await,
             Acknowledgement::Unreachable => Err(unreachable("no other datacenter responds")),
         };
         let event = match (&copied, budget.when_unreachable) {
@@ -111,22 +43,16 @@ impl Objects {
             (Err(_), WhenUnreachable::Refuse) => BudgetEvent::Refused,
             (Err(_), WhenUnreachable::Accept) => BudgetEvent::Uncovered,
         };
-        inner.remote.count_budget(bucket, event);
+        self.remote.count_budget(bucket, event);
         match copied {
-            Err(error) if event == BudgetEvent::Refused => Err(inner.not_acknowledged(error)),
+            Err(error) if event == BudgetEvent::Refused => Err(self.not_acknowledged(error)),
             _ => Ok(()),
         }
     }
-}
 
-fn unreachable(reason: &str) -> RemoteError {
-    RemoteError::Unreachable { datacenter: "any other datacenter".to_owned(), reason: reason.to_owned() }
-}
-
-impl Inner {
     fn acknowledgement(&self, budget: LossBudget, copies: u8) -> Acknowledgement {
         let known = self.remote.known_copies();
-        budget.acknowledgement(self.clock.wall(), &known, usize::from(copies) < known.len())
+        budget.acknowledgement(self.rows.wall(), &known, usize::from(copies) < known.len())
     }
 
     /// The number of other datacenters that store all bytes of a write. The parts of an upload may have been stored
@@ -142,11 +68,16 @@ impl Inner {
     ///
     /// # Errors
     /// `Unavailable`, with advice for the operator.
-    pub(crate) fn admit_within_budget(&self, row: &BucketRow) -> Result<(), ObjectError> {
+    pub(crate) fn admit_within_budget(
+        &self,
+        trace: &RequestTrace,
+        row: &BucketRow,
+        code: ReplicaCode,
+    ) -> Result<(), ObjectError> {
         let Some(of) = BudgetOf::bucket(row) else { return Ok(()) };
-        self.trace.note_budget(of);
+        trace.note_budget(of);
         let LossBudget { max_loss_ms, when_unreachable } = of.budget;
-        let copies = self.code_of(row).other_datacenters();
+        let copies = code.other_datacenters();
         if when_unreachable == WhenUnreachable::Accept
             || self.acknowledgement(of.budget, copies) != Acknowledgement::Unreachable
         {
@@ -175,7 +106,7 @@ impl Inner {
         // The wait for the semaphore is bounded, because each write that holds a permit has a time limit.
         let _place = self.remote_waits.acquire().await;
         let Some(holders) = self.holders(&written.volumes).filter(|_| !written.everywhere) else {
-            let others = self.buckets.others_count();
+            let others = self.rows.others().others_count();
             return self.remote.await_copies(through, &BTreeSet::new(), others).await;
         };
         let whole = self.holders_of_all(&written.volumes);
@@ -192,4 +123,8 @@ impl Inner {
         let mirrors = mirrors.map(|volume| volume.mirrors.iter().copied().collect::<BTreeSet<_>>());
         mirrors.reduce(|all, more| all.intersection(&more).copied().collect())
     }
+}
+
+fn unreachable(reason: &str) -> RemoteError {
+    RemoteError::Unreachable { datacenter: "any other datacenter".to_owned(), reason: reason.to_owned() }
 }

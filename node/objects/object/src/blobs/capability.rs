@@ -22,15 +22,16 @@
 
 use std::sync::Arc;
 
+use meridian_boxed::boxed;
 use meridian_control::TTL_MS_MAX;
+use meridian_rows::require_feature;
 use meridian_sigv4::{ClusterKeys, Deriver, KeyVersion, Purpose};
 use meridian_types::{Cookie, DatacenterName, Fid, NeedleKey, ReplicaCode, VolumeId};
 use parking_lot::RwLock;
 use subtle::ConstantTimeEq;
 
-use super::BlobError;
-use crate::Objects;
-use crate::objects::Inner;
+use super::Blobs;
+use super::error::BlobError;
 
 /// The maximum number of fids in one assignment.
 pub const COUNT_MAX: u64 = 1 << ROW_BITS_MAX;
@@ -70,7 +71,7 @@ fn row_bits(count: u64) -> u32 {
 }
 
 /// Creates and checks cookies and tokens.
-pub(crate) struct Capabilities {
+pub(super) struct Capabilities {
     keys: ClusterKeys,
     /// A cache of the derived keys, with the value of `keys.changes()` at which they were derived.
     derived: RwLock<(u64, Arc<Derived>)>,
@@ -167,7 +168,7 @@ impl VersionKeys {
     }
 }
 
-impl Objects {
+impl Blobs {
     /// Assigns `count` fids in one writable volume of this node. With `ttl_ms`, it is an expiring volume, which is
     /// dropped as a whole after its blobs have expired.
     ///
@@ -175,18 +176,18 @@ impl Objects {
     /// `InvalidArgument` if `count` is 0 or above `COUNT_MAX`, or `ttl_ms` is above `TTL_MS_MAX`; `Impossible` if the
     /// existing machines can't satisfy the replica code; `Unavailable`, also while a release without expiring volumes
     /// runs.
+    #[boxed]
     pub async fn assign_blobs(
         &self,
         count: u64,
         code: Option<ReplicaCode>,
         ttl_ms: Option<u64>,
     ) -> Result<BlobGrant, BlobError> {
-        let inner = &self.inner;
         if count == 0 || count > COUNT_MAX {
             let reason = format!("{count} is outside of 1..={COUNT_MAX}");
             return Err(BlobError::InvalidArgument { argument: "count", reason });
         }
-        let code = code.unwrap_or(inner.config.default_code);
+        let code = code.unwrap_or(self.default_code);
         self.check_code(code)?;
         let volume = match ttl_ms {
             Some(ttl_ms) if ttl_ms > TTL_MS_MAX => {
@@ -194,18 +195,18 @@ impl Objects {
                 return Err(BlobError::InvalidArgument { argument: "ttl", reason });
             }
             Some(ttl_ms) => {
-                let supported = Inner::require(|| inner.control.has_expiring_volumes(), "assign fids with a ttl").await;
+                let supported = require_feature(|| self.control.has_expiring_volumes(), "assign fids with a ttl").await;
                 supported.map_err(|error| BlobError::Unavailable(error.to_string()))?;
-                inner.control.lease_expiring_volume(code, ttl_ms).await?
+                self.control.lease_expiring_volume(code, ttl_ms).await?
             }
-            None => inner.control.lease_volume(code).await?,
+            None => self.control.lease_volume(code).await?,
         };
         let bits = row_bits(count);
-        let key = inner.control.next_keys(1 << bits).await?;
-        let cookie = inner.capabilities.cookie(volume, key, bits);
+        let key = self.control.next_keys(1 << bits).await?;
+        let cookie = self.capabilities.cookie(volume, key, bits);
         let first = Fid { volume, key, cookie };
-        let expires_s = (inner.now_unix_ms() + TOKEN_LIFETIME_MS) / 1000;
-        Ok(BlobGrant { first, count, token: inner.capabilities.token(first, expires_s) })
+        let expires_s = (self.rows.now_unix_ms() + TOKEN_LIFETIME_MS) / 1000;
+        Ok(BlobGrant { first, count, token: self.capabilities.token(first, expires_s) })
     }
 
     /// Whether a token currently allows writing and deleting this blob.
@@ -213,8 +214,8 @@ impl Objects {
     /// # Errors
     /// `Unavailable`: this node can't decide now, because it may be missing a version of the cluster key.
     pub fn is_blob_token(&self, address: BlobAddress, token: &str) -> Result<bool, BlobError> {
-        let capabilities = &self.inner.capabilities;
-        match capabilities.is_valid(address, token, self.inner.now_unix_ms()) && capabilities.is_ours(address) {
+        let capabilities = &self.capabilities;
+        match capabilities.is_valid(address, token, self.rows.now_unix_ms()) && capabilities.is_ours(address) {
             false if capabilities.keys.may_be_outdated() => Err(keys_unknown()),
             is_valid => Ok(is_valid),
         }
@@ -226,7 +227,7 @@ impl Objects {
     /// `NotAssigned`; `Unavailable`: this node can't decide now, because it may be missing a version of the cluster
     /// key.
     pub(super) fn assigned(&self, address: BlobAddress) -> Result<Fid, BlobError> {
-        let capabilities = &self.inner.capabilities;
+        let capabilities = &self.capabilities;
         match address.fid().filter(|_| capabilities.is_ours(address)) {
             Some(fid) => Ok(fid),
             None if capabilities.keys.may_be_outdated() => Err(keys_unknown()),
@@ -236,7 +237,7 @@ impl Objects {
 
     /// The default replica code of this cluster, and the name of this datacenter.
     pub fn placement_defaults(&self) -> (ReplicaCode, &DatacenterName) {
-        (self.inner.config.default_code, &self.inner.config.region)
+        (self.default_code, self.rows.region())
     }
 }
 

@@ -4,15 +4,20 @@
 //! Invariant: success means that every replica in the owning datacenter has recorded the blob in the volume's delete
 //! journal, the file that lists deleted needles. A needle is a record in a volume; each blob is one needle.
 
-use super::{BlobAddress, BlobError};
-use crate::{Objects, RemoteError};
+use meridian_boxed::boxed;
+use meridian_chunks::RemoteError;
 
-impl Objects {
+use super::Blobs;
+use super::capability::BlobAddress;
+use super::error::BlobError;
+
+impl Blobs {
     /// Deletes a blob and returns its size in bytes.
     ///
     /// # Errors
     /// `NotFound`; `Unavailable` when a replica could not be reached. Some replicas may have deleted the blob, so
     /// repeat the delete.
+    #[boxed]
     pub async fn delete_blob(&self, address: BlobAddress) -> Result<u64, BlobError> {
         let opened = match self.open_blob(address).await {
             Ok(opened) => opened,
@@ -23,8 +28,8 @@ impl Objects {
         };
         let (size, fid) = (opened.info.size, opened.fid());
         drop(opened);
-        if fid.volume.datacenter() == self.datacenter() {
-            self.inner.replicas.delete(fid).await.map_err(|error| match error {
+        if fid.volume.datacenter() == self.rows.datacenter() {
+            self.replicas.delete(fid).await.map_err(|error| match error {
                 error if error.is_no_such_needle() => BlobError::NotFound,
                 error => {
                     tracing::warn!(?fid, %error, "a blob was not deleted on every replica");
@@ -32,7 +37,7 @@ impl Objects {
                 }
             })?;
         } else {
-            self.inner.remote.delete_at_owner(fid).await.map_err(|error| match error {
+            self.remote.delete_at_owner(fid).await.map_err(|error| match error {
                 // The mirror here still has a blob that the owner has already deleted.
                 RemoteError::NotFound { .. } => BlobError::NotFound,
                 RemoteError::Unreachable { datacenter, .. } => BlobError::Unavailable(format!(
@@ -49,10 +54,10 @@ impl Objects {
     /// part of an object's data, nothing is deleted.
     async fn delete_remains(&self, address: BlobAddress, error: &BlobError) {
         if let (BlobError::NotFound, Ok(fid)) = (error, self.assigned(address))
-            && fid.volume.datacenter() == self.datacenter()
+            && fid.volume.datacenter() == self.rows.datacenter()
             && matches!(self.read_first(fid).await, Err(BlobError::NotFound))
         {
-            let outcome = self.inner.replicas.delete(fid).await;
+            let outcome = self.replicas.delete(fid).await;
             tracing::debug!(?fid, ?outcome, "repeated the delete of a blob that was not found");
         }
     }

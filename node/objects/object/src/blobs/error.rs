@@ -1,10 +1,9 @@
-//! Errors of blob operations. A blob is identified by a fid, which consists of a volume id, a key and a cookie. Clients
-//! request fids from `/dir/assign`.
+//! Errors of blob operations.
 
+use meridian_chunks::{ChunkError, StreamError};
 use meridian_control::{ControlError, Refusal, TTLS_MAX};
+use meridian_rows::ObjectError;
 use meridian_types::DatacenterId;
-
-use crate::{ObjectError, StreamError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
@@ -65,6 +64,15 @@ impl From<ControlError> for BlobError {
                 tracing::error!(%error, "could not lease a volume for a blob");
                 Self::Unavailable("no volume accepts writes now".to_owned())
             }
+        }
+    }
+}
+
+impl From<ChunkError> for BlobError {
+    fn from(error: ChunkError) -> Self {
+        match error {
+            ChunkError::Body(error) => Self::Body(error),
+            error => ObjectError::from(error).into(),
         }
     }
 }

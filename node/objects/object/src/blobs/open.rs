@@ -7,17 +7,21 @@
 //! transfer memory limit until their reader drops them.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use meridian_boxed::boxed;
+use meridian_chunks::{ByteStream, ChunkStore, RemoteError, SMALL_SIZE_MAX, Source, reserved, trim};
 use meridian_index::ChunkRef;
+use meridian_rows::ObjectError;
 use meridian_types::{Fid, Timestamp};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::Blobs;
+use super::capability::BlobAddress;
 use super::envelope::{HEAD_SIZE_MAX, Head, etag};
-use super::{BlobAddress, BlobError};
-use crate::bytes_out::{Source, open_stream};
-use crate::memory::{SMALL_SIZE_MAX, trim};
-use crate::{ByteStream, ObjectError, Objects, Preconditions, RangeSpec, RemoteError};
+use super::error::BlobError;
+use crate::precondition::{Preconditions, RangeSpec};
 
 /// The size of the first read. It covers most blobs completely, and does not exceed the memory allowed for a slow
 /// client.
@@ -39,7 +43,7 @@ pub struct BlobInfo {
 
 /// A blob whose head was read.
 pub struct OpenBlob {
-    objects: Objects,
+    chunks: Arc<ChunkStore>,
     fid: Fid,
     pub info: BlobInfo,
     /// The size of the head that precedes the blob's data in the needle.
@@ -50,7 +54,7 @@ pub struct OpenBlob {
     permit: OwnedSemaphorePermit,
 }
 
-impl Objects {
+impl Blobs {
     /// Finds a blob on this node, in this datacenter, or in another one.
     ///
     /// # Errors
@@ -59,13 +63,14 @@ impl Objects {
         self.open_needle(address.fid().ok_or(BlobError::NotFound)?).await
     }
 
+    #[boxed]
     pub(super) async fn open_needle(&self, fid: Fid) -> Result<OpenBlob, BlobError> {
-        let mut permit = self.inner.memory.small(FIRST_READ_SIZE as usize).await?;
+        let mut permit = self.chunks.reserve_small().await?;
         let (bytes, needle_size) = self.read_first(fid).await?;
         trim(&mut permit, bytes.len());
         // A needle without a blob head is an object's chunk, and must not be served as a blob.
         let head = Head::decode(&bytes).ok_or(BlobError::NotFound)?;
-        if head.expires_unix_ms != 0 && head.expires_unix_ms <= self.inner.now_unix_ms() {
+        if head.expires_unix_ms != 0 && head.expires_unix_ms <= self.rows.now_unix_ms() {
             return Err(BlobError::NotFound);
         }
         let head_size = head.size();
@@ -77,23 +82,30 @@ impl Objects {
             content_type: head.content_type,
         };
         let first = bytes.slice(head_size..);
-        Ok(OpenBlob { objects: self.clone(), fid, info, head_size: head_size as u64, needle_size, first, permit })
+        Ok(OpenBlob {
+            chunks: Arc::clone(&self.chunks),
+            fid,
+            info,
+            head_size: head_size as u64,
+            needle_size,
+            first,
+            permit,
+        })
     }
 
     /// Returns the first bytes and the size of a needle. The needle does not have to be a blob.
     pub(super) async fn read_first(&self, fid: Fid) -> Result<(Bytes, u32), BlobError> {
-        let inner = &self.inner;
-        let error = match inner.replicas.read_prefix(fid, FIRST_READ_SIZE).await {
+        let error = match self.replicas.read_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
         // Only the datacenter that owns the volume can report a blob as missing. A mirror may just be lagging.
-        if fid.volume.datacenter() == self.datacenter()
-            && (error.is_no_such_needle() || inner.control.volume(fid.volume).is_none())
+        if fid.volume.datacenter() == self.rows.datacenter()
+            && (error.is_no_such_needle() || self.control.volume(fid.volume).is_none())
         {
             return Err(BlobError::NotFound);
         }
-        match inner.remote.fetch_prefix(fid, FIRST_READ_SIZE).await {
+        match self.remote.fetch_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => Ok(found),
             Err(RemoteError::NotFound { .. }) => Err(BlobError::NotFound),
             Err(RemoteError::Unreachable { datacenter, reason }) => {
@@ -128,17 +140,18 @@ impl OpenBlob {
     /// # Errors
     /// The errors of `open_blob`, if the first piece can't be read. Failures of later pieces are reported by the
     /// stream.
+    #[boxed]
     pub async fn body(self, range: Range<u64>) -> Result<BlobBody, BlobError> {
-        let Self { objects, fid, head_size, needle_size, permit, first, .. } = self;
+        let Self { chunks, fid, head_size, needle_size, permit, first, .. } = self;
         if range.end <= first.len() as u64 {
             let bytes = first.slice(range.start as usize..range.end as usize);
-            return Ok(BlobBody::Whole(Bytes::from_owner(Held { bytes, _permit: permit })));
+            return Ok(BlobBody::Whole(reserved(bytes, permit)));
         }
         drop(permit);
         let needle = ChunkRef { fid, whole_before: 0, length: needle_size, end_offset: 0, stamp: Timestamp::ZERO };
         let range = range.start + head_size..range.end + head_size;
         let source = Source { chunks: &[needle], parts: &[], key: None };
-        Ok(BlobBody::Stream(open_stream(&objects.inner, &source, range, None).await?))
+        Ok(BlobBody::Stream(chunks.open_stream(&source, range, None).await?))
     }
 }
 
@@ -147,18 +160,6 @@ pub enum BlobBody {
     /// The bytes were read together with the head.
     Whole(Bytes),
     Stream(ByteStream),
-}
-
-/// Bytes with their reservation of memory.
-struct Held {
-    bytes: Bytes,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Held {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }
 
 const _: () = assert!(HEAD_SIZE_MAX < FIRST_READ_SIZE as usize);

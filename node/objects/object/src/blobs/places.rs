@@ -1,11 +1,12 @@
 //! Reports the locations of volumes to clients: which nodes store a volume, and how much data this node's copy
 //! contains.
 
+use meridian_boxed::boxed;
 use meridian_control::VolumeState;
 use meridian_types::{NodeId, ReplicaCode, VolumeId};
 
-use super::BlobError;
-use crate::Objects;
+use super::Blobs;
+use super::error::BlobError;
 
 /// A node of this datacenter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,10 +37,10 @@ pub struct VolumeLocations {
     pub bytes: u64,
 }
 
-impl Objects {
+impl Blobs {
     /// The nodes of this datacenter, by id.
     pub fn blob_nodes(&self) -> Vec<BlobNode> {
-        let control = &self.inner.control;
+        let control = &self.control;
         let node = |record: meridian_control::NodeRecord| BlobNode {
             id: record.id,
             name: record.info.name.to_string(),
@@ -53,12 +54,12 @@ impl Objects {
 
     /// This node's id.
     pub fn node_id(&self) -> NodeId {
-        self.inner.replicas.node()
+        self.replicas.node()
     }
 
     /// Every volume that a node of this datacenter holds, as far as this node knows.
     pub fn volume_locations(&self) -> Vec<VolumeLocations> {
-        let (control, replicas) = (&self.inner.control, &self.inner.replicas);
+        let (control, replicas) = (&self.control, &self.replicas);
         let sizes =
             |volume| replicas.state(volume).map_or((0, 0, 0), |state| (state.committed, state.needles, state.bytes));
         let own = control.volumes().into_iter().map(|record| {
@@ -88,12 +89,12 @@ impl Objects {
     /// `NotFound` if the volume id belongs to this datacenter but no such volume exists, or if the id belongs to a
     /// datacenter that is not in the cluster.
     pub fn volume_nodes(&self, volume: VolumeId) -> Result<Vec<NodeId>, BlobError> {
-        let control = &self.inner.control;
+        let control = &self.control;
         if let Some(record) = control.volume(volume) {
             return Ok(std::iter::once(record.primary).chain(record.secondaries).collect());
         }
         let owner = volume.datacenter();
-        if owner == self.datacenter() || !control.is_in_cluster(owner) {
+        if owner == self.rows.datacenter() || !control.is_in_cluster(owner) {
             return Err(BlobError::NotFound);
         }
         Ok(vec![control.mirror_node(volume).unwrap_or_else(|| self.node_id())])
@@ -104,13 +105,14 @@ impl Objects {
     ///
     /// # Errors
     /// `Impossible` if the existing machines can't satisfy the replica code; `Unavailable`.
+    #[boxed]
     pub async fn grow_volumes(&self, code: Option<ReplicaCode>) -> Result<usize, BlobError> {
-        let code = code.unwrap_or(self.inner.config.default_code);
+        let code = code.unwrap_or(self.default_code);
         self.check_code(code)?;
-        self.inner.control.lease_volume(code).await?;
+        self.control.lease_volume(code).await?;
         let open = |record: &meridian_control::VolumeRecord| {
             record.state == VolumeState::Open && record.code == code && record.primary == self.node_id()
         };
-        Ok(self.inner.control.volumes().iter().filter(|record| open(record)).count())
+        Ok(self.control.volumes().iter().filter(|record| open(record)).count())
     }
 }

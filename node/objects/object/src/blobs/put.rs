@@ -11,15 +11,17 @@ use bytes::{Bytes, BytesMut};
 use crc_fast::{CrcAlgorithm, Digest};
 use futures::{StreamExt, stream};
 use md5::{Digest as _, Md5};
+use meridian_boxed::boxed;
+use meridian_chunks::{ByteStream, Gathered};
 use meridian_control::VolumeState;
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Fid, Timestamp, VolumeId};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::capability::BlobAddress;
 use super::envelope::{HEAD_SIZE_MAX, Head, etag, set_checksum};
-use super::{BLOB_WORD_LENGTH_MAX, BlobAddress, BlobError};
-use crate::incoming::{Gathered, Incoming};
-use crate::{ByteStream, ObjectError, Objects};
+use super::error::BlobError;
+use super::{BLOB_WORD_LENGTH_MAX, Blobs};
 
 /// The maximum size of a blob in bytes: the maximum size of a needle minus the maximum size of a head.
 pub const BLOB_SIZE_MAX: usize = NEEDLE_SIZE_MAX - HEAD_SIZE_MAX;
@@ -56,15 +58,16 @@ pub struct BlobOutcome {
     pub etag: String,
 }
 
-impl Objects {
+impl Blobs {
     /// Stores a blob; on return it is durable on every copy that the volume's replica code requires in this datacenter.
     ///
     /// # Errors
     /// See `BlobError`. After `Unavailable` the same write may be repeated.
+    #[boxed]
     pub async fn put_blob(&self, put: PutBlob) -> Result<BlobOutcome, BlobError> {
         let fid = self.assigned(put.address)?;
         let datacenter = fid.volume.datacenter();
-        if datacenter != self.datacenter() {
+        if datacenter != self.rows.datacenter() {
             return Err(BlobError::OtherDatacenter { volume: fid.volume.get(), datacenter });
         }
         for (argument, word) in [("name", &put.name), ("Content-Type", &put.content_type)] {
@@ -73,7 +76,7 @@ impl Objects {
                 return Err(BlobError::InvalidArgument { argument, reason });
             }
         }
-        let now = self.inner.now_unix_ms();
+        let now = self.rows.now_unix_ms();
         let head = Head {
             modified_unix_ms: put.modified_unix_ms.unwrap_or(now),
             expires_unix_ms: self.expiry_of(fid.volume, put.ttl_ms, now)?,
@@ -95,10 +98,10 @@ impl Objects {
         check_digests(data, put.content_md5, put.sha256).await?;
         let outcome = BlobOutcome { size: (bytes.len() - head_size) as u64, etag: etag(checksum) };
         let appended = self.append(fid, bytes, permit, outcome).await;
-        if head.expires_unix_ms > 0 && self.inner.control.volume_expiry(fid.volume).is_none() {
+        if head.expires_unix_ms > 0 && self.control.volume_expiry(fid.volume).is_none() {
             // The blob expires but its volume does not. Mark the volume, so that the background search for unused
             // needles examines it. That search deletes the blob once the blob has expired.
-            self.inner.replicas.write_is_unknown(fid.volume);
+            self.replicas.write_is_unknown(fid.volume);
         }
         appended
     }
@@ -106,7 +109,7 @@ impl Objects {
     /// The expiry time of a blob that is written now; 0 for never. A volume of expiring blobs is dropped as a whole, so
     /// no blob may expire later than its volume.
     fn expiry_of(&self, volume: VolumeId, ttl_ms: Option<u64>, now_unix_ms: u64) -> Result<u64, BlobError> {
-        let control = &self.inner.control;
+        let control = &self.control;
         match control.volume(volume) {
             None => {
                 return Err(BlobError::Unavailable(format!("volume {volume} is not known here yet; repeat the write")));
@@ -135,12 +138,12 @@ impl Objects {
         _permit: OwnedSemaphorePermit,
         outcome: BlobOutcome,
     ) -> Result<BlobOutcome, BlobError> {
-        let append = self.inner.replicas.append(fid.volume, fid.key, fid.cookie, bytes);
+        let append = self.replicas.append(fid.volume, fid.key, fid.cookie, bytes);
         let error = match tokio::time::timeout(APPEND_WAIT, append).await {
             Ok(Ok(_)) => return Ok(outcome),
             Ok(Err(error)) if error.take_another() => {
                 tracing::warn!(volume = %fid.volume, %error, "a blob's volume accepts no more writes");
-                self.inner.control.report_failed(fid.volume).await;
+                self.control.report_failed(fid.volume).await;
                 return Err(no_more(fid.volume));
             }
             Ok(Err(error)) => error.to_string(),
@@ -171,14 +174,10 @@ impl Objects {
             return Err(BlobError::TooLarge { size_max: BLOB_SIZE_MAX });
         }
         let needle_size = head.size() + room as usize;
-        // Apply replication backpressure before reserving memory, so that a waiting write does not hold memory that
-        // reads need.
-        self.inner.remote.before_append(needle_size).await;
         let body = stream::once(std::future::ready(Ok(Bytes::from(head.encode())))).chain(body);
-        let mut body = Incoming::new(body.boxed(), None, 1);
-        let Gathered { bytes, permit } = body.gather(&self.inner, needle_size).await.map_err(broken)?;
+        let (Gathered { bytes, permit }, has_more) = self.chunks.gather_needle(body.boxed(), needle_size).await?;
         let received = (bytes.len() - head.size()) as u64;
-        let more = body.take(1).await.map_err(broken)?.len() as u64;
+        let more = u64::from(has_more);
         match length {
             Some(expected) if received + more != expected => {
                 Err(BlobError::Incomplete { expected, received: received + more })
@@ -186,13 +185,6 @@ impl Objects {
             None if more > 0 => Err(BlobError::TooLarge { size_max: BLOB_SIZE_MAX }),
             _ => Ok((bytes.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..])), permit)),
         }
-    }
-}
-
-fn broken(error: ObjectError) -> BlobError {
-    match error {
-        ObjectError::Body(error) => BlobError::Body(error),
-        error => error.into(),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Caches the bucket rows that requests read. These rows are stored in a partition called the catalog. The cache is
-//! valid until this node applies the next log entry of the catalog.
+//! Caches the bucket rows that requests read. The cache is valid until this node applies the next log entry of the
+//! catalog.
 //!
 //! Without the cache, each request would take a snapshot of the store and decode the row several times. The caller
 //! decides how recent a row must be.
@@ -25,17 +25,17 @@ struct Known {
 }
 
 #[derive(Default)]
-pub(crate) struct BucketCache(RwLock<Known>);
+pub(super) struct BucketCache(RwLock<Known>);
 
 impl BucketCache {
     /// Returns the cached row, if it was cached when exactly `applied` catalog entries had been applied.
-    pub(crate) fn get(&self, applied: u64, name: &BucketName) -> Option<Arc<BucketRow>> {
+    pub(super) fn get(&self, applied: u64, name: &BucketName) -> Option<Arc<BucketRow>> {
         let known = self.0.read();
         if known.applied == applied { known.rows.get(name).cloned() } else { None }
     }
 
     /// Caches a row. At least `applied` catalog entries must have been applied when the row was read.
-    pub(crate) fn remember(&self, applied: u64, row: &Arc<BucketRow>) {
+    pub(super) fn remember(&self, applied: u64, row: &Arc<BucketRow>) {
         let mut known = self.0.write();
         if known.applied > applied {
             // The catalog has advanced since this row was read, so the row may be stale.

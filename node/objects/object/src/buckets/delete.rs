@@ -9,30 +9,31 @@
 //! Invariants: nothing is deleted until every member has responded; write freezes are lifted only when it is certain
 //! that the deletion was not committed and never will be.
 
+use meridian_boxed::boxed;
 use meridian_index::{Operation, Outcome, WriteFreezeOutcome};
+use meridian_rows::{ObjectError, Rows, refusal, unexpected};
 use meridian_types::{BucketId, BucketName};
 use tokio::time::Instant;
 
-use crate::objects::Inner;
-use crate::propose::{refusal, unexpected};
-use crate::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator, is_empty};
-use crate::{ObjectError, Objects};
+use super::Buckets;
+use super::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator, is_empty};
 
-impl Objects {
+impl Buckets {
     /// # Errors
     /// `NoSuchBucket`, `BucketNotEmpty`; `BucketBeingDeleted` when a deletion of the bucket is in progress;
     /// `Unavailable` naming an unreachable datacenter.
+    #[boxed]
     pub async fn delete_bucket(&self, name: &BucketName) -> Result<(), ObjectError> {
-        let bucket = self.inner.bucket_row_linearizable(name).await?.id;
-        if !is_empty(&self.inner.meta, bucket).await? {
+        let bucket = self.bucket_row_linearizable(name).await?.id;
+        if !is_empty(self.rows.meta(), bucket).await? {
             // Deleting a non-empty bucket is a common mistake, so detect it before blocking writes everywhere.
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }
-        let Some(write_freezing) = WriteFreezeCoordinator::start(&self.inner, bucket) else {
+        let Some(write_freezing) = WriteFreezeCoordinator::start(self, bucket) else {
             return Err(ObjectError::BucketBeingDeleted(name.clone()));
         };
         // Run in a separate task, so that a client disconnect can't cancel the deletion and leave the bucket frozen.
-        let deleting = Deleting { inner: self.inner.clone(), bucket, write_freezing };
+        let deleting = Deleting { rows: self.rows.clone(), bucket, write_freezing };
         let name = name.clone();
         let deleted = tokio::spawn(async move { deleting.run(&name).await }).await;
         deleted.unwrap_or_else(|error| Err(ObjectError::Storage(format!("a deletion ended early: {error}"))))
@@ -41,7 +42,7 @@ impl Objects {
 
 /// A deletion in progress.
 struct Deleting {
-    inner: Inner,
+    rows: Rows,
     bucket: BucketId,
     write_freezing: WriteFreezeCoordinator,
 }
@@ -79,7 +80,7 @@ impl Deleting {
         self.write_freezing.await_logs(&others, |_| true, deadline).await?;
         // Check again. The log entries that were just applied may have added objects, because other datacenters
         // accepted writes until they froze the bucket.
-        if !is_empty(&self.inner.meta, self.bucket).await? {
+        if !is_empty(self.rows.meta(), self.bucket).await? {
             return Err(ObjectError::BucketNotEmpty(name.clone()));
         }
         // Every mutation from before the write freezes is applied here, and no object is left. So a member that still

@@ -16,12 +16,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use meridian_boxed::boxed;
 use meridian_index::{BucketRow, DocumentKind, EventKind, ObjectEvent};
+use meridian_rows::ObjectError;
 use meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT;
 use meridian_types::{BucketName, FeatureLevel, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::{ObjectError, Objects};
+use super::Buckets;
 
 /// The lowest feature level (version of the formats that a release understands) that supports event rules.
 const LEVEL: FeatureLevel = FeatureLevel(2);
@@ -183,12 +185,13 @@ fn invalid(reason: String) -> ObjectError {
     ObjectError::InvalidArgument { argument: ARGUMENT, reason }
 }
 
-impl Objects {
+impl Buckets {
     /// Replaces all event rules of a bucket.
     ///
     /// # Errors
     /// `InvalidArgument` that names the rule and what is wrong with it; `NoSuchBucket`, `Busy`, `Unavailable`.
     /// `Unavailable` is also returned while a datacenter runs an older release.
+    #[boxed]
     pub async fn set_event_rules(&self, name: &BucketName, rules: Vec<EventRule>) -> Result<(), ObjectError> {
         let revised = self.revise_event_rules(name, |known| {
             known.clone_from(&rules);
@@ -201,6 +204,7 @@ impl Objects {
     ///
     /// # Errors
     /// As `set_event_rules`.
+    #[boxed]
     pub async fn add_event_rule(&self, name: &BucketName, rule: EventRule) -> Result<Arc<BucketRow>, ObjectError> {
         self.revise_event_rules(name, |rules| {
             rules.retain(|known| known.id != rule.id);
@@ -214,6 +218,7 @@ impl Objects {
     ///
     /// # Errors
     /// `InvalidArgument`: there is no such rule; `NoSuchBucket`, `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn remove_event_rule(&self, name: &BucketName, id: &str) -> Result<Arc<BucketRow>, ObjectError> {
         self.revise_event_rules(name, |rules| {
             let count = rules.len();
@@ -233,12 +238,12 @@ impl Objects {
             let known = text.map(parse).transpose().map_err(invalid)?.unwrap_or_default();
             let mut rules = known.clone();
             revise(&mut rules)?;
-            keep_times(&mut rules, &known, self.now_unix_ms());
+            keep_times(&mut rules, &known, self.rows.now_unix_ms());
             self.check_rules(&rules)?;
             text_of(rules)
         });
         revised.await??;
-        self.inner.bucket_row_linearizable(name).await
+        self.bucket_row_linearizable(name).await
     }
 
     fn check_rules(&self, rules: &[EventRule]) -> Result<(), ObjectError> {
@@ -250,14 +255,14 @@ impl Objects {
         }
         let mut ids = BTreeSet::new();
         for rule in rules {
-            let checked = rule.check(&self.inner.config.webhooks);
+            let checked = rule.check(&self.node.webhooks);
             let checked = checked.and_then(|()| match ids.insert(rule.id.as_str()) {
                 true => Ok(()),
                 false => Err("another rule has the same id".to_owned()),
             });
             checked.map_err(|reason| invalid(format!("{:?}: {reason}", rule.id)))?;
         }
-        if self.inner.buckets.feature_level() < LEVEL {
+        if self.rows.others().feature_level() < LEVEL {
             return Err(ObjectError::unavailable(
                 "a datacenter runs an older release, which sends no events, or this node has not reached it yet: \
                  upgrade it, or retry when `meridian replication status` shows all datacenters",

@@ -14,17 +14,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_boxed::boxed;
 use meridian_index::{BucketRow, BucketSettings, Operation, Outcome, SettingChange, queries};
 use meridian_replicator::OriginCursor;
+use meridian_rows::{ObjectError, WriteFreezeReport, index_error, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId};
 use tokio::time::Instant;
 
-use crate::bucket::CreateBucketOutcome;
-use crate::objects::Inner;
-use crate::propose::{refusal, unexpected};
-use crate::read_row::index_error;
-use crate::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator};
-use crate::{ObjectError, Objects, WriteFreezeReport};
+use super::write_freezing::{LAGGING_RETRY_DELAY, LOGS_WAIT, WriteFreezeCoordinator};
+use super::{Buckets, CreateBucketOutcome};
 
 /// How long to keep trying to notify the other datacenters of a committed change, and the delay between the tries.
 const LIFT_WAIT: Duration = Duration::from_secs(10);
@@ -34,7 +32,7 @@ const ARGUMENT: &str = "home";
 /// The value of that argument that means "no home".
 const NONE: &str = "none";
 
-impl Objects {
+impl Buckets {
     /// The home datacenter with this name; the name `none` means no home.
     ///
     /// # Errors
@@ -43,10 +41,10 @@ impl Objects {
         if name == NONE {
             return Ok(None);
         }
-        if let Some(id) = self.inner.datacenter_named(name) {
+        if let Some(id) = self.rows.datacenter_named(name) {
             return Ok(Some(id));
         }
-        let members = self.inner.members();
+        let members = self.rows.members();
         let names: Vec<&str> = members.iter().map(|(_, known)| known.as_str()).collect();
         let reason = format!("{name:?} is not a known datacenter: use one of {}, or {NONE}", names.join(", "));
         Err(ObjectError::InvalidArgument { argument: ARGUMENT, reason })
@@ -54,27 +52,26 @@ impl Objects {
 
     /// The name of a bucket's home, if it has one.
     pub fn home_of(&self, bucket: &BucketRow) -> Option<String> {
-        bucket.settings.home.map(|home| self.inner.name_of(home))
+        bucket.settings.home.map(|home| self.rows.name_of(home))
     }
 
     /// The bucket's home, if that is another datacenter. Uses only this node's state, and sends no request.
     pub fn home_elsewhere(&self, bucket: &BucketName) -> Option<DatacenterId> {
-        let inner = &self.inner;
         // The cache stores each row with the catalog's applied log position (`applied`). Read that position before the
         // row, as in `bucket_row`, so that the row is never older than the position. This read is not added to the
         // causal token, which records the writes that the client has seen: if the request is forwarded, its response
         // contains a token from the home.
-        let applied = inner.meta.applied(PartitionId::CATALOG).ok()?;
-        let row = match inner.bucket_cache.get(applied, bucket) {
+        let applied = self.rows.meta().applied(PartitionId::CATALOG).ok()?;
+        let row = match self.node.cache.get(applied, bucket) {
             Some(row) => row,
             None => {
-                let view = inner.meta.local_view(PartitionId::CATALOG).ok()?;
+                let view = self.rows.meta().local_view(PartitionId::CATALOG).ok()?;
                 let row = Arc::new(queries::bucket(&view, bucket).ok()?.filter(BucketRow::is_active)?);
-                inner.bucket_cache.remember(applied, &row);
+                self.node.cache.remember(applied, &row);
                 row
             }
         };
-        row.settings.home.filter(|home| *home != self.inner.config.datacenter)
+        row.settings.home.filter(|home| *home != self.rows.datacenter())
     }
 
     /// Makes `home` the only datacenter that accepts a bucket's writes. If `home` is `None`, all datacenters accept
@@ -84,25 +81,25 @@ impl Objects {
     /// `NoSuchBucket`; `BucketBeingDeleted` when the bucket is being deleted or its home is already moving;
     /// `Unavailable` naming an unreachable datacenter. After `Unavailable`, the home is unchanged, unless the error
     /// says that the change is committed.
+    #[boxed]
     pub async fn set_home(&self, name: &BucketName, home: Option<DatacenterId>) -> Result<Arc<BucketRow>, ObjectError> {
-        let row = self.inner.bucket_row_linearizable(name).await?;
+        let row = self.bucket_row_linearizable(name).await?;
         if home.is_none() && row.home().is_none() {
             return Ok(row); // the bucket never had a home
         }
         let change = Operation::ChangeBucket { bucket: row.id, change: SettingChange::Home(home) };
-        self.inner.agree_on_home(name, row.id, home, change).await?;
-        self.inner.bucket_row_linearizable(name).await
+        self.agree_on_home(name, row.id, home, change).await?;
+        self.bucket_row_linearizable(name).await
     }
 
     /// Creates a bucket with a home. The home applies even to the first write.
-    pub(crate) async fn create_bucket_at_home(
+    pub(super) async fn create_bucket_at_home(
         &self,
         name: &BucketName,
         settings: BucketSettings,
         owner: &str,
     ) -> Result<CreateBucketOutcome, ObjectError> {
-        let inner = &self.inner;
-        let view = inner.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         let deletions = match queries::bucket(&view, name).map_err(index_error)? {
             Some(bucket) if bucket.is_active() => {
                 return Ok(CreateBucketOutcome { bucket: Arc::new(bucket), existed: true });
@@ -113,44 +110,12 @@ impl Objects {
         drop(view);
         let (id, home) = (BucketId::derive(name, deletions), settings.home);
         let create = Operation::CreateBucket { name: name.clone(), settings, owner: owner.to_owned() };
-        let existed = match inner.agree_on_home(name, id, home, create).await? {
+        let existed = match self.agree_on_home(name, id, home, create).await? {
             Outcome::BucketCreated { existed, .. } => existed,
             outcome => return Err(unexpected("a creation", &outcome)),
         };
-        let bucket = inner.bucket_row_linearizable(name).await?;
+        let bucket = self.bucket_row_linearizable(name).await?;
         Ok(CreateBucketOutcome { bucket, existed })
-    }
-}
-
-impl Inner {
-    /// All datacenters of the cluster, by id and name.
-    fn members(&self) -> Vec<(DatacenterId, String)> {
-        let others = self.buckets.members().into_iter().map(|(id, name)| (id, name.to_string()));
-        let mut members: Vec<_> = others.chain([(self.config.datacenter, self.config.region.to_string())]).collect();
-        members.sort();
-        members
-    }
-
-    pub(crate) fn datacenter_named(&self, name: &str) -> Option<DatacenterId> {
-        self.members().into_iter().find(|(_, known)| known == name).map(|(id, _)| id)
-    }
-
-    pub(crate) fn name_of(&self, datacenter: DatacenterId) -> String {
-        let found = self.members().into_iter().find(|(id, _)| *id == datacenter);
-        found.map_or_else(|| format!("datacenter {datacenter}"), |(_, name)| name)
-    }
-
-    /// Looks up the active bucket with this name, and checks that this datacenter may write to it.
-    ///
-    /// # Errors
-    /// Those of `bucket_row`; `HomeElsewhere`; `Unavailable` if the bucket's limit on data loss (its loss budget) does
-    /// not allow the write.
-    pub(crate) async fn bucket_for_write(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
-        let row = self.bucket_row(name).await?;
-        match row.settings.home.filter(|home| *home != self.config.datacenter) {
-            Some(home) => Err(ObjectError::HomeElsewhere { bucket: row.name.clone(), home: self.name_of(home) }),
-            None => self.admit_within_budget(&row).map(|()| row),
-        }
     }
 
     /// Freezes the bucket everywhere, commits `change` in the catalog, and then records the new home in every

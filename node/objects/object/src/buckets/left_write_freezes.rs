@@ -22,15 +22,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use meridian_env::Backoff;
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome, queries};
+use meridian_rows::{ObjectError, index_error, meta_error};
 use meridian_types::{BucketId, PartitionId};
+use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
 
-use crate::objects::Inner;
-use crate::propose::meta_error;
-use crate::read_row::index_error;
-use crate::write_freezing::{is_led_by, lifting, take_step, write_freeze_outcome};
-use crate::{ObjectError, Objects};
+use super::Buckets;
+use super::write_freezing::{is_led_by, lifting, take_step, write_freeze_outcome};
 
 /// The time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,21 +48,34 @@ struct Standing {
     deleted: BTreeMap<PartitionId, Vec<BucketId>>,
 }
 
-impl Objects {
-    /// Lifts abandoned write freezes periodically, until `stop` completes.
-    pub async fn lift_left_write_freezes(&self, stop: impl Future<Output = ()>) {
-        let mut rounds = Rounds::default();
-        tokio::pin!(stop);
-        loop {
-            let round = async {
-                tokio::time::sleep(ROUND_INTERVAL).await;
-                rounds.take(&self.inner).await;
-            };
-            tokio::select! {
-                () = &mut stop => return,
-                () = round => {}
-            }
+/// The worker that lifts abandoned write freezes.
+pub(crate) struct LeftWriteFreezes {
+    buckets: Buckets,
+    /// `None` before the first step, which only waits.
+    rounds: Option<Rounds>,
+}
+
+impl LeftWriteFreezes {
+    pub(crate) fn new(buckets: Buckets) -> Self {
+        Self { buckets, rounds: None }
+    }
+}
+
+impl Worker for LeftWriteFreezes {
+    fn name(&self) -> String {
+        "abandoned write freezes".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        match &mut self.rounds {
+            Some(rounds) => rounds.take(&self.buckets).await?,
+            None => self.rounds = Some(Rounds::default()),
         }
+        Ok(Next::After(ROUND_INTERVAL))
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(ROUND_INTERVAL, ROUND_INTERVAL)
     }
 }
 
@@ -77,14 +90,15 @@ struct Rounds {
 }
 
 impl Rounds {
-    async fn take(&mut self, inner: &Inner) {
-        let failed =
-            |error: ObjectError| tracing::debug!(%error, "could not check abandoned write freezes; will retry");
-        match self.abandoned(inner) {
+    /// Returns the last failure of the round.
+    async fn take(&mut self, buckets: &Buckets) -> Result<(), ObjectError> {
+        let mut result = Ok(());
+        let mut failed = |error: ObjectError| result = Err(error);
+        match self.abandoned(buckets) {
             Ok(abandoned) => {
                 for (bucket, attempt) in abandoned {
                     // Without the catalog's write freeze the attempt can't commit any more.
-                    match inner.meta.write_freeze(PartitionId::CATALOG, bucket, attempt, false).await {
+                    match buckets.rows.meta().write_freeze(PartitionId::CATALOG, bucket, attempt, false).await {
                         Ok(()) => tracing::info!(%bucket, "aborted a deletion or move that lost its coordinator"),
                         Err(error) => failed(meta_error(error)),
                     }
@@ -92,35 +106,37 @@ impl Rounds {
             }
             Err(error) => failed(error),
         }
-        let standing = self.standing(inner).unwrap_or_else(|error| {
+        let standing = self.standing(buckets).unwrap_or_else(|error| {
             failed(error);
             Standing::default()
         });
-        for (partition, buckets) in standing.deleted {
-            if let Err(error) = inner.meta.keep_write_freezes(partition, buckets).await {
+        for (partition, deleted) in standing.deleted {
+            if let Err(error) = buckets.rows.meta().keep_write_freezes(partition, deleted).await {
                 failed(meta_error(error));
             }
         }
         let mut silent = BTreeSet::new();
         for ((bucket, attempt), partitions) in standing.attempts {
             if !silent.contains(&attempt.datacenter)
-                && let Err(error) = settle(inner, bucket, attempt, &partitions).await
+                && let Err(error) = settle(buckets, bucket, attempt, &partitions).await
             {
                 silent.insert(attempt.datacenter);
                 failed(error);
             }
         }
+        result
     }
 
     /// Returns this datacenter's abandoned attempts. Such an attempt still holds the catalog's write freeze, but has
     /// lost its coordinator.
-    fn abandoned(&mut self, inner: &Inner) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, ObjectError> {
-        let (node, now, leads) = (inner.control.node(), Instant::now(), inner.meta.serving(PartitionId::CATALOG));
+    fn abandoned(&mut self, buckets: &Buckets) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, ObjectError> {
+        let (node, now, leads) =
+            (buckets.node.control.node(), Instant::now(), buckets.rows.meta().serving(PartitionId::CATALOG));
         let before = std::mem::take(&mut self.undecided);
         let mut abandoned = Vec::new();
-        for (bucket, attempt) in undecided(inner)? {
+        for (bucket, attempt) in undecided(buckets)? {
             if is_led_by(&attempt, node) {
-                if inner.write_freezing.lock().get(&bucket) != Some(&attempt) {
+                if buckets.node.write_freezing.lock().get(&bucket) != Some(&attempt) {
                     abandoned.push((bucket, attempt));
                 }
             } else if leads {
@@ -134,12 +150,12 @@ impl Rounds {
         Ok(abandoned)
     }
 
-    fn standing(&mut self, inner: &Inner) -> Result<Standing, ObjectError> {
-        let catalog = inner.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+    fn standing(&mut self, buckets: &Buckets) -> Result<Standing, ObjectError> {
+        let catalog = buckets.rows.local_view(PartitionId::CATALOG)?;
         let mut standing = Standing::default();
-        let led = inner.meta.partitions().filter(|one| !one.is_catalog() && inner.meta.serving(*one));
+        let led = buckets.rows.meta().partitions().filter(|one| !one.is_catalog() && buckets.rows.meta().serving(*one));
         for partition in led {
-            let view = inner.meta.local_view(partition).map_err(meta_error)?;
+            let view = buckets.rows.local_view(partition)?;
             let page = queries::open_write_freezes(&view, self.after.remove(&partition), PAGE_WRITE_FREEZES)
                 .map_err(index_error)?;
             if let Some(next) = page.next {
@@ -160,8 +176,8 @@ impl Rounds {
 }
 
 /// The attempts that hold the catalog's write freeze, according to this node's replica of the catalog.
-fn undecided(inner: &Inner) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, ObjectError> {
-    let catalog = inner.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+fn undecided(buckets: &Buckets) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, ObjectError> {
+    let catalog = buckets.rows.local_view(PartitionId::CATALOG)?;
     let (mut after, mut found) = (None, Vec::new());
     loop {
         let page = queries::open_write_freezes(&catalog, after, PAGE_WRITE_FREEZES).map_err(index_error)?;
@@ -177,14 +193,14 @@ fn undecided(inner: &Inner) -> Result<Vec<(BucketId, WriteFreezeAttempt)>, Objec
 
 /// Queries the outcome of an attempt, and lifts its write freezes in `partitions` if the attempt is over.
 async fn settle(
-    inner: &Inner,
+    buckets: &Buckets,
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
     partitions: &[PartitionId],
 ) -> Result<(), ObjectError> {
-    let WriteFreezeOutcome::Over { home } = outcome(inner, bucket, attempt).await? else { return Ok(()) };
+    let WriteFreezeOutcome::Over { home } = outcome(buckets, bucket, attempt).await? else { return Ok(()) };
     let step = lifting(home);
-    let steps = partitions.iter().map(|partition| take_step(&inner.meta, *partition, bucket, attempt, step));
+    let steps = partitions.iter().map(|partition| take_step(buckets.rows.meta(), *partition, bucket, attempt, step));
     try_join_all(steps).await.map_err(meta_error)?;
     tracing::info!(
         %bucket,
@@ -195,13 +211,13 @@ async fn settle(
 }
 
 async fn outcome(
-    inner: &Inner,
+    buckets: &Buckets,
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
 ) -> Result<WriteFreezeOutcome, ObjectError> {
-    if attempt.datacenter == inner.config.datacenter {
-        return write_freeze_outcome(&inner.meta, bucket, attempt).await;
+    if attempt.datacenter == buckets.rows.datacenter() {
+        return write_freeze_outcome(buckets.rows.meta(), bucket, attempt).await;
     }
-    let outcome = inner.buckets.write_freeze_outcome(bucket, attempt).await;
+    let outcome = buckets.rows.others().write_freeze_outcome(bucket, attempt).await;
     outcome.map_err(|error| ObjectError::unavailable(error.to_string()))
 }

@@ -18,25 +18,26 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use meridian_boxed::boxed;
 use meridian_env::{entropy, stop_point};
 use meridian_index::{BucketHome, Operation, WriteFreezeAttempt, WriteFreezeOutcome, queries};
 use meridian_partitions::Meta;
 use meridian_replicator::OriginCursor;
+use meridian_rows::{
+    ObjectError, Proposed, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, index_error, meta_error,
+};
 use meridian_types::{BucketId, DatacenterId, NodeId, PartitionId, RequestId, Timestamp};
 use tokio::time::Instant;
 
-use crate::objects::Inner;
-use crate::propose::{Proposed, meta_error};
-use crate::read_row::index_error;
-use crate::{ObjectError, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep};
+use super::Buckets;
 
 /// How long the other datacenters may take to raise or lift a write freeze.
 const WRITE_FREEZE_WAIT: Duration = Duration::from_secs(15);
 /// How long the coordinator waits for replication after the members are frozen. Within this time, each datacenter that
 /// needs the members' logs must apply them up to the write freezes.
-pub(crate) const LOGS_WAIT: Duration = Duration::from_secs(5);
+pub(super) const LOGS_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two requests to members that are behind.
-pub(crate) const LAGGING_RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(super) const LAGGING_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a catalog may take to report the outcome of an attempt.
 const OUTCOME_WAIT: Duration = Duration::from_secs(10);
 
@@ -46,6 +47,7 @@ const OUTCOME_WAIT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// `Busy`, `Unavailable`. Partitions that were frozen before the failure stay frozen until their freeze is lifted.
+#[boxed]
 pub async fn freeze_bucket(
     meta: &Meta,
     datacenter: DatacenterId,
@@ -74,7 +76,7 @@ pub async fn freeze_bucket(
     Ok(WriteFreezeReport { datacenter, empty, positions, applied })
 }
 
-pub(crate) async fn take_step(
+pub(super) async fn take_step(
     meta: &Meta,
     partition: PartitionId,
     bucket: BucketId,
@@ -89,7 +91,7 @@ pub(crate) async fn take_step(
 }
 
 /// Whether no object of a bucket is visible here.
-pub(crate) async fn is_empty(meta: &Meta, bucket: BucketId) -> Result<bool, ObjectError> {
+pub(super) async fn is_empty(meta: &Meta, bucket: BucketId) -> Result<bool, ObjectError> {
     let partitions = meta.partitions().filter(|partition| !partition.is_catalog());
     for view in try_join_all(partitions.map(|partition| meta.read(partition))).await.map_err(meta_error)? {
         if !queries::bucket_is_empty(&view, bucket).map_err(index_error)? {
@@ -108,6 +110,7 @@ async fn within<T>(wait: Duration, slow: &str, work: impl Future<Output = T>) ->
 ///
 /// # Errors
 /// `Unavailable`: the outcome is unknown, so the write freezes of the attempt must stay.
+#[boxed]
 pub async fn write_freeze_outcome(
     meta: &Meta,
     bucket: BucketId,
@@ -120,49 +123,49 @@ pub async fn write_freeze_outcome(
 
 /// Coordinates one attempt to get all members to agree on a change of a bucket. A node runs at most one attempt per
 /// bucket.
-pub(crate) struct WriteFreezeCoordinator {
-    inner: Inner,
+pub(super) struct WriteFreezeCoordinator {
+    buckets: Buckets,
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
 }
 
 impl Drop for WriteFreezeCoordinator {
     fn drop(&mut self) {
-        self.inner.write_freezing.lock().remove(&self.bucket);
+        self.buckets.node.write_freezing.lock().remove(&self.bucket);
     }
 }
 
 impl WriteFreezeCoordinator {
     /// Starts an attempt. Returns `None` while another attempt for the bucket is in progress on this node.
-    pub(crate) fn start(inner: &Inner, bucket: BucketId) -> Option<Self> {
+    pub(super) fn start(buckets: &Buckets, bucket: BucketId) -> Option<Self> {
         let attempt =
-            WriteFreezeAttempt { datacenter: inner.config.datacenter, attempt: name_of(inner.control.node()) };
-        let mut under_way = inner.write_freezing.lock();
+            WriteFreezeAttempt { datacenter: buckets.rows.datacenter(), attempt: name_of(buckets.node.control.node()) };
+        let mut under_way = buckets.node.write_freezing.lock();
         if under_way.contains_key(&bucket) {
             return None;
         }
         under_way.insert(bucket, attempt);
-        Some(Self { inner: inner.clone(), bucket, attempt })
+        Some(Self { buckets: buckets.clone(), bucket, attempt })
     }
 
     /// Freezes the bucket in the local catalog. Call it only once, and before any other member is contacted.
-    pub(crate) async fn hold(&self) -> Result<(), ObjectError> {
-        let catalog = self.inner.meta.write_freeze(PartitionId::CATALOG, self.bucket, self.attempt, true);
+    pub(super) async fn hold(&self) -> Result<(), ObjectError> {
+        let catalog = self.buckets.rows.meta().write_freeze(PartitionId::CATALOG, self.bucket, self.attempt, true);
         within(WRITE_FREEZE_WAIT, "the catalog here took too long to freeze the bucket", catalog)
             .await?
             .map_err(meta_error)
     }
 
-    pub(crate) async fn raise_here(&self) -> Result<WriteFreezeReport, ObjectError> {
-        step_here(&self.inner, self.bucket, self.attempt, WriteFreezeStep::Raise).await
+    pub(super) async fn raise_here(&self) -> Result<WriteFreezeReport, ObjectError> {
+        step_here(&self.buckets, self.bucket, self.attempt, WriteFreezeStep::Raise).await
     }
 
-    pub(crate) async fn raise_elsewhere(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
-        step_elsewhere(&self.inner, self.bucket, self.attempt, WriteFreezeStep::Raise).await
+    pub(super) async fn raise_elsewhere(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
+        step_elsewhere(&self.buckets, self.bucket, self.attempt, WriteFreezeStep::Raise).await
     }
 
     /// Freezes the bucket in all members, and returns their reports, including the report of this datacenter.
-    pub(crate) async fn raise(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
+    pub(super) async fn raise(&self) -> Result<Vec<WriteFreezeReport>, ObjectError> {
         let here = self.raise_here().await?;
         let mut reports = self.raise_elsewhere().await?;
         reports.push(here);
@@ -170,12 +173,12 @@ impl WriteFreezeCoordinator {
     }
 
     /// Commits the agreed change in the catalog, if this attempt still holds its write freeze.
-    pub(crate) async fn commit(&self, operation: Operation) -> Proposed {
+    pub(super) async fn commit(&self, operation: Operation) -> Proposed {
         let (bucket, attempt, operation) = (self.bucket, self.attempt, Box::new(operation));
         let operation = Operation::UnderWriteFreeze { bucket, attempt, operation };
         // Tests can stop the node here: all members are frozen, and nothing is decided yet.
         stop_point("bucket-agreed").await;
-        let proposed = self.inner.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
+        let proposed = self.buckets.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await;
         // Tests can stop the node here: the outcome is decided, but not reported yet.
         stop_point("bucket-decided").await;
         proposed
@@ -183,20 +186,20 @@ impl WriteFreezeCoordinator {
 
     /// Waits until this datacenter has applied the logs of the other members up to their write freezes. Only the
     /// partitions that `needed` selects are awaited.
-    pub(crate) async fn await_logs(
+    pub(super) async fn await_logs(
         &self,
         reports: &[WriteFreezeReport],
         needed: impl Fn(PartitionId) -> bool,
         deadline: Instant,
     ) -> Result<(), ObjectError> {
-        let mut advanced = self.inner.meta.advanced();
-        let others = reports.iter().filter(|report| report.datacenter != self.inner.config.datacenter);
+        let mut advanced = self.buckets.rows.meta().advanced();
+        let others = reports.iter().filter(|report| report.datacenter != self.buckets.rows.datacenter());
         let ends = others.flat_map(|report| report.positions.iter().map(|position| (report.datacenter, *position)));
         let ends: Vec<_> = ends.filter(|(_, position)| needed(position.partition)).collect();
         for (datacenter, position) in ends {
             loop {
                 advanced.mark_unchanged();
-                let view = self.inner.read(position.partition).await?;
+                let view = self.buckets.rows.read(position.partition).await?;
                 let applied = queries::cursor(&view, datacenter).map_err(index_error)?.position;
                 if OriginCursor::from(applied) >= position.cursor() {
                     break;
@@ -217,19 +220,19 @@ impl WriteFreezeCoordinator {
     ///
     /// # Errors
     /// `Unavailable`: an unreachable member stays frozen until it has queried the outcome itself.
-    pub(crate) async fn end(&self) -> Result<WriteFreezeOutcome, ObjectError> {
-        let Self { inner, bucket, attempt } = self;
-        inner.meta.write_freeze(PartitionId::CATALOG, *bucket, *attempt, false).await.map_err(meta_error)?;
-        let catalog = inner.read(PartitionId::CATALOG).await?;
+    pub(super) async fn end(&self) -> Result<WriteFreezeOutcome, ObjectError> {
+        let Self { buckets, bucket, attempt } = self;
+        buckets.rows.meta().write_freeze(PartitionId::CATALOG, *bucket, *attempt, false).await.map_err(meta_error)?;
+        let catalog = buckets.rows.read(PartitionId::CATALOG).await?;
         let outcome = queries::write_freeze_outcome(&catalog, *bucket, *attempt).map_err(index_error)?;
         // The outcome may reveal a commit whose response was lost, so add the catalog's state to the causal token,
         // which records what the client has seen.
-        inner.trace.note_view(PartitionId::CATALOG, &catalog, inner.config.datacenter);
+        buckets.rows.trace().note_view(PartitionId::CATALOG, &catalog, buckets.rows.datacenter());
         drop(catalog);
         if let WriteFreezeOutcome::Over { home } = outcome {
             let step = lifting(home);
-            let here = step_here(inner, *bucket, *attempt, step).await;
-            step_elsewhere(inner, *bucket, *attempt, step).await?;
+            let here = step_here(buckets, *bucket, *attempt, step).await;
+            step_elsewhere(buckets, *bucket, *attempt, step).await?;
             here?;
         }
         Ok(outcome)
@@ -237,7 +240,7 @@ impl WriteFreezeCoordinator {
 
     /// Calls `end` after a failed agreement. If `end` fails, the error is only logged, because unreachable members
     /// later query the outcome themselves. Returns the outcome, or `None` if `end` failed.
-    pub(crate) async fn give_up(&self) -> Option<WriteFreezeOutcome> {
+    pub(super) async fn give_up(&self) -> Option<WriteFreezeOutcome> {
         match self.end().await {
             Ok(outcome) => Some(outcome),
             Err(error) => {
@@ -257,31 +260,31 @@ fn name_of(node: NodeId) -> RequestId {
 }
 
 /// Whether an attempt was led by this node.
-pub(crate) fn is_led_by(attempt: &WriteFreezeAttempt, node: NodeId) -> bool {
+pub(super) fn is_led_by(attempt: &WriteFreezeAttempt, node: NodeId) -> bool {
     attempt.attempt.0[..4] == node.0.to_be_bytes()
 }
 
 /// The step that lifts the write freeze of an attempt that is over.
-pub(crate) fn lifting(home: Option<BucketHome>) -> WriteFreezeStep {
+pub(super) fn lifting(home: Option<BucketHome>) -> WriteFreezeStep {
     home.map_or(WriteFreezeStep::Lift, WriteFreezeStep::Settle)
 }
 
 async fn step_here(
-    inner: &Inner,
+    buckets: &Buckets,
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
     step: WriteFreezeStep,
 ) -> Result<WriteFreezeReport, ObjectError> {
-    freeze_bucket(&inner.meta, inner.config.datacenter, bucket, attempt, step).await
+    freeze_bucket(buckets.rows.meta(), buckets.rows.datacenter(), bucket, attempt, step).await
 }
 
 async fn step_elsewhere(
-    inner: &Inner,
+    buckets: &Buckets,
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
     step: WriteFreezeStep,
 ) -> Result<Vec<WriteFreezeReport>, ObjectError> {
-    let others = inner.buckets.write_freeze(bucket, attempt, step);
+    let others = buckets.rows.others().write_freeze(bucket, attempt, step);
     let others = within(WRITE_FREEZE_WAIT, "the other datacenters took too long to freeze the bucket", others).await?;
     others.map_err(|error| ObjectError::unavailable(error.to_string()))
 }

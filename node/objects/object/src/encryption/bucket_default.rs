@@ -11,8 +11,7 @@
 //! unencrypted.
 
 use meridian_index::{BucketRow, DocumentKind};
-
-use crate::ObjectError;
+use meridian_rows::ObjectError;
 
 const MANAGED: &str = "AES256";
 const KMS: &str = "aws:kms";

@@ -10,18 +10,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_boxed::boxed;
+use meridian_env::Backoff;
 use meridian_index::{
     KmsKeyChange, KmsKeyRow, Operation, Outcome, UserRefusal, is_kms_key_id, kms_key_row, kms_key_rows,
 };
+use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, unexpected};
 use meridian_types::{FeatureLevel, PartitionId, Timestamp};
+use meridian_workers::{Next, WorkError, Worker};
 use serde::{Deserialize, Serialize};
 
-use crate::objects::Inner;
-use crate::propose::{meta_error, unexpected};
-use crate::read_row::index_error;
-use crate::{MANAGED_KEY_ID, ObjectError, Objects};
+use super::MANAGED_KEY_ID;
 
 /// From this feature level on, the catalog has rows of KMS keys.
 pub const KMS_CATALOG_LEVEL: FeatureLevel = FeatureLevel(3);
@@ -89,32 +91,50 @@ impl KmsKeys for EveryKey {
     }
 }
 
-impl Objects {
+/// The KMS keys of the cluster. Each handle belongs to the request of its `rows`.
+#[derive(Clone)]
+pub struct Kms {
+    rows: Rows,
+    listed: Arc<dyn KmsKeys>,
+}
+
+impl Kms {
+    pub(crate) fn new(rows: Rows, listed: Arc<dyn KmsKeys>) -> Self {
+        Self { rows, listed }
+    }
+
+    pub(crate) fn traced(&self, trace: &RequestTrace) -> Self {
+        Self::new(self.rows.traced(trace), Arc::clone(&self.listed))
+    }
+
     /// The key with this name (see `key_name`), if it exists.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
+    #[boxed]
     pub async fn kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
-        let row = self.inner.newest_kms_row(id).await?;
-        Ok(self.inner.with_listed(id, row))
+        let row = self.newest_kms_row(id).await?;
+        Ok(self.with_listed(id, row))
     }
 
     /// All keys sorted by id, including the built-in key.
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
+    #[boxed]
     pub async fn kms_keys(&self) -> Result<Vec<KmsKey>, ObjectError> {
-        let view = self.inner.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         let rows = kms_key_rows(&view, usize::MAX).map_err(index_error)?;
         let mut rows: BTreeMap<String, KmsKeyRow> = rows.into_iter().map(|row| (row.id.clone(), row)).collect();
-        let listed = self.inner.config.kms.all().into_iter().map(|key| key.id);
+        let listed = self.listed.all().into_iter().map(|key| key.id);
         let ids: BTreeSet<String> = rows.keys().cloned().chain(listed).chain([MANAGED_KEY_ID.to_owned()]).collect();
-        Ok(ids.iter().filter_map(|id| self.inner.with_listed(id, rows.remove(id))).collect())
+        Ok(ids.iter().filter_map(|id| self.with_listed(id, rows.remove(id))).collect())
     }
 
     /// # Errors
     /// `InvalidArgument` for an id that clients can't use. `Refused` with the code `KMS.AlreadyExistsException` if the
     /// key exists, or `KMS.LimitExceededException` at `KMS_KEYS_MAX` keys. `Unavailable` below `KMS_CATALOG_LEVEL`.
+    #[boxed]
     pub async fn create_kms_key(&self, id: &str) -> Result<KmsKey, ObjectError> {
         if !is_kms_key_id(id) {
             let reason = "use up to 256 letters, digits and the characters - _ / : . (an ARN is not accepted)";
@@ -127,7 +147,7 @@ impl Objects {
         if keys.len() >= KMS_KEYS_MAX {
             return Err(refused(id, UserRefusal::TooMany));
         }
-        self.inner.propose_kms(id, KmsKeyChange::Create).await?;
+        self.propose_kms(id, KmsKeyChange::Create).await?;
         Ok(KmsKey::new(id))
     }
 
@@ -145,41 +165,18 @@ impl Objects {
         self.change_kms_key(id, KmsKeyChange::SetDisabled(disabled)).await
     }
 
+    #[boxed]
     async fn change_kms_key(&self, id: &str, change: KmsKeyChange) -> Result<KmsKey, ObjectError> {
         let missing = || refused(id, UserRefusal::NotFound);
-        self.inner.adopt_kms_key(id).await?.ok_or_else(missing)?;
-        self.inner.propose_kms(id, change).await?;
+        self.adopt_kms_key(id).await?.ok_or_else(missing)?;
+        self.propose_kms(id, change).await?;
         self.kms_key(id).await?.ok_or_else(missing)
     }
 
-    /// Adds the entries of this node's list to the catalog, now and whenever the list changes. Runs until the future is
-    /// dropped.
-    pub async fn adopt_listed_kms_keys(self) {
-        let (inner, mut adopted) = (&self.inner, BTreeMap::<String, KmsKey>::new());
-        let at_start: BTreeMap<_, _> = inner.config.kms.all().into_iter().map(|key| (key.id.clone(), key)).collect();
-        loop {
-            let listed = if inner.has_kms_level() { inner.config.kms.all() } else { Vec::new() };
-            for key in listed {
-                if adopted.get(&key.id) == Some(&key) {
-                    continue;
-                }
-                // An entry that was there at the start may be older than the catalog. An edit since then is an order.
-                let before = adopted.get(&key.id).or_else(|| at_start.get(&key.id));
-                let is_disabling = key.disabled && !before.is_some_and(|before| before.disabled);
-                if let Err(error) = self.adopt_listed(&key, is_disabling).await {
-                    tracing::debug!(key = key.id, %error, "a key of kms.toml is not in the catalog yet");
-                    break;
-                }
-                adopted.insert(key.id.clone(), key);
-            }
-            tokio::time::sleep(ADOPTION_INTERVAL).await;
-        }
-    }
-
     async fn adopt_listed(&self, listed: &KmsKey, is_disabling: bool) -> Result<(), ObjectError> {
-        let key = self.inner.adopt_kms_key(&listed.id).await?;
+        let key = self.adopt_kms_key(&listed.id).await?;
         match key.filter(|key| key.disabled != listed.disabled) {
-            Some(_) if is_disabling => self.inner.propose_kms(&listed.id, KmsKeyChange::SetDisabled(true)).await?,
+            Some(_) if is_disabling => self.propose_kms(&listed.id, KmsKeyChange::SetDisabled(true)).await?,
             Some(key) => tracing::warn!(
                 key = key.id,
                 disabled = key.disabled,
@@ -190,16 +187,14 @@ impl Objects {
         }
         Ok(())
     }
-}
 
-impl Inner {
     /// The newest version of a key.
     ///
     /// # Errors
     /// `Refused` for a missing or disabled key; `Unavailable`, `Storage`.
-    pub(crate) fn version_to_seal(&self, id: &str) -> Result<u32, ObjectError> {
+    pub(super) fn version_to_seal(&self, id: &str) -> Result<u32, ObjectError> {
         let key = match self.enabled_kms_key(id)? {
-            None => self.config.kms.make(id)?,
+            None => self.listed.make(id)?,
             known => known,
         };
         let missing = || ObjectError::Refused { code: "KMS.NotFoundException", message: format!("Invalid keyId {id}") };
@@ -210,8 +205,8 @@ impl Inner {
     ///
     /// # Errors
     /// `Refused` if the key is disabled; `Unavailable`, `Storage`.
-    pub(crate) fn enabled_kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
-        let view = self.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
+    pub(super) fn enabled_kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
         match self.with_listed(id, kms_key_row(&view, id).map_err(index_error)?) {
             Some(key) if key.disabled => {
                 Err(ObjectError::Refused { code: "KMS.DisabledException", message: format!("{id} is disabled.") })
@@ -221,13 +216,13 @@ impl Inner {
     }
 
     async fn newest_kms_row(&self, id: &str) -> Result<Option<KmsKeyRow>, ObjectError> {
-        let view = self.read(PartitionId::CATALOG).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
         kms_key_row(&view, id).map_err(index_error)
     }
 
     /// The state that a key has once this node's list is in the catalog. The built-in key always exists.
     fn with_listed(&self, id: &str, row: Option<KmsKeyRow>) -> Option<KmsKey> {
-        match (row, self.config.kms.find(id)) {
+        match (row, self.listed.find(id)) {
             (Some(row), Some(listed)) => Some(KmsKey {
                 versions: row.versions.max(listed.versions),
                 disabled: row.disabled || (listed.disabled && row.decided.is_none()),
@@ -253,22 +248,62 @@ impl Inner {
     /// but any stored row proves the level.
     fn has_kms_level(&self) -> bool {
         let has_row = || {
-            let view = self.meta.local_view(PartitionId::CATALOG);
+            let view = self.rows.meta().local_view(PartitionId::CATALOG);
             view.is_ok_and(|view| kms_key_rows(&view, 1).is_ok_and(|rows| !rows.is_empty()))
         };
-        self.buckets.feature_level() >= KMS_CATALOG_LEVEL || has_row()
+        self.rows.others().feature_level() >= KMS_CATALOG_LEVEL || has_row()
     }
 
     async fn propose_kms(&self, id: &str, change: KmsKeyChange) -> Result<(), ObjectError> {
         if !self.has_kms_level() {
-            self.require_level(KMS_CATALOG_LEVEL, "keep KMS keys in the catalog").await?;
+            self.rows.require_level(KMS_CATALOG_LEVEL, "keep KMS keys in the catalog").await?;
         }
         let operation = Operation::ChangeKmsKey { id: id.to_owned(), change };
-        match self.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
             Outcome::UserStored => Ok(()),
             Outcome::UserRefused(refusal) => Err(refused(id, refusal)),
             outcome => Err(unexpected("a change of a KMS key", &outcome)),
         }
+    }
+}
+
+/// The worker that adds the entries of this node's list to the catalog, at the start and whenever the list changes.
+pub(crate) struct ListedKeys {
+    kms: Kms,
+    at_start: BTreeMap<String, KmsKey>,
+    adopted: BTreeMap<String, KmsKey>,
+}
+
+impl ListedKeys {
+    pub(crate) fn new(kms: Kms) -> Self {
+        let at_start = kms.listed.all().into_iter().map(|key| (key.id.clone(), key)).collect();
+        Self { kms, at_start, adopted: BTreeMap::new() }
+    }
+}
+
+impl Worker for ListedKeys {
+    fn name(&self) -> String {
+        "keys of kms.toml".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        let listed = if self.kms.has_kms_level() { self.kms.listed.all() } else { Vec::new() };
+        for key in listed {
+            if self.adopted.get(&key.id) == Some(&key) {
+                continue;
+            }
+            // An entry that was there at the start may be older than the catalog. An edit since then is an order.
+            let before = self.adopted.get(&key.id).or_else(|| self.at_start.get(&key.id));
+            let is_disabling = key.disabled && !before.is_some_and(|before| before.disabled);
+            let adopted = self.kms.adopt_listed(&key, is_disabling).await;
+            adopted.map_err(|error| format!("key {} is not in the catalog yet: {error}", key.id))?;
+            self.adopted.insert(key.id.clone(), key);
+        }
+        Ok(Next::After(ADOPTION_INTERVAL))
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(ADOPTION_INTERVAL, ADOPTION_INTERVAL)
     }
 }
 

@@ -8,17 +8,18 @@
 use std::collections::BTreeMap;
 
 use meridian_index::{Checksum, ChecksumAlgorithm, Part, UploadChecksum};
+use meridian_rows::ObjectError;
 use meridian_types::limits::OBJECT_SIZE_MAX;
 
+use super::upload::{ChosenPart, CompleteRequest};
 use crate::checksum::{ALGORITHM_DEFAULT, of_parts};
-use crate::{ChosenPart, CompleteRequest, ObjectError};
 
 /// Checks the checksum sent with a part. If the upload was created without a checksum algorithm, any algorithm is
 /// accepted.
 ///
 /// # Errors
 /// `Refused` when the part's algorithm differs from the upload's.
-pub(crate) fn check_algorithm(wanted: Option<UploadChecksum>, given: &[Checksum]) -> Result<(), ObjectError> {
+pub(super) fn check_algorithm(wanted: Option<UploadChecksum>, given: &[Checksum]) -> Result<(), ObjectError> {
     match (wanted, given.first()) {
         (Some(wanted), Some(given)) if wanted.algorithm != given.algorithm => {
             Err(other_checksum(wanted.algorithm, Some(given.algorithm)))
@@ -32,7 +33,7 @@ pub(crate) fn check_algorithm(wanted: Option<UploadChecksum>, given: &[Checksum]
 ///
 /// # Errors
 /// `Refused`.
-pub(crate) fn check_claimed(wanted: Option<UploadChecksum>) -> Result<(), ObjectError> {
+pub(super) fn check_claimed(wanted: Option<UploadChecksum>) -> Result<(), ObjectError> {
     match wanted.filter(|wanted| wanted.composite) {
         Some(wanted) => Err(other_checksum(wanted.algorithm, None)),
         None => Ok(()),
@@ -80,7 +81,7 @@ fn name(algorithm: ChecksumAlgorithm) -> &'static str {
 ///
 /// # Errors
 /// `EntityTooLarge`; `InvalidPart`, `ChecksumMismatch` and `Refused` for incorrect values.
-pub(crate) fn assembled_checksums(
+pub(super) fn assembled_checksums(
     wanted: Option<UploadChecksum>,
     stored: &BTreeMap<u16, Part>,
     request: &CompleteRequest,

@@ -4,17 +4,19 @@
 //! Invariants: a change is one mutation of the key's partition. The gateway checks the client's permission. The index
 //! state machine (`apply`) decides whether the object's locks allow the change.
 
+use meridian_boxed::boxed;
 use meridian_index::{Attributes, BucketRow, Change, Condition, Operation, Outcome, VersionId, Wanted};
+use meridian_rows::{DERIVED_LEVEL, ObjectError, VersionName, expiry_in, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketName, FeatureLevel, ObjectKey, Timestamp};
 
-use crate::expiring::expiry_in;
-use crate::propose::{DERIVED_LEVEL, refusal, unexpected};
-use crate::version::shown_version;
-use crate::{
-    CopyRequest, CopySource, Directive, ObjectError, ObjectInfo, Objects, Preconditions, PutOutcome,
-    RequestedEncryption, VersionName,
-};
+use super::Objects;
+use super::copy::{CopyRequest, CopySource, Directive};
+use super::head::ObjectInfo;
+use super::put::PutOutcome;
+use super::version::shown_version;
+use crate::encryption::RequestedEncryption;
+use crate::precondition::Preconditions;
 
 /// An object's user metadata can be changed only when every datacenter has at least this feature level, that is, runs a
 /// release that understands such a change.
@@ -59,17 +61,17 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `change`; `PreconditionFailed`.
+    #[boxed]
     pub async fn change_if(
         &self,
         request: ChangeRequest,
         preconditions: &Preconditions,
     ) -> Result<ChangeOutcome, ObjectError> {
-        let inner = &self.inner;
-        if matches!(request.change, Change::Metadata(_)) && inner.buckets.feature_level() < METADATA_LEVEL {
+        if matches!(request.change, Change::Metadata(_)) && self.rows.others().feature_level() < METADATA_LEVEL {
             return Err(ObjectError::unavailable("a datacenter runs an older release: upgrade it first"));
         }
-        let bucket = inner.bucket_for_write(&request.bucket).await?;
-        inner.bring(&bucket, &request.key, request.version.as_ref()).await?;
+        let bucket = self.bucket_for_write(&request.bucket).await?;
+        self.bring(&bucket, &request.key, request.version.as_ref()).await?;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(outcome) = self.change_once(&bucket, request.clone(), preconditions).await? {
                 return Ok(outcome);
@@ -85,9 +87,9 @@ impl Objects {
         request: ChangeRequest,
         preconditions: &Preconditions,
     ) -> Result<Option<ChangeOutcome>, ObjectError> {
-        let (inner, ChangeRequest { key, version, change, bypass_governance, .. }) = (&self.inner, request);
+        let ChangeRequest { key, version, change, bypass_governance, .. } = request;
         // Read the row first, so that the error distinguishes a missing key, a missing version and a delete marker.
-        let found = inner.row_in(bucket, &key, version.as_ref()).await?;
+        let found = self.row_in(bucket, &key, version.as_ref()).await?;
         let (etag, last_modified_unix_ms) = (found.info.etag.clone(), found.info.last_modified_unix_ms);
         preconditions.check_source(&etag, last_modified_unix_ms)?;
         // Reads and the lifecycle worker use the expiry time that was written with the version.
@@ -100,14 +102,14 @@ impl Objects {
             return Ok(Some(ChangeOutcome { version: copied.version, etag: copied.etag, last_modified_unix_ms }));
         }
         let (version, read) = (version.map(|_| found.info.version), found.info.stamp);
-        let (partition, missing) = (inner.partition(bucket.id, &key), key.clone());
-        let was_checked = inner.trace.has_authorized_reads() || *preconditions != Preconditions::default();
-        let operation = if was_checked && found.there.is_none() && inner.control.feature_level() >= DERIVED_LEVEL {
+        let (partition, missing) = (self.rows.partition(bucket.id, &key), key.clone());
+        let was_checked = self.rows.trace().has_authorized_reads() || *preconditions != Preconditions::default();
+        let operation = if was_checked && found.there.is_none() && self.parts.control.feature_level() >= DERIVED_LEVEL {
             Operation::AnnotateRead { bucket: bucket.id, key, version, change, bypass_governance, read }
         } else {
             Operation::Annotate { bucket: bucket.id, key, version, change, bypass_governance }
         };
-        match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Annotated { version } => {
                 Ok(Some(ChangeOutcome { version: shown_version(bucket, version), etag, last_modified_unix_ms }))
             }

@@ -5,18 +5,21 @@
 
 use std::sync::Arc;
 
+use meridian_boxed::boxed;
+use meridian_chunks::ByteStream;
 use meridian_cipher::DataKey;
 use meridian_index::{Attributes, Condition};
+use meridian_rows::{ObjectError, VersionName};
 use meridian_types::limits::PART_SIZE_MAX;
 use meridian_types::{BucketName, ObjectKey};
 
-use crate::checksum::{ALGORITHM_DEFAULT, computed_checksum};
-use crate::objects::Inner;
-use crate::read_row::ReadRow;
-use crate::{
-    BodyFinish, ByteStream, CustomerKey, ObjectError, ObjectInfo, Objects, Preconditions, PutOutcome, PutRequest,
-    RequestedEncryption, VersionName,
-};
+use super::Objects;
+use super::head::ObjectInfo;
+use super::put::{PutOutcome, PutRequest};
+use super::read_row::ReadRow;
+use crate::checksum::{ALGORITHM_DEFAULT, BodyFinish, computed_checksum};
+use crate::encryption::{CustomerKey, RequestedEncryption};
+use crate::precondition::Preconditions;
 
 #[derive(Debug, Clone)]
 pub struct CopySource {
@@ -80,14 +83,15 @@ impl Objects {
     }
 
     /// Like `copy_with_keys`, but the source may have up to `size_max` bytes.
-    pub(crate) async fn copy_up_to(
+    #[boxed]
+    pub(super) async fn copy_up_to(
         &self,
         size_max: u64,
         request: CopyRequest,
         source_key: Option<CustomerKey>,
         requested: RequestedEncryption,
     ) -> Result<(PutOutcome, ObjectInfo), ObjectError> {
-        let (source, data_key) = self.inner.copy_source(&request.source, source_key.as_ref()).await?;
+        let (source, data_key) = self.copy_source(&request.source, source_key.as_ref()).await?;
         let source_id = (&request.source.bucket, &request.source.key);
         // If the request specifies a source version, a copy onto the same key is allowed. This is how S3 clients
         // restore a version.
@@ -100,7 +104,7 @@ impl Objects {
             return Err(ObjectError::CopySourceTooLarge { size, size_max });
         }
         let attributes = copied_attributes(&request, &source.info.attributes);
-        let body = source.open(&self.inner, data_key, 0..size).await?;
+        let body = source.open(&self.parts.chunks, data_key, 0..size).await?;
         let checksums = source.info.checksums.clone();
         let (body, finish): (_, BodyFinish) = match (request.digest, checksums.first()) {
             (Some(digest), _) => digest(body),
@@ -118,6 +122,18 @@ impl Objects {
             finish: Some(finish),
         };
         Ok((self.put_up_to(size_max, put, requested).await?, source.info))
+    }
+
+    /// Checks the preconditions on the source. Returns the source's row, and its data key if it is encrypted.
+    pub(super) async fn copy_source(
+        &self,
+        source: &CopySource,
+        customer: Option<&CustomerKey>,
+    ) -> Result<(ReadRow, Option<Arc<DataKey>>), ObjectError> {
+        let bucket = self.buckets.bucket_row(&source.bucket).await?;
+        let (row, key) = self.opened_row(&bucket, &source.key, source.version.as_ref(), customer).await?;
+        source.preconditions.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
+        Ok((row, key))
     }
 }
 
@@ -143,19 +159,5 @@ fn copied_attributes(request: &CopyRequest, source: &Attributes) -> Attributes {
         user_metadata: headers.user_metadata.clone(),
         tags: tags.clone(),
         ..new.clone()
-    }
-}
-
-impl Inner {
-    /// Checks the preconditions on the source. Returns the source's row, and its data key if it is encrypted.
-    pub(crate) async fn copy_source(
-        &self,
-        source: &CopySource,
-        customer: Option<&CustomerKey>,
-    ) -> Result<(ReadRow, Option<Arc<DataKey>>), ObjectError> {
-        let bucket = self.bucket_row(&source.bucket).await?;
-        let (row, key) = self.opened_row(&bucket, &source.key, source.version.as_ref(), customer).await?;
-        source.preconditions.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
-        Ok((row, key))
     }
 }

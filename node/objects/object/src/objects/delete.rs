@@ -4,15 +4,13 @@
 //! no object, because another datacenter's write may be in transit.
 
 use futures::{StreamExt, stream};
+use meridian_boxed::boxed;
 use meridian_index::{BucketRow, Condition, Operation, Outcome, VersionId};
+use meridian_rows::{ObjectError, VersionName, index_error, is_importing, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, Stamp, Timestamp};
 
-use crate::objects::Inner;
-use crate::old_store::is_importing;
-use crate::propose::{refusal, unexpected};
-use crate::read_row::index_error;
-use crate::version::shown_version;
-use crate::{ObjectError, Objects, VersionName};
+use super::Objects;
+use super::version::shown_version;
 
 /// The maximum number of keys in one DeleteObjects request, as in S3.
 pub const DELETES_IN_REQUEST_MAX: usize = 1000;
@@ -44,9 +42,10 @@ pub struct DeleteItem {
 impl Objects {
     /// # Errors
     /// `NoSuchBucket`, `BucketFrozen`, `PreconditionFailed`, `Locked`, `Busy`, `Unavailable`.
+    #[boxed]
     pub async fn delete(&self, bucket: &BucketName, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
-        let row = self.inner.bucket_for_write(bucket).await?;
-        self.inner.delete_object(&row, item).await
+        let row = self.bucket_for_write(bucket).await?;
+        self.delete_object(&row, item).await
     }
 
     /// Deletes up to `DELETES_IN_REQUEST_MAX` keys, each separately: one result per item, in order.
@@ -54,6 +53,7 @@ impl Objects {
     /// # Errors
     /// `NoSuchBucket`, or `InvalidArgument` for too many keys. The failure of a single key is reported in that key's
     /// result.
+    #[boxed]
     pub async fn delete_many(
         &self,
         bucket: &BucketName,
@@ -63,17 +63,15 @@ impl Objects {
             let reason = format!("{} keys exceed the limit of {DELETES_IN_REQUEST_MAX}", items.len());
             return Err(ObjectError::InvalidArgument { argument: "Delete", reason });
         }
-        let row = self.inner.bucket_for_write(bucket).await?;
+        let row = self.bucket_for_write(bucket).await?;
         let row = &row;
-        let deletes = items.into_iter().map(|item| self.inner.delete_object(row, item));
+        let deletes = items.into_iter().map(|item| self.delete_object(row, item));
         Ok(stream::iter(deletes).buffered(DELETES_IN_FLIGHT_MAX).collect().await)
     }
-}
 
-impl Inner {
     async fn delete_object(&self, bucket: &BucketRow, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
         let DeleteItem { key, version, condition, bypass_governance } = item;
-        let partition = self.partition(bucket.id, &key);
+        let partition = self.rows.partition(bucket.id, &key);
         if version.is_some() || condition != Condition::None {
             // During an import, the object may still exist only in the source store, so fetch it first.
             self.bring(bucket, &key, version.as_ref()).await?;
@@ -81,10 +79,10 @@ impl Inner {
         let version = match version {
             Some(VersionName::Own(version)) => Some(version),
             Some(named) => {
-                let found = named.find(&self.read(partition).await?, bucket.id, &key).map_err(index_error)?;
+                let found = named.find(&self.rows.read(partition).await?, bucket.id, &key).map_err(index_error)?;
                 let Some(found) = found else {
                     // Deleting a version that does not exist succeeds, for imported version ids as for native ones.
-                    let stamp = Stamp::new(Timestamp::ZERO, self.config.datacenter);
+                    let stamp = Stamp::new(Timestamp::ZERO, self.rows.datacenter());
                     return Ok(DeleteOutcome { stamp, existed: false, version: None, marker: false });
                 };
                 Some(found.version)
@@ -100,13 +98,13 @@ impl Inner {
             }
             Some(version) => Operation::DeleteVersion { bucket: bucket_id, key, version, condition, bypass_governance },
         };
-        match self.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Deleted { stamp, existed, version, marker } => {
                 let version = version.and_then(|version| shown_version(bucket, version));
                 Ok(DeleteOutcome { stamp, existed, version, marker })
             }
             Outcome::NoSuchVersion => {
-                let stamp = Stamp::new(Timestamp::ZERO, self.config.datacenter);
+                let stamp = Stamp::new(Timestamp::ZERO, self.rows.datacenter());
                 Ok(DeleteOutcome { stamp, existed: false, version: None, marker: false })
             }
             Outcome::PreconditionFailed => Err(ObjectError::PreconditionFailed("If-Match")),

@@ -4,12 +4,20 @@
 //! ends with an error.
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use meridian_boxed::boxed;
+use meridian_chunks::ByteStream;
+use meridian_cipher::DataKey;
 use meridian_index::BucketRow;
+use meridian_rows::{ObjectError, VersionName};
 use meridian_types::{BucketName, ObjectKey};
 
-use crate::read_row::requested_range;
-use crate::{ByteStream, CustomerKey, ObjectError, ObjectInfo, Objects, Preconditions, RangeSpec, VersionName};
+use super::Objects;
+use super::head::ObjectInfo;
+use super::read_row::{ReadRow, requested_range};
+use crate::encryption::CustomerKey;
+use crate::precondition::{Preconditions, RangeSpec};
 
 /// The parameters of a GET or HEAD request.
 #[derive(Debug, Clone)]
@@ -44,12 +52,13 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `get`; `Refused` for a key that is missing, wrong or unexpected.
+    #[boxed]
     pub async fn get_with_key(
         &self,
         request: GetRequest,
         customer: Option<&CustomerKey>,
     ) -> Result<GetOutcome, ObjectError> {
-        let bucket = self.inner.bucket_row(&request.bucket).await?;
+        let bucket = self.buckets.bucket_row(&request.bucket).await?;
         let found = self.get_described(&bucket, request, customer, |_| Some(())).await?;
         let (outcome, ()) = found.expect("every object is described");
         Ok(outcome)
@@ -68,12 +77,24 @@ impl Objects {
         customer: Option<&CustomerKey>,
         describe: impl FnOnce(&ObjectInfo) -> Option<T>,
     ) -> Result<Option<(GetOutcome, T)>, ObjectError> {
-        let (mut row, key) = self.inner.opened_row(bucket, &request.key, request.version.as_ref(), customer).await?;
+        let (row, key, range) = self.row_to_get(bucket, &request, customer).await?;
+        let Some(description) = describe(&row.info) else { return Ok(None) };
+        let body = row.open(&self.parts.chunks, key, range.clone()).await?;
+        Ok(Some((GetOutcome { info: row.info, range, body }, description)))
+    }
+
+    /// The row, its data key and the range that a request selects.
+    #[boxed]
+    async fn row_to_get(
+        &self,
+        bucket: &BucketRow,
+        request: &GetRequest,
+        customer: Option<&CustomerKey>,
+    ) -> Result<(ReadRow, Option<Arc<DataKey>>, Range<u64>), ObjectError> {
+        let (mut row, key) = self.opened_row(bucket, &request.key, request.version.as_ref(), customer).await?;
         request.preconditions.check(&row.info.etag, row.info.last_modified_unix_ms)?;
         row.load_parts(request.part_number).await?;
-        let range = requested_range(&row.info, &request)?;
-        let Some(description) = describe(&row.info) else { return Ok(None) };
-        let body = row.open(&self.inner, key, range.clone()).await?;
-        Ok(Some((GetOutcome { info: row.info, range, body }, description)))
+        let range = requested_range(&row.info, request)?;
+        Ok((row, key, range))
     }
 }

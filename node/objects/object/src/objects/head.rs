@@ -4,11 +4,15 @@
 
 use std::ops::Range;
 
+use meridian_boxed::boxed;
 use meridian_index::{Attributes, Checksum, PartSize, VersionId};
+use meridian_rows::{AuthorizedRead, ObjectError, VersionName};
 use meridian_types::{ObjectKey, Stamp};
 
-use crate::read_row::{ReadRow, requested_range};
-use crate::{CustomerKey, GetRequest, ObjectError, Objects, VersionName};
+use super::Objects;
+use super::get::GetRequest;
+use super::read_row::{ReadRow, requested_range};
+use crate::encryption::CustomerKey;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectInfo {
@@ -41,9 +45,10 @@ impl Objects {
     ///
     /// # Errors
     /// The errors of `get`, except for errors in reading the object's bytes.
+    #[boxed]
     pub async fn head(&self, request: GetRequest) -> Result<HeadOutcome, ObjectError> {
-        let bucket = self.inner.bucket_row(&request.bucket).await?;
-        let mut row = self.inner.row_in(&bucket, &request.key, request.version.as_ref()).await?;
+        let bucket = self.buckets.bucket_row(&request.bucket).await?;
+        let mut row = self.row_in(&bucket, &request.key, request.version.as_ref()).await?;
         row.load_parts(request.part_number).await?;
         outcome(row, &request)
     }
@@ -52,15 +57,55 @@ impl Objects {
     ///
     /// # Errors
     /// The errors of `get`, except for errors in reading the object's bytes.
+    #[boxed]
     pub async fn head_with_key(
         &self,
         request: GetRequest,
         customer: Option<&CustomerKey>,
     ) -> Result<HeadOutcome, ObjectError> {
-        let bucket = self.inner.bucket_row(&request.bucket).await?;
-        let mut row = self.inner.opened_row(&bucket, &request.key, request.version.as_ref(), customer).await?.0;
+        let bucket = self.buckets.bucket_row(&request.bucket).await?;
+        let mut row = self.opened_row(&bucket, &request.key, request.version.as_ref(), customer).await?.0;
         row.load_parts(request.part_number).await?;
         outcome(row, &request)
+    }
+
+    /// The attributes of an object; `None` if there is no such object, or if it is a delete marker.
+    ///
+    /// # Errors
+    /// The other errors of `head`.
+    pub async fn attributes(&self, request: GetRequest) -> Result<Option<Attributes>, ObjectError> {
+        match self.head(request).await {
+            Ok(found) => Ok(Some(found.info.attributes)),
+            Err(
+                ObjectError::NoSuchKey { .. } | ObjectError::NoSuchVersion { .. } | ObjectError::DeleteMarker { .. },
+            ) => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Like `attributes`, for a decision about the request of this handle (see `traced`). From now on, the request
+    /// fails if it finds an object with another owner, ACL or KMS key under this name. With `uses_tags`, it also fails
+    /// if the object has other tags.
+    ///
+    /// # Errors
+    /// Those of `attributes`.
+    #[boxed]
+    pub async fn attributes_to_authorize(
+        &self,
+        request: GetRequest,
+        uses_tags: bool,
+    ) -> Result<Option<Attributes>, ObjectError> {
+        let (bucket, key, version) = (request.bucket.clone(), request.key.clone(), request.version.clone());
+        let found = self.attributes(request).await?;
+        let checked = found.as_ref().map(|found| Attributes {
+            owner: found.owner.clone(),
+            acl: found.acl.clone(),
+            encryption: found.encryption.clone(),
+            tags: if uses_tags { found.tags.clone() } else { Vec::new() },
+            ..Attributes::default()
+        });
+        self.rows.trace().note_authorized(AuthorizedRead { bucket, key, version, found: checked, uses_tags });
+        Ok(found)
     }
 }
 

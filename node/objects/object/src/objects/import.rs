@@ -8,29 +8,22 @@ use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use meridian_boxed::boxed;
+use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_index::{
-    Attributes, BucketRow, Condition, DocumentKind, ObjectBody, ObjectVersion, Operation, Original, Outcome, PartSize,
-    SettingChange, SettingName, VersionId, VersionKind, VersionMode, imported_place, queries,
+    Attributes, BucketRow, Condition, ObjectBody, ObjectVersion, Operation, Original, Outcome, PartSize, VersionId,
+    VersionKind, VersionMode, imported_place, queries,
 };
-use meridian_sigv4::{NONCE_LENGTH, Purpose, key_version};
+use meridian_rows::{ObjectError, VersionName, index_error, is_importing, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
-use meridian_types::{BucketName, FeatureLevel, ObjectKey, PartitionId, Timestamp};
+use meridian_types::{ObjectKey, Timestamp};
 use parking_lot::Mutex;
 
-use crate::bytes_in::{BodyCipher, ProposedChunks, greatest_stamp, store_body};
-use crate::encryption::{NewEncryption, invalid_request, key_name};
-use crate::objects::Inner;
-use crate::old_store::is_importing;
-use crate::propose::{meta_error, refusal, unexpected};
-use crate::put::check_md5;
-use crate::read_row::index_error;
-use crate::user::random;
-use crate::{
-    BodyFinish, ByteStream, DefaultEncryption, DefaultMethod, ObjectError, Objects, RequestedEncryption, VersionName,
-};
-
-/// The feature level from which all datacenters understand imports.
-const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
+use super::Objects;
+use super::put::check_md5;
+use crate::checksum::BodyFinish;
+use crate::encryption::bucket_default::{DefaultEncryption, DefaultMethod};
+use crate::encryption::{NewEncryption, RequestedEncryption, invalid_request, key_name};
 
 /// The position that an imported version should get in the version history of its key. Another version may already
 /// occupy that position.
@@ -108,28 +101,28 @@ impl Objects {
     /// # Errors
     /// Those of `put`. After `Unavailable`, the version may or may not have been committed. After any other error, it
     /// was not committed. `Unavailable` is also returned if the import has ended.
+    #[boxed]
     pub async fn import_version(
         &self,
         bucket: &BucketRow,
         version: ImportedVersion,
     ) -> Result<ImportOutcome, ObjectError> {
-        let inner = &self.inner;
         let ImportedVersion { key, slot, modified_ms, version_id, body } = version;
         let etag = body.as_ref().map(|body| body.etag.clone());
         let (body, chunks) = match body {
             None => (None, Vec::new()),
             Some(body) => {
-                let body = inner.store_imported(bucket, &key, body).await?;
+                let body = self.store_imported(bucket, &key, body).await?;
                 let chunks = body.chunks.clone();
                 (Some(Box::new(body)), chunks)
             }
         };
-        let (partition, seen) = (inner.partition(bucket.id, &key), greatest_stamp(&chunks));
-        let proposed_chunks = ProposedChunks::new(inner, chunks);
+        let (partition, seen) = (self.rows.partition(bucket.id, &key), greatest_stamp(&chunks));
+        let proposed_chunks = ProposedChunks::new(&self.parts.chunks, chunks);
         // The import may have ended during the transfer. During an import, delete markers record which objects clients
         // have deleted. These markers are removed when the import ends, so a later write by the import could bring back
         // a deleted object.
-        if !inner.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
+        if !self.buckets.bucket_row(&bucket.name).await.is_ok_and(|now| now.id == bucket.id && is_importing(&now)) {
             proposed_chunks.discard();
             return Err(ObjectError::unavailable("the import of this bucket has ended meanwhile"));
         }
@@ -146,7 +139,7 @@ impl Objects {
         let original = Box::new(Original { modified_ms: Some(modified_ms), version_id: version_id.clone() });
         let condition = Condition::None;
         let operation = Operation::Import { bucket: bucket.id, key: key.clone(), mode, body, original, condition };
-        let proposed = inner.propose(partition, operation, seen).await;
+        let proposed = self.rows.propose(partition, operation, seen).await;
         let outcome = match proposed.outcome {
             Ok(Outcome::Stored { .. }) => {
                 proposed_chunks.committed();
@@ -170,6 +163,7 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `create_kms_key`.
+    #[boxed]
     pub async fn create_source_key(
         &self,
         bucket: &BucketRow,
@@ -177,10 +171,10 @@ impl Objects {
     ) -> Result<(), ObjectError> {
         let method = method.or(DefaultEncryption::of(bucket)?.map(|default| default.method));
         let Some(DefaultMethod::Kms { key_id: Some(id) }) = method else { return Ok(()) };
-        match self.create_kms_key(key_name(&id)).await {
+        match self.kms().create_kms_key(key_name(&id)).await {
             // The read waits for a concurrent creation to be applied.
             Err(ObjectError::Refused { code: "KMS.AlreadyExistsException", .. }) => {
-                self.kms_key(key_name(&id)).await.map(drop)
+                self.kms().kms_key(key_name(&id)).await.map(drop)
             }
             created => created.map(drop),
         }
@@ -191,9 +185,10 @@ impl Objects {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn free_row(&self, bucket: &BucketRow, new: ImportedRow<'_>) -> Result<Option<VersionId>, ObjectError> {
         let ImportedRow { key, slot, modified_ms, version_id, etag } = new;
-        let view = self.inner.read(self.inner.partition(bucket.id, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
         let ImportedSlot::Version { mut rank } = slot else {
             let row = queries::version_row(&view, bucket.id, key, VersionId::Null).map_err(index_error)?;
             let is_free = row.is_none_or(|row| {
@@ -239,8 +234,9 @@ impl Objects {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn removed_versions(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<Vec<String>, ObjectError> {
-        let view = self.inner.read(self.inner.partition(bucket.id, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
         queries::removed_imports(&view, bucket.id, key).map_err(index_error)
     }
 
@@ -249,14 +245,15 @@ impl Objects {
     ///
     /// # Errors
     /// `Locked` for a retention under COMPLIANCE, `Unavailable`.
+    #[boxed]
     pub async fn remove_import(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
         version: VersionId,
     ) -> Result<bool, ObjectError> {
-        let partition = self.inner.partition(bucket.id, key);
-        let view = self.inner.read(partition).await?;
+        let partition = self.rows.partition(bucket.id, key);
+        let view = self.rows.read(partition).await?;
         let row = queries::version_row(&view, bucket.id, key, version).map_err(index_error)?;
         match row.filter(|row| row.is_imported()) {
             Some(row) => self.withdraw(bucket, key, &row).await,
@@ -269,9 +266,10 @@ impl Objects {
     ///
     /// # Errors
     /// `Unavailable`.
+    #[boxed]
     pub async fn remove_import_marker(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
-        let partition = self.inner.partition(bucket.id, key);
-        let view = self.inner.read(partition).await?;
+        let partition = self.rows.partition(bucket.id, key);
+        let view = self.rows.read(partition).await?;
         let row = queries::version_row(&view, bucket.id, key, VersionId::Null).map_err(index_error)?;
         let Some(row) = row.filter(|row| row.kind == VersionKind::DeleteMarker) else { return Ok(()) };
         self.withdraw(bucket, key, &row).await.map(drop)
@@ -282,164 +280,16 @@ impl Objects {
     async fn withdraw(&self, bucket: &BucketRow, key: &ObjectKey, row: &ObjectVersion) -> Result<bool, ObjectError> {
         let (version, stamp) = (row.version, row.stamp);
         let operation = Operation::Withdraw { bucket: bucket.id, key: key.clone(), version, stamp };
-        let partition = self.inner.partition(bucket.id, key);
-        match self.inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        let partition = self.rows.partition(bucket.id, key);
+        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Deleted { .. } => Ok(true),
             Outcome::PreconditionFailed | Outcome::NoSuchVersion => Ok(false),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a removal", &outcome))),
         }
     }
 
-    /// Whether this node is the raft leader of the catalog (the partition with buckets and users) in its datacenter.
-    /// Only that node runs imports.
-    pub fn leads_catalog(&self) -> bool {
-        self.inner.meta.serving(PartitionId::CATALOG)
-    }
-
-    /// Whether every datacenter has applied the last change of a bucket's import document, the bucket setting that
-    /// describes the import. Until then, an S3 gateway in another datacenter may not know of the import. If that
-    /// gateway deleted an object, the import could later restore the object.
-    ///
-    /// # Errors
-    /// `Unavailable`.
-    pub async fn knows_import_everywhere(&self, bucket: &BucketRow) -> Result<bool, ObjectError> {
-        if self.inner.buckets.others_count() == 0 {
-            return Ok(true);
-        }
-        let Some(change) = bucket.changes.get(&SettingName::Document(DocumentKind::Import)) else { return Ok(true) };
-        let view = self.inner.meta.local_view(PartitionId::CATALOG).map_err(meta_error)?;
-        let stable = queries::stable(&view).map_err(index_error)?;
-        Ok(stable.meta >= change.stamp.timestamp)
-    }
-
-    /// Sets the import document of a bucket. The argument `import` is a pair: the secret key of the source, and a text
-    /// that describes the import. `None` ends the import. The document stores the sealed (encrypted) secret, followed
-    /// by the text.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
-    pub async fn set_import(
-        &self,
-        name: &BucketName,
-        import: Option<(&str, &str)>,
-    ) -> Result<Arc<BucketRow>, ObjectError> {
-        self.inner.require_level(IMPORT_LEVEL, "support imports").await?;
-        let document = import.map(|(secret, text)| format!("{}\n{text}", self.sealed_secret(secret)));
-        self.change_bucket(name, SettingChange::Document(DocumentKind::Import, document)).await?;
-        self.inner.bucket_row_linearizable(name).await
-    }
-
-    /// Changes the text that `set_import` stored, and also the secret if a new one is given. `revise` gets the current
-    /// text, and returns the new text or `None` to change nothing. This function returns whether the document was
-    /// changed. An import that has ended meanwhile is not restarted.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`.
-    pub async fn revise_import(
-        &self,
-        name: &BucketName,
-        secret: Option<&str>,
-        revise: impl Fn(&str) -> Option<String>,
-    ) -> Result<bool, ObjectError> {
-        let new = secret.map(|secret| self.sealed_secret(secret));
-        let revised = self.revise_document(name, DocumentKind::Import, |document| {
-            let (sealed, text) = document.and_then(|document| document.split_once('\n')).ok_or(())?;
-            Ok(Some(format!("{}\n{}", new.as_deref().unwrap_or(sealed), revise(text).ok_or(())?)))
-        });
-        revised.await.map(|changed: Result<(), ()>| changed.is_ok())
-    }
-
-    fn sealed_secret(&self, secret: &str) -> String {
-        let keys = &self.inner.config.cluster_keys;
-        hex::encode(keys.seal(Purpose::SecretKey, SEALING_CONTEXT, secret.as_bytes(), random::<NONCE_LENGTH>()))
-    }
-
-    /// Returns the secret key of the bucket's source store and the text that `set_import` stored, or `None` if the
-    /// bucket has no import.
-    ///
-    /// # Errors
-    /// `Storage` if the secret was not sealed by this cluster.
-    pub fn import_of<'b>(&self, bucket: &'b BucketRow) -> Result<Option<(String, &'b str)>, ObjectError> {
-        let document = bucket.settings.document(DocumentKind::Import);
-        let Some((sealed, text)) = document.and_then(|document| document.split_once('\n')) else { return Ok(None) };
-        Ok(Some((self.opened_secret(&bucket.name, sealed)?, text)))
-    }
-
-    fn opened_secret(&self, bucket: &BucketName, sealed: &str) -> Result<String, ObjectError> {
-        let failed = |error: String| ObjectError::Storage(format!("the import of bucket {bucket}: {error}"));
-        let sealed = hex::decode(sealed).map_err(|error| failed(error.to_string()))?;
-        let plain = self.inner.config.cluster_keys.open(Purpose::SecretKey, SEALING_CONTEXT, &sealed);
-        let plain = plain.map_err(|error| failed(error.to_string()))?;
-        String::from_utf8(plain.to_vec()).map_err(|error| failed(error.to_string()))
-    }
-
-    /// Reseals the secret key of each import source, if that secret is sealed under this version of the cluster key.
-    pub(crate) async fn reseal_imports(&self, version: u32) -> Result<(), ObjectError> {
-        for row in self.list_buckets().await?.iter().filter(|row| is_sealed_under(row, version)) {
-            self.reseal_import(&row.name).await?;
-        }
-        Ok(())
-    }
-
-    /// Seals the secret key of a bucket's source under the current version of the cluster key. A concurrent change of
-    /// the import is kept, and an import that has ended is not restarted.
-    ///
-    /// # Errors
-    /// `Busy`, `Unavailable`; `Storage` if the secret was not sealed by this cluster.
-    pub async fn reseal_import(&self, name: &BucketName) -> Result<(), ObjectError> {
-        let revised = self.revise_document(name, DocumentKind::Import, |document| {
-            let Some((sealed, text)) = document.and_then(|document| document.split_once('\n')) else {
-                return Err(None);
-            };
-            Ok(Some(format!("{}\n{text}", self.sealed_secret(&self.opened_secret(name, sealed).map_err(Some)?))))
-        });
-        match revised.await {
-            Ok(Ok(()) | Err(None)) | Err(ObjectError::NoSuchBucket(_)) => Ok(()),
-            Ok(Err(Some(error))) | Err(error) => Err(error),
-        }
-    }
-}
-
-/// Whether an import has removed this version.
-pub(crate) fn is_withdrawn(row: &ObjectVersion) -> bool {
-    row.kind == VersionKind::Tombstone && row.is_imported()
-}
-
-/// Whether a client has changed the version's tags or locks. An import no longer replaces such a version.
-pub(crate) fn is_annotated(row: &ObjectVersion) -> bool {
-    row.body().is_some_and(|body| body.is_annotated())
-}
-
-/// The encryption context of a source's secret key. A user's secret key is sealed with the access key as its context.
-/// No access key equals this string, so a user's secret can't be opened as a source's secret.
-const SEALING_CONTEXT: &str = "import/";
-
-/// Whether the secret key of a bucket's source is sealed under this version of the cluster key.
-pub(crate) fn is_sealed_under(bucket: &BucketRow, version: u32) -> bool {
-    let sealed = bucket.settings.document(DocumentKind::Import).and_then(|document| document.split_once('\n'));
-    let sealed = sealed.and_then(|(sealed, _)| hex::decode(sealed).ok());
-    sealed.is_some_and(|sealed| key_version(&sealed) == Ok(version))
-}
-
-/// Returns the source's version id if clients can use that id in Meridian. An id with the same format as Meridian's own
-/// ids is dropped, because it would name another version.
-fn kept_id(id: &str) -> Option<String> {
-    match id.parse() {
-        Ok(VersionName::Original(id)) => Some(id),
-        Ok(VersionName::Own(_)) | Err(_) => None,
-    }
-}
-
-impl ImportedVersion {
-    /// The id to keep for a version that the source calls `id`.
-    pub fn kept_id(id: &str) -> Option<String> {
-        kept_id(id)
-    }
-}
-
-impl Inner {
     /// The encryption of an object that the source encrypts with `method` (import-never-weakens).
-    pub(crate) async fn imported_encryption(
+    pub(super) async fn imported_encryption(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
@@ -450,12 +300,12 @@ impl Inner {
             Some(DefaultMethod::Managed) => RequestedEncryption::Managed,
             Some(DefaultMethod::Kms { key_id }) => RequestedEncryption::Kms { key_id, context: None, bucket_key: None },
         };
-        match self.new_encryption(bucket, key, &requested) {
+        match self.parts.data_keys.new_encryption(bucket, key, &requested) {
             Err(ObjectError::Refused { code: "KMS.NotFoundException", .. }) => {}
             done => return done,
         }
-        Objects { inner: self.clone() }.create_source_key(bucket, method).await?;
-        self.new_encryption(bucket, key, &requested)
+        self.create_source_key(bucket, method).await?;
+        self.parts.data_keys.new_encryption(bucket, key, &requested)
     }
 
     async fn store_imported(
@@ -488,13 +338,39 @@ impl Inner {
             // The last body takes all remaining bytes, so that a transfer that is too long is detected.
             let bytes = next_bytes(Arc::clone(&rest), if stored.len() + 1 == count { u64::MAX } else { length });
             let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part });
-            let body = store_body(self, self.code_of(bucket), bytes, Some(length), OBJECT_SIZE_MAX, cipher).await?;
+            let body = self.store_body(bucket, bytes, Some(length), OBJECT_SIZE_MAX, cipher).await?;
             check_md5(md5, body.md5)?;
             stored.push(body);
         }
         let checksums = finish()?;
         let chunks = stored.into_iter().flat_map(|body| body.chunks.release()).collect();
         Ok(ObjectBody { size, etag, attributes, chunks, parts, checksums, annotations: None })
+    }
+}
+
+/// Whether an import has removed this version.
+pub(super) fn is_withdrawn(row: &ObjectVersion) -> bool {
+    row.kind == VersionKind::Tombstone && row.is_imported()
+}
+
+/// Whether a client has changed the version's tags or locks. An import no longer replaces such a version.
+pub(super) fn is_annotated(row: &ObjectVersion) -> bool {
+    row.body().is_some_and(|body| body.is_annotated())
+}
+
+/// Returns the source's version id if clients can use that id in Meridian. An id with the same format as Meridian's own
+/// ids is dropped, because it would name another version.
+fn kept_id(id: &str) -> Option<String> {
+    match id.parse() {
+        Ok(VersionName::Original(id)) => Some(id),
+        Ok(VersionName::Own(_)) | Err(_) => None,
+    }
+}
+
+impl ImportedVersion {
+    /// The id to keep for a version that the source calls `id`.
+    pub fn kept_id(id: &str) -> Option<String> {
+        kept_id(id)
     }
 }
 

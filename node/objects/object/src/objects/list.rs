@@ -4,17 +4,15 @@
 //! any partition can't be read, the whole page fails (listing-complete-or-error). Each partition is read through a view
 //! that does not change while the page is merged.
 
-use futures::FutureExt;
-use futures::future::try_join_all;
+use meridian_boxed::boxed;
 use meridian_index::{ListPage as PartitionPage, ListQuery, ListedObject, queries};
-use meridian_types::limits::LIST_PAGE_MAX;
-use meridian_types::{BucketId, BucketName, ObjectKey, PartitionId};
-
-use crate::merge::{Fetched, Item, Lane, merge, share_of};
-use crate::objects::Inner;
-use crate::read_row::index_error;
-use crate::{ObjectError, Objects};
 use meridian_partitions::ReadView;
+use meridian_rows::{ObjectError, index_error, on_blocking_thread};
+use meridian_types::limits::LIST_PAGE_MAX;
+use meridian_types::{BucketId, BucketName, ObjectKey};
+
+use super::Objects;
+use super::merge::{Fetched, Item, Lane, merge, share_of};
 
 #[derive(Debug, Clone)]
 pub struct ListRequest {
@@ -45,25 +43,24 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchBucket`; `Unavailable` when one partition can't be read. A partial page is never returned.
+    #[boxed]
     pub async fn list(&self, request: ListRequest) -> Result<ListPage, ObjectError> {
-        let bucket = self.inner.bucket_row(&request.bucket).await?;
+        let bucket = self.buckets.bucket_row(&request.bucket).await?;
         let limit = request.limit.min(LIST_PAGE_MAX);
         if limit == 0 {
             return Ok(ListPage { entries: Vec::new(), common_prefixes: Vec::new(), truncated: false, next: None });
         }
         let request = ListRequest { limit, ..request };
-        match self.inner.old_store_of(&bucket) {
-            None => self.inner.list_here(bucket.id, request).await,
-            Some(old_store) => self.inner.list_with_old(&*old_store, &bucket, request).boxed().await,
+        match self.old_store_of(&bucket) {
+            None => self.list_here(bucket.id, request).await,
+            Some(old_store) => self.list_with_old(&*old_store, &bucket, request).await,
         }
     }
-}
 
-impl Inner {
     /// A page from this datacenter's index only. During an import, it omits objects that are not copied yet.
-    pub(crate) async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
+    pub(super) async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
         let limit = request.limit;
-        let views = self.read_all().await?;
+        let views = self.rows.read_all().await?;
         let query = ListQuery {
             prefix: request.prefix,
             delimiter: request.delimiter,
@@ -71,26 +68,6 @@ impl Inner {
             limit: share_of(limit, views.len()),
         };
         on_blocking_thread(move || merge_views(views, bucket, &query, limit)).await
-    }
-
-    /// A linearizable view of every partition, without the catalog.
-    pub(crate) async fn read_all(&self) -> Result<Vec<ReadView>, ObjectError> {
-        let views =
-            try_join_all((0..self.config.partitions).map(|partition| self.read(PartitionId(partition)))).await?;
-        let partitions = (0..self.config.partitions).map(PartitionId);
-        partitions.zip(&views).for_each(|(at, view)| self.trace.note_view(at, view, self.config.datacenter));
-        Ok(views)
-    }
-}
-
-/// Runs a scan on a blocking thread, so that it does not delay connections. A scan takes milliseconds, or longer if it
-/// waits for the disk.
-pub(crate) async fn on_blocking_thread<T: Send + 'static>(
-    scan: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
-) -> Result<T, ObjectError> {
-    match tokio::task::spawn_blocking(scan).await {
-        Ok(result) => result,
-        Err(error) => Err(ObjectError::Storage(format!("a scan ended early: {error}"))),
     }
 }
 
@@ -110,7 +87,7 @@ fn merge_views(
                 if let Some(last) = items.last() {
                     query.after = Some(last.at.as_str().to_owned());
                 }
-                Ok((items, more))
+                Ok::<_, ObjectError>((items, more))
             })
         })
         .collect();

@@ -17,16 +17,16 @@ const SHARE_EXTRA_ROOTS: usize = 3;
 
 /// An entry, or a common prefix when `value` is `None`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Item<K, T> {
-    pub(crate) at: K,
-    pub(crate) value: Option<T>,
+pub(super) struct Item<K, T> {
+    pub(super) at: K,
+    pub(super) value: Option<T>,
 }
 
 /// The next items of a lane, in order, and whether more follow them.
-pub(crate) type Fetched<K, T> = (Vec<Item<K, T>>, bool);
+pub(super) type Fetched<K, T> = (Vec<Item<K, T>>, bool);
 
 /// One partition's items, fetched in pieces.
-pub(crate) struct Lane<K, T, F> {
+pub(super) struct Lane<K, T, F> {
     items: VecDeque<Item<K, T>>,
     more: bool,
     fetch: F,
@@ -36,7 +36,7 @@ impl<K: Ord, T, F, E> Lane<K, T, F>
 where
     F: FnMut() -> Result<Fetched<K, T>, E>,
 {
-    pub(crate) fn new(fetch: F) -> Self {
+    pub(super) fn new(fetch: F) -> Self {
         Self { items: VecDeque::new(), more: true, fetch }
     }
 
@@ -51,7 +51,7 @@ where
 }
 
 /// The number of rows that one lane reads at a time. `limit` is the page size, and `lanes` is the number of lanes.
-pub(crate) fn share_of(limit: usize, lanes: usize) -> usize {
+pub(super) fn share_of(limit: usize, lanes: usize) -> usize {
     let all = limit + 1; // one more, to detect truncation
     let share = all.div_ceil(lanes.max(1));
     (share + SHARE_EXTRA_ROOTS * (share.isqrt() + 1)).min(all)
@@ -88,7 +88,7 @@ impl<K: Ord, T> Eq for Head<K, T> {}
 ///
 /// # Errors
 /// The first error of any lane. A partial page is never returned (listing-complete-or-error).
-pub(crate) fn merge<K: Ord, T, F, E>(lanes: &mut [Lane<K, T, F>], limit: usize) -> Result<(Vec<Item<K, T>>, bool), E>
+pub(super) fn merge<K: Ord, T, F, E>(lanes: &mut [Lane<K, T, F>], limit: usize) -> Result<(Vec<Item<K, T>>, bool), E>
 where
     F: FnMut() -> Result<Fetched<K, T>, E>,
 {

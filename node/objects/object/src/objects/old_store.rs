@@ -13,22 +13,23 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use meridian_boxed::boxed;
+use meridian_chunks::{ByteStream, ChunkStore, ReadLease};
 use meridian_cipher::DataKey;
 use meridian_index::kv::KvRead;
 use meridian_index::{
-    BucketRow, DocumentKind, IndexError, ObjectVersion, PartSize, VersionId, VersionKind, VersionListQuery,
-    imported_place, queries,
+    BucketRow, IndexError, ObjectVersion, PartSize, VersionId, VersionKind, VersionListQuery, imported_place, queries,
 };
+use meridian_rows::{ObjectError, VersionName, index_error, is_importing, on_blocking_thread};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, partition_of};
 
-use crate::bytes_out::open_stream;
-use crate::import::{is_annotated, is_withdrawn};
-use crate::objects::Inner;
-use crate::read_row::{ReadRow, index_error};
-use crate::{
-    ByteStream, ListPage, ListRequest, ListVersionsRequest, ObjectError, ObjectInfo, VersionInfo, VersionName,
-};
-use crate::{DefaultMethod, Objects, VersionsPage};
+use super::Objects;
+use super::head::ObjectInfo;
+use super::import::{is_annotated, is_withdrawn};
+use super::list::{ListPage, ListRequest};
+use super::read_row::ReadRow;
+use super::version::{ListVersionsRequest, VersionInfo, VersionsPage};
+use crate::encryption::bucket_default::DefaultMethod;
 
 /// A page of the old store's listing may contain only objects that clients have deleted here. The listing then
 /// continues with pages of this size. This is the largest page size that S3 allows.
@@ -123,32 +124,30 @@ impl Objects {
     /// Sets the interface through which reads reach the old stores of buckets that are being imported. Only the first
     /// call has an effect.
     pub fn set_old_store(&self, old_store: Arc<dyn OldStore>) {
-        let _ = self.inner.old_store.set(old_store);
+        let _ = self.parts.old_store.set(old_store);
     }
 
     /// A handle that ignores the old stores. The import itself uses it.
     #[must_use]
     pub fn here_only(&self) -> Self {
         let mut objects = self.clone();
-        objects.inner.is_here_only = true;
+        objects.is_here_only = true;
         objects
     }
-}
 
-impl Inner {
     /// The store that a bucket is being imported from, if there is one. Always `None` for a handle from `here_only`.
-    pub(crate) fn old_store_of(&self, bucket: &BucketRow) -> Option<Arc<dyn OldStore>> {
+    pub(super) fn old_store_of(&self, bucket: &BucketRow) -> Option<Arc<dyn OldStore>> {
         if self.is_here_only || !is_importing(bucket) {
             return None;
         }
-        self.old_store.get().cloned()
+        self.parts.old_store.get().cloned()
     }
 
     /// Imports the object with this key from the old store, for an operation that needs a local copy.
     ///
     /// # Errors
     /// `Unavailable` when the key has no local row and the old store does not respond.
-    pub(crate) async fn bring(
+    pub(super) async fn bring(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
@@ -170,7 +169,8 @@ impl Inner {
     }
 
     /// Like `row_here`, but returns the old store's object if that is newer than the local one.
-    pub(crate) async fn row_here_or_there(
+    #[boxed]
+    pub(super) async fn row_here_or_there(
         &self,
         old_store: &dyn OldStore,
         bucket: &BucketRow,
@@ -188,7 +188,7 @@ impl Inner {
                 // Describe the object as it will be stored, so that a reader needs its KMS key already now.
                 let new = self.imported_encryption(bucket, key, encryption).await?;
                 info.attributes.encryption = new.map(|new| new.encryption);
-                self.trace.check_authorized((&bucket.name, key, version), &info.attributes)?;
+                self.rows.trace().check_authorized((&bucket.name, key, version), &info.attributes)?;
                 let there = Some(bytes);
                 Ok(ReadRow { info, chunks: Vec::new(), lease: None, there })
             }
@@ -206,7 +206,7 @@ impl Inner {
         key: &ObjectKey,
         version: Option<&VersionName>,
     ) -> Result<Here, ObjectError> {
-        let view = self.read(self.partition(bucket.id, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
         let row = match version {
             None => queries::object_row(&view, bucket.id, key),
             Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
@@ -229,7 +229,8 @@ impl Inner {
     }
 
     /// A page of a bucket, including the objects that exist only in its old store.
-    pub(crate) async fn list_with_old(
+    #[boxed]
+    pub(super) async fn list_with_old(
         &self,
         old_store: &dyn OldStore,
         bucket: &BucketRow,
@@ -321,8 +322,8 @@ impl Inner {
         if prefixes.is_empty() {
             return Ok(prefixes);
         }
-        let views = self.read_all().await?;
-        crate::list::on_blocking_thread(move || {
+        let views = self.rows.read_all().await?;
+        on_blocking_thread(move || {
             let mut found = Vec::new();
             for prefix in prefixes {
                 let query = VersionListQuery { prefix, delimiter: None, after: None, limit: 1 };
@@ -340,8 +341,8 @@ impl Inner {
 
     /// Decides for each of the old store's keys whether it appears in the merged listing.
     async fn listed_states(&self, bucket: BucketId, keys: Vec<ObjectKey>) -> Result<Vec<ListedState>, ObjectError> {
-        let (views, partitions) = (self.read_all().await?, self.config.partitions);
-        crate::list::on_blocking_thread(move || {
+        let (views, partitions) = (self.rows.read_all().await?, self.rows.partitions());
+        on_blocking_thread(move || {
             let state_of = |key: ObjectKey| {
                 let PartitionId(partition) = partition_of(bucket, &key, partitions);
                 let view = &views[usize::from(partition)];
@@ -360,7 +361,8 @@ impl Inner {
     }
 
     /// A page of a bucket's versions, including the versions that exist only in its old store.
-    pub(crate) async fn list_versions_with_old(
+    #[boxed]
+    pub(super) async fn list_versions_with_old(
         &self,
         old_store: &dyn OldStore,
         bucket: &BucketRow,
@@ -378,8 +380,8 @@ impl Inner {
         let limit = request.limit;
         let here = self.list_versions_here(bucket.id, request).await?;
         let Some(mut there) = there else { return Ok(here) };
-        let (views, partitions, id) = (self.read_all().await?, self.config.partitions, bucket.id);
-        crate::list::on_blocking_thread(move || {
+        let (views, partitions, id) = (self.rows.read_all().await?, self.rows.partitions(), bucket.id);
+        on_blocking_thread(move || {
             let mut new = Vec::with_capacity(there.versions.len());
             let nulls = here.versions.iter().filter(|version| version.version == VersionId::Null);
             let nulls: HashSet<&ObjectKey> = nulls.map(|version| &version.key).collect();
@@ -407,7 +409,7 @@ impl Inner {
 
 impl ReadRow {
     /// Fetches the part sizes from the old store, if the object exists only there and the request has a part number.
-    pub(crate) async fn load_parts(&mut self, part_number: Option<u16>) -> Result<(), ObjectError> {
+    pub(super) async fn load_parts(&mut self, part_number: Option<u16>) -> Result<(), ObjectError> {
         if let (Some(there), Some(_)) = (&self.there, part_number) {
             self.info.parts = there.parts().await?;
         }
@@ -415,15 +417,18 @@ impl ReadRow {
     }
 
     /// The bytes of `range`, from here or from the old store.
-    pub(crate) async fn open(
+    pub(super) async fn open(
         &self,
-        inner: &Inner,
+        chunks: &Arc<ChunkStore>,
         key: Option<Arc<DataKey>>,
         range: Range<u64>,
     ) -> Result<ByteStream, ObjectError> {
         match &self.there {
             Some(there) => there.open(range).await,
-            None => open_stream(inner, &self.source(key), range, self.lease.clone()).await,
+            None => {
+                let lease = self.lease.clone().map(|lease| Box::new(lease) as Box<dyn ReadLease>);
+                Ok(chunks.open_stream(&self.source(key), range, lease).await?)
+            }
         }
     }
 }
@@ -445,11 +450,6 @@ enum ListedState {
     Deleted,
     /// A client has removed versions here, and the old store may list one of them.
     HasRemovals,
-}
-
-/// Whether a bucket is being imported.
-pub(crate) fn is_importing(bucket: &BucketRow) -> bool {
-    bucket.settings.document(DocumentKind::Import).is_some()
 }
 
 /// The last position that both pages cover. `None` if neither page is truncated.

@@ -5,20 +5,20 @@
 
 use std::sync::Arc;
 
+use meridian_boxed::boxed;
+use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, Encryption, ObjectBody, Operation, Outcome, VersionId, queries,
 };
+use meridian_rows::{ObjectError, index_error, refusal, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
 
-use crate::bytes_in::{BodyCipher, ProposedChunks, greatest_stamp, store_body};
-use crate::encryption::NewEncryption;
-use crate::objects::Inner;
-use crate::propose::{refusal, unexpected};
-use crate::quota::Addition;
-use crate::read_row::index_error;
-use crate::version::{shown_version, with_default_lock};
-use crate::{BodyFinish, ByteStream, ObjectError, Objects, RequestedEncryption};
+use super::Objects;
+use super::version::{shown_version, with_default_lock};
+use crate::checksum::BodyFinish;
+use crate::encryption::{NewEncryption, RequestedEncryption};
+use crate::quotas::Addition;
 
 pub struct PutRequest {
     pub bucket: BucketName,
@@ -50,10 +50,10 @@ pub struct PutOutcome {
 }
 
 /// A write whose bytes are durable, and whose row is not proposed yet.
-pub(crate) struct Staged {
-    pub(crate) key: ObjectKey,
-    pub(crate) condition: Condition,
-    pub(crate) body: ObjectBody,
+pub(super) struct Staged {
+    pub(super) key: ObjectKey,
+    pub(super) condition: Condition,
+    pub(super) body: ObjectBody,
 }
 
 impl Objects {
@@ -69,32 +69,32 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `put`; `Refused` if the encryption key is missing.
-    pub fn put_with_key(
+    pub async fn put_with_key(
         &self,
         request: PutRequest,
         requested: RequestedEncryption,
-    ) -> impl Future<Output = Result<PutOutcome, ObjectError>> {
-        self.put_up_to(PART_SIZE_MAX, request, requested)
+    ) -> Result<PutOutcome, ObjectError> {
+        self.put_up_to(PART_SIZE_MAX, request, requested).await
     }
 
     /// Like `put_with_key`, but the object may have up to `size_max` bytes.
-    pub(crate) async fn put_up_to(
+    #[boxed]
+    pub(super) async fn put_up_to(
         &self,
         size_max: u64,
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<PutOutcome, ObjectError> {
-        let inner = &self.inner;
         check_attributes(&request.attributes)?;
-        let bucket = inner.bucket_for_write(&request.bucket).await?;
+        let bucket = self.bucket_for_write(&request.bucket).await?;
         let Staged { key, condition, body } = self.stage(&bucket, size_max, request, requested).await?;
         let (etag, size, checksums) = (body.etag.clone(), body.size, body.checksums.clone());
         let encryption = body.attributes.encryption.clone();
-        let committed = inner.commit_object(&bucket, &key, body, &condition).await;
+        let committed = self.commit_object(&bucket, &key, body, &condition).await;
         if let Err(ObjectError::PreconditionFailed(_)) = committed {
             // The condition held before the body arrived. Check again, to distinguish a deleted object from a changed
             // one.
-            inner.check_condition_early(&bucket, &key, &condition).await?;
+            self.check_condition_early(&bucket, &key, &condition).await?;
         }
         let (stamp, version, replaced) = committed?;
         let version = shown_version(&bucket, version);
@@ -102,30 +102,29 @@ impl Objects {
     }
 
     /// Checks a write and stores its bytes, but proposes no row. The caller must commit or discard the chunks.
-    pub(crate) async fn stage(
+    pub(super) async fn stage(
         &self,
         bucket: &BucketRow,
         size_max: u64,
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<Staged, ObjectError> {
-        let inner = &self.inner;
         self.mark_if_expiring(bucket, &request.attributes).await?;
-        inner.check_condition_early(bucket, &request.key, &request.condition).await?;
+        self.check_condition_early(bucket, &request.key, &request.condition).await?;
         if let Some(size) = request.length {
-            inner.check_quota(bucket, &request.key, Addition::Object { size }).await?;
+            self.parts.quotas.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         }
-        let mut attributes = with_default_lock(bucket, request.attributes, inner.clock.wall().unix_ms())?;
-        let new = inner.new_encryption(bucket, &request.key, &requested)?;
+        let mut attributes = with_default_lock(bucket, request.attributes, self.rows.wall().unix_ms())?;
+        let new = self.parts.data_keys.new_encryption(bucket, &request.key, &requested)?;
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
-        let code = inner.code_of(bucket);
+
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
-        let stored = store_body(inner, code, request.body, request.length, size_max, cipher).await?;
+        let stored = self.store_body(bucket, request.body, request.length, size_max, cipher).await?;
         check_md5(request.content_md5, stored.md5)?;
         let checksums = request.finish.map_or(Ok(Vec::new()), |finish| finish())?;
         let (size, etag) = (stored.size, NewEncryption::etag(new.as_ref(), stored.md5));
         // Other clients may have written while the body was received.
-        inner.check_quota(bucket, &request.key, Addition::Object { size }).await?;
+        self.parts.quotas.check_quota(bucket, &request.key, Addition::Object { size }).await?;
         let body = ObjectBody {
             size,
             etag,
@@ -137,23 +136,10 @@ impl Objects {
         };
         Ok(Staged { key: request.key, condition: request.condition, body })
     }
-}
 
-/// # Errors
-/// `MetadataTooLarge` if the user metadata exceeds 2 KiB, as in S3.
-pub(crate) fn check_attributes(attributes: &Attributes) -> Result<(), ObjectError> {
-    let size: usize = attributes.user_metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
-    if size > USER_METADATA_SIZE_MAX { Err(ObjectError::MetadataTooLarge) } else { Ok(()) }
-}
-
-pub(crate) fn check_md5(expected: Option<[u8; 16]>, computed: [u8; 16]) -> Result<(), ObjectError> {
-    if expected.is_some_and(|expected| expected != computed) { Err(ObjectError::BadDigest) } else { Ok(()) }
-}
-
-impl Inner {
     /// Checks the condition of a write before the body is received, and refuses the write if the condition is false.
     /// `apply` checks the condition again at the commit.
-    pub(crate) async fn check_condition_early(
+    pub(super) async fn check_condition_early(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
@@ -165,8 +151,8 @@ impl Inner {
         // During an import, the object may exist only in the source store. Fetch it first, so that the condition is
         // checked against it.
         self.bring(bucket, key, None).await?;
-        let partition = self.partition(bucket.id, key);
-        let view = self.read(partition).await?;
+        let partition = self.rows.partition(bucket.id, key);
+        let view = self.rows.read(partition).await?;
         let existing = queries::object(&view, bucket.id, key).map_err(index_error)?;
         let refusal = match (condition, existing.as_ref().and_then(|version| version.body())) {
             (Condition::Absent, Some(_)) => ObjectError::PreconditionFailed("If-None-Match"),
@@ -179,7 +165,7 @@ impl Inner {
         };
         // The refusal reveals the partition's state to the client. So that state must be recorded in the client's
         // causal token, which tracks what the client has seen.
-        self.trace.note_view(partition, &view, self.config.datacenter);
+        self.rows.trace().note_view(partition, &view, self.rows.datacenter());
         Err(refusal)
     }
 
@@ -192,13 +178,13 @@ impl Inner {
         body: ObjectBody,
         condition: &Condition,
     ) -> Result<(Stamp, VersionId, bool), ObjectError> {
-        let chunks = ProposedChunks::new(self, body.chunks.clone());
+        let chunks = ProposedChunks::new(&self.parts.chunks, body.chunks.clone());
         let chunk_stamp_max = greatest_stamp(&body.chunks);
-        let partition = self.partition(bucket.id, key);
+        let partition = self.rows.partition(bucket.id, key);
         let (key, condition) = (key.clone(), condition.clone());
         let operation =
             Operation::Put { bucket: bucket.id, key, mode: bucket.settings.version_mode(), body, condition };
-        let proposed = self.propose(partition, operation, chunk_stamp_max).await;
+        let proposed = self.rows.propose(partition, operation, chunk_stamp_max).await;
         let error = match proposed.outcome {
             Ok(Outcome::Stored { stamp, version, replaced }) => {
                 chunks.committed();
@@ -215,4 +201,15 @@ impl Inner {
         }
         Err(error)
     }
+}
+
+/// # Errors
+/// `MetadataTooLarge` if the user metadata exceeds 2 KiB, as in S3.
+pub(super) fn check_attributes(attributes: &Attributes) -> Result<(), ObjectError> {
+    let size: usize = attributes.user_metadata.iter().map(|(name, value)| name.len() + value.len()).sum();
+    if size > USER_METADATA_SIZE_MAX { Err(ObjectError::MetadataTooLarge) } else { Ok(()) }
+}
+
+pub(super) fn check_md5(expected: Option<[u8; 16]>, computed: [u8; 16]) -> Result<(), ObjectError> {
+    if expected.is_some_and(|expected| expected != computed) { Err(ObjectError::BadDigest) } else { Ok(()) }
 }

@@ -5,44 +5,46 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use futures::FutureExt;
+use meridian_chunks::Source;
 use meridian_cipher::DataKey;
 use meridian_index::{BucketRow, ChunkRef, ObjectBody, ObjectVersion, VersionId, VersionKind, Versioning, queries};
+use meridian_rows::{ObjectError, VersionName, expires_unix_ms, index_error};
 use meridian_types::ObjectKey;
 use meridian_types::limits::PART_NUMBER_MAX;
 use tokio::time::Instant;
 
-use crate::bytes_out::Source;
-use crate::expiring::expires_unix_ms;
-use crate::objects::Inner;
-use crate::read_lease::ReadLease;
-use crate::version::shown_version;
-use crate::{CustomerKey, GetRequest, ObjectError, ObjectInfo, OldBytes, VersionName};
+use super::Objects;
+use super::get::GetRequest;
+use super::head::ObjectInfo;
+use super::old_store::OldBytes;
+use super::read_lease::RowLease;
+use super::version::shown_version;
+use crate::encryption::CustomerKey;
 
 /// An object that was read from a single row, so its metadata and its chunks belong to the same version.
-pub(crate) struct ReadRow {
-    pub(crate) info: ObjectInfo,
-    pub(crate) chunks: Vec<ChunkRef>,
+pub(super) struct ReadRow {
+    pub(super) info: ObjectInfo,
+    pub(super) chunks: Vec<ChunkRef>,
     /// Limits how long a download may use this row. Only `row_here` sets it.
-    pub(crate) lease: Option<ReadLease>,
+    pub(super) lease: Option<RowLease>,
     /// Provides the object's bytes from the store that the bucket is being imported from. This field is set only if the
     /// object has not been copied yet. `chunks` is then empty.
-    pub(crate) there: Option<Arc<dyn OldBytes>>,
+    pub(super) there: Option<Arc<dyn OldBytes>>,
 }
 
 impl ReadRow {
     /// Describes where the object's bytes are stored. `key` is the data key, if they are encrypted.
-    pub(crate) fn source(&self, key: Option<Arc<DataKey>>) -> Source<'_> {
+    pub(super) fn source(&self, key: Option<Arc<DataKey>>) -> Source<'_> {
         Source { chunks: &self.chunks, parts: &self.info.parts, key }
     }
 }
 
-impl Inner {
+impl Objects {
     /// Returns the object's row. If the object is encrypted, also returns its data key.
     ///
     /// # Errors
     /// `Refused` for a customer's key that does not match, and those of `row_in`.
-    pub(crate) async fn opened_row(
+    pub(super) async fn opened_row(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
@@ -50,7 +52,7 @@ impl Inner {
         customer: Option<&CustomerKey>,
     ) -> Result<(ReadRow, Option<Arc<DataKey>>), ObjectError> {
         let row = self.row_in(bucket, key, version).await?;
-        let data_key = self.data_key(bucket.id, key, &row.info.attributes, customer)?;
+        let data_key = self.parts.data_keys.data_key(bucket.id, key, &row.info.attributes, customer)?;
         Ok((row, data_key))
     }
 
@@ -59,7 +61,7 @@ impl Inner {
     ///
     /// # Errors
     /// `NoSuchKey`, `NoSuchVersion`, `DeleteMarker`, `Unavailable`.
-    pub(crate) async fn row_in(
+    pub(super) async fn row_in(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
@@ -67,19 +69,19 @@ impl Inner {
     ) -> Result<ReadRow, ObjectError> {
         match self.old_store_of(bucket) {
             None => self.row_here(bucket, key, version).await,
-            Some(old_store) => self.row_here_or_there(&*old_store, bucket, key, version).boxed().await,
+            Some(old_store) => self.row_here_or_there(&*old_store, bucket, key, version).await,
         }
     }
 
     /// Like `row_in`, but ignores the store that the bucket is imported from.
-    pub(crate) async fn row_here(
+    pub(super) async fn row_here(
         &self,
         bucket: &BucketRow,
         key: &ObjectKey,
         version: Option<&VersionName>,
     ) -> Result<ReadRow, ObjectError> {
-        let (partition, found_at) = (self.partition(bucket.id, key), Instant::now());
-        let view = self.read(partition).await?;
+        let (partition, found_at) = (self.rows.partition(bucket.id, key), Instant::now());
+        let view = self.rows.read(partition).await?;
         let found = match version {
             Some(version) => version.find(&view, bucket.id, key),
             None => queries::object_row(&view, bucket.id, key),
@@ -90,11 +92,11 @@ impl Inner {
             // client's later requests see these writes too. Without versioning, a key has only one row. That row
             // carries the stamp of the last write or delete of the key, so it is enough to record that stamp.
             Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
-                self.trace.note_row(partition, row, self.config.datacenter);
+                self.rows.trace().note_row(partition, row, self.rows.datacenter());
             }
             // Otherwise the result may depend on the removal of another version, and the row that was found does not
             // carry the stamp of that removal. So record the state of the whole partition.
-            _ => self.trace.note_view(partition, &view, self.config.datacenter),
+            _ => self.rows.trace().note_view(partition, &view, self.rows.datacenter()),
         }
         let now_unix_ms = self.now_unix_ms();
         let is_expired = |row: &ObjectVersion| {
@@ -113,11 +115,21 @@ impl Inner {
         let retention = found.body().and_then(|body| body.retention_at(now_unix_ms));
         match read_row(key.clone(), found) {
             Some(mut row) => {
-                self.trace.check_authorized((&bucket.name, key, version), &row.info.attributes)?;
+                self.rows.trace().check_authorized((&bucket.name, key, version), &row.info.attributes)?;
                 row.info.attributes.retention = retention;
                 row.info.shown_version = shown_version(bucket, name);
                 let (bucket, key, version, stamp) = (bucket.id, key.clone(), id, row.info.stamp);
-                row.lease = Some(ReadLease { partition, bucket, key, version, stamp, found_at, is_replaced: false });
+                row.lease = Some(RowLease {
+                    rows: self.rows.clone(),
+                    grace: self.parts.read_grace,
+                    partition,
+                    bucket,
+                    key,
+                    version,
+                    stamp,
+                    found_at,
+                    is_replaced: false,
+                });
                 Ok(row)
             }
             None => {
@@ -129,7 +141,7 @@ impl Inner {
 }
 
 /// Converts a version to a `ReadRow`. Returns `None` for a delete marker or a tombstone.
-pub(crate) fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow> {
+pub(super) fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow> {
     let (stamp, id, last_modified_unix_ms) = (version.stamp, version.version, version.modified_ms());
     let VersionKind::Object(body) = version.kind else { return None };
     let ObjectBody { size, etag, attributes, chunks, parts, checksums, annotations } = body;
@@ -149,7 +161,7 @@ pub(crate) fn read_row(key: ObjectKey, version: ObjectVersion) -> Option<ReadRow
 }
 
 /// The bytes of the object that a request selects.
-pub(crate) fn requested_range(info: &ObjectInfo, request: &GetRequest) -> Result<Range<u64>, ObjectError> {
+pub(super) fn requested_range(info: &ObjectInfo, request: &GetRequest) -> Result<Range<u64>, ObjectError> {
     match (request.part_number, request.range) {
         (Some(_), Some(_)) => Err(ObjectError::InvalidArgument {
             argument: "partNumber",
@@ -178,17 +190,12 @@ fn part_range(info: &ObjectInfo, number: u16) -> Result<Range<u64>, ObjectError>
 
 /// # Errors
 /// `InvalidArgument` outside of 1..=10000.
-pub(crate) fn check_part_number(number: u16) -> Result<(), ObjectError> {
+pub(super) fn check_part_number(number: u16) -> Result<(), ObjectError> {
     if (1..=PART_NUMBER_MAX).contains(&number) {
         return Ok(());
     }
     let reason = format!("{number} is outside of 1..={PART_NUMBER_MAX}");
     Err(ObjectError::InvalidArgument { argument: "partNumber", reason })
-}
-
-/// Converts an index error to `Storage`. An unreadable row is reported as damage, never as a missing object.
-pub(crate) fn index_error(error: impl std::fmt::Display) -> ObjectError {
-    ObjectError::Storage(format!("read the object index: {error}"))
 }
 
 #[cfg(test)]

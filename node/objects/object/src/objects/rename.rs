@@ -10,24 +10,21 @@
 //! coordinator fails, another node ends the rename according to that decision (`finish_left_renames`). The response
 //! reports that decision, even if a step has failed.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::FutureExt;
+use meridian_boxed::boxed;
+use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::{
-    Attributes, BucketRow, Condition, LoanDecision, LoanName, ObjectBody, ObjectVersion, OldName, OpenLoan, Operation,
-    Outcome, VersionMode, directly_after, queries,
+    Attributes, BucketRow, Condition, LoanDecision, ObjectBody, ObjectVersion, OldName, Operation, Outcome,
+    VersionMode, directly_after, queries,
 };
-use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp};
+use meridian_rows::{DERIVED_LEVEL, ObjectError, expires_unix_ms, index_error, is_importing, refusal, unexpected};
+use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, Stamp, Timestamp};
 
-use crate::bytes_in::{ProposedChunks, greatest_stamp};
-use crate::expiring::expires_unix_ms;
-use crate::objects::Inner;
-use crate::old_store::is_importing;
-use crate::propose::{DERIVED_LEVEL, meta_error, refusal, unexpected};
-use crate::read_row::index_error;
-use crate::{ObjectError, Objects, Preconditions};
+use super::Objects;
+use super::loans::Loan;
+use crate::precondition::Preconditions;
 
 /// The lowest feature level (version of the data formats) at which every datacenter understands renames.
 const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
@@ -36,12 +33,6 @@ const ATTEMPTS_MAX: u32 = 10;
 /// The longest pause before the first retry, in milliseconds. It doubles with each attempt. The pause is random, so
 /// that two renames that wait for each other do not meet again.
 const RENAMED_PAUSE_MS: u64 = 20;
-/// The time between two searches (rounds) for renames whose coordinators have failed.
-const ROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// The age at which a rename counts as abandoned.
-const LEFT_AFTER_MS: u64 = 20_000;
-/// The maximum number of loans that are ended per partition in one round.
-const LOANS_IN_ROUND_MAX: usize = 512;
 
 #[derive(Debug, Clone)]
 pub struct RenameRequest {
@@ -101,14 +92,15 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `rename`.
+    #[boxed]
     pub async fn move_to(&self, request: RenameRequest, to_bucket: &BucketName) -> Result<RenameOutcome, ObjectError> {
-        let from_bucket = self.inner.bucket_for_write(&request.bucket).await?;
-        let to_bucket = self.inner.bucket_for_write(to_bucket).await?;
+        let from_bucket = self.bucket_for_write(&request.bucket).await?;
+        let to_bucket = self.bucket_for_write(to_bucket).await?;
         if from_bucket.id == to_bucket.id && request.from == request.to {
             return Err(ObjectError::CopyOntoItself);
         }
         let (rename, mut copy) = (Rename { request: &request, from_bucket: &from_bucket, to_bucket: &to_bucket }, None);
-        let outcome = self.rename_with_retries(&rename, &mut copy).boxed().await;
+        let outcome = self.rename_with_retries(&rename, &mut copy).await;
         if let Some(unused) = copy {
             unused.chunks.discard();
         }
@@ -121,14 +113,14 @@ impl Objects {
         rename: &Rename<'_>,
         copy: &mut Option<StoredCopy>,
     ) -> Result<RenameOutcome, ObjectError> {
-        let (inner, Rename { request, from_bucket, to_bucket }) = (&self.inner, rename);
-        let (bucket, partition) = (from_bucket.id, inner.partition(from_bucket.id, &request.from));
+        let Rename { request, from_bucket, to_bucket } = rename;
+        let (bucket, partition) = (from_bucket.id, self.rows.partition(from_bucket.id, &request.from));
         for attempt in 0..ATTEMPTS_MAX {
             if attempt > 0 {
                 tokio::time::sleep(Duration::from_millis(entropy::below(RENAMED_PAUSE_MS << (attempt - 1)))).await;
             }
             let (key, to) = (request.from.clone(), request.to.clone());
-            let (version, operation) = if let Some(version) = inner.version_to_lend(rename).await? {
+            let (version, operation) = if let Some(version) = self.version_to_lend(rename).await? {
                 if let Some(stale) = copy.take() {
                     stale.chunks.discard();
                 }
@@ -139,10 +131,10 @@ impl Objects {
                 let mode = from_bucket.settings.version_mode();
                 (read, Operation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
             };
-            match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+            match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
                 Outcome::Lent { at: Some(lent) } => {
                     let loan = Loan { partition, bucket, key: request.from.clone(), version, lent };
-                    if let Some(renamed) = inner.take(rename, &loan, copy).await? {
+                    if let Some(renamed) = self.take(rename, &loan, copy).await? {
                         return Ok(renamed);
                     }
                 }
@@ -163,11 +155,11 @@ impl Objects {
         rename: &Rename<'_>,
         copy: &'c mut Option<StoredCopy>,
     ) -> Result<&'c mut StoredCopy, ObjectError> {
-        let (inner, Rename { request, from_bucket, to_bucket }) = (&self.inner, rename);
-        inner.require_level(DERIVED_LEVEL, "rename this object safely").await?;
+        let Rename { request, from_bucket, to_bucket } = rename;
+        self.rows.require_level(DERIVED_LEVEL, "rename this object safely").await?;
         // During an import, the object may exist only in the source store.
-        inner.bring(from_bucket, &request.from, None).await?;
-        let row = inner.row_here(from_bucket, &request.from, None).await?;
+        self.bring(from_bucket, &request.from, None).await?;
+        let row = self.row_here(from_bucket, &request.from, None).await?;
         request.source.check_source(&row.info.etag, row.info.last_modified_unix_ms)?;
         let version = row.info.stamp;
         if let Some(stale) = copy.take_if(|copy| copy.version != version) {
@@ -179,44 +171,12 @@ impl Objects {
                 let attributes = rename.copied_attributes(row.info.attributes.clone());
                 let (to, condition) = ((*to_bucket, request.to.clone()), request.condition.clone());
                 let body = self.stage_again((from_bucket.id, &row), to, attributes, condition).await?.body;
-                StoredCopy { version, chunks: ProposedChunks::new(inner, body.chunks.clone()), body }
+                StoredCopy { version, chunks: ProposedChunks::new(&self.parts.chunks, body.chunks.clone()), body }
             }
         };
         Ok(copy.insert(current))
     }
 
-    /// Periodically ends the renames whose coordinators have failed. Runs until `stop` completes.
-    pub async fn finish_left_renames(&self, stop: impl Future<Output = ()>) {
-        tokio::pin!(stop);
-        loop {
-            let round = async {
-                tokio::time::sleep(ROUND_INTERVAL).await;
-                self.inner.finish_old_loans().await;
-            };
-            tokio::select! {
-                () = &mut stop => return,
-                () = round => {}
-            }
-        }
-    }
-}
-
-/// Chunks that the partition of the old key has lent.
-struct Loan {
-    partition: PartitionId,
-    bucket: BucketId,
-    key: ObjectKey,
-    version: Stamp,
-    lent: Stamp,
-}
-
-impl Loan {
-    fn name(&self) -> LoanName {
-        LoanName { from: self.partition, lent: self.lent }
-    }
-}
-
-impl Inner {
     /// Returns the object under `key`, and the list of old names that the object would have after a rename. Other
     /// datacenters use this list to remove the old names. The list is `None` if the object can't be renamed in place.
     async fn stored_version(
@@ -224,9 +184,9 @@ impl Inner {
         bucket: &BucketRow,
         key: &ObjectKey,
     ) -> Result<Option<(ObjectVersion, Option<Vec<OldName>>)>, ObjectError> {
-        let view = self.read(self.partition(bucket.id, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
         let Some(version) = queries::object(&view, bucket.id, key).map_err(index_error)? else { return Ok(None) };
-        let old_names = queries::old_names(&view, self.config.datacenter, key, &version).map_err(index_error)?;
+        let old_names = queries::old_names(&view, self.rows.datacenter(), key, &version).map_err(index_error)?;
         Ok(Some((version, old_names)))
     }
 
@@ -235,7 +195,7 @@ impl Inner {
         let Rename { request, from_bucket: bucket, to_bucket } = rename;
         // In a bucket that is being imported, the object may not be here yet.
         let is_plain = bucket.settings.version_mode() == VersionMode::Null && !is_importing(bucket);
-        if self.buckets.feature_level() < RENAME_LEVEL || !is_plain || bucket.id != to_bucket.id {
+        if self.rows.others().feature_level() < RENAME_LEVEL || !is_plain || bucket.id != to_bucket.id {
             return Ok(None);
         }
         let Some((version, old_names)) = self.stored_version(bucket, &request.from).await? else {
@@ -244,7 +204,7 @@ impl Inner {
         let Some(body) = version.body().filter(|_| old_names.is_some()) else { return Ok(None) };
         request.source.check_source(&body.etag, version.modified_ms())?;
         let attributes = body.attributes_now();
-        self.trace.check_authorized((&bucket.name, &request.from, None), &attributes)?;
+        self.rows.trace().check_authorized((&bucket.name, &request.from, None), &attributes)?;
         let is_expired = expires_unix_ms(&attributes).is_some_and(|expires| expires <= self.now_unix_ms());
         // Check this before lending the chunks. An SSE-C object's data key can't be encrypted again for the new name
         // without the customer's key.
@@ -259,15 +219,15 @@ impl Inner {
         loan: &Loan,
         copy: &mut Option<StoredCopy>,
     ) -> Result<Option<RenameOutcome>, ObjectError> {
-        let target = self.partition(rename.to_bucket.id, &rename.request.to);
+        let target = self.rows.partition(rename.to_bucket.id, &rename.request.to);
         let prepared = self.taking(rename, loan, copy.as_ref().map(|copy| &copy.body)).await;
         let Ok(Some((operation, etag, seen))) = prepared else {
             // Nothing was proposed to the new key, so the loan can end without its decision.
-            let ended = self.end(loan, None).await;
+            let ended = loan.end(&self.rows, None).await;
             return prepared.and(ended).map(|()| None);
         };
         let chunks = copy.take().map(|copy| copy.chunks);
-        let taken = self.propose(target, operation, seen).await.outcome.and_then(|outcome| match outcome {
+        let taken = self.rows.propose(target, operation, seen).await.outcome.and_then(|outcome| match outcome {
             Outcome::Stored { stamp, .. } | Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Ok(stamp),
             Outcome::LoanDecided(_) => Err(ObjectError::Busy("the rename took too long")),
             outcome => {
@@ -277,14 +237,14 @@ impl Inner {
         let stamp = match taken {
             Ok(stamp) => {
                 // The rename has already succeeded. If ending the loan fails, `finish_left_renames` ends it later.
-                if let Err(error) = self.end(loan, Some(stamp)).await {
+                if let Err(error) = loan.end(&self.rows, Some(stamp)).await {
                     tracing::info!(%error, "the old name of a renamed object will be removed later");
                 }
                 stamp
             }
             // The operation may have been committed despite the error, so ask the partition of the new key for its
             // decision.
-            Err(error) => match self.settle(loan, target).await {
+            Err(error) => match loan.settle(&self.rows, target).await {
                 Ok(Some(stamp)) => stamp,
                 Ok(None) => {
                     if let Some(chunks) = chunks {
@@ -352,71 +312,9 @@ impl Inner {
     }
 
     async fn is_being_renamed(&self, bucket: BucketId, key: &ObjectKey) -> Result<bool, ObjectError> {
-        let view = self.read(self.partition(bucket, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket, key)).await?;
         let Some(version) = queries::object(&view, bucket, key).map_err(index_error)? else { return Ok(false) };
         Ok(queries::loan(&view, bucket, key, version.stamp).map_err(index_error)?.is_some())
-    }
-
-    /// Ends a loan according to the decision of `target`, the partition of the new key. If that partition has not
-    /// decided yet, it now decides that the chunks were not taken. If the object was renamed, returns its stamp under
-    /// the new key.
-    async fn settle(&self, loan: &Loan, target: PartitionId) -> Result<Option<Stamp>, ObjectError> {
-        let decide = Operation::DecideLoan { name: loan.name() };
-        let taken = match self.propose(target, decide, Timestamp::ZERO).await.outcome? {
-            Outcome::LoanDecided(LoanDecision::Taken(stamp)) => Some(stamp),
-            Outcome::LoanDecided(LoanDecision::NotTaken) => None,
-            Outcome::LoanDecided(LoanDecision::Forgotten) => {
-                tracing::warn!(key = %loan.key, "the outcome of a rename is no longer stored; its loan stays");
-                return Ok(None);
-            }
-            outcome => return Err(unexpected("the decision about a rename", &outcome)),
-        };
-        match self.end(loan, taken).await {
-            Err(error) if taken.is_some() => {
-                tracing::debug!(key = %loan.key, %error, "the old name of a renamed object will be removed later");
-            }
-            ended => ended?,
-        }
-        Ok(taken)
-    }
-
-    /// Ends the loan in the partition of the old key. `taken` is the stamp of the object under its new key, or `None`
-    /// if the object was not renamed.
-    async fn end(&self, loan: &Loan, taken: Option<Stamp>) -> Result<(), ObjectError> {
-        let Loan { partition, bucket, ref key, version, lent } = *loan;
-        let end = Operation::EndLoan { bucket, key: key.clone(), version, lent, is_taken: taken.is_some() };
-        let seen = taken.map_or(Timestamp::ZERO, |taken| taken.timestamp);
-        match self.propose(partition, end, seen).await.outcome? {
-            Outcome::LoanEnded => Ok(()),
-            outcome => Err(unexpected("the end of a rename", &outcome)),
-        }
-    }
-
-    /// Ends loans of the partitions that this node leads, if the loans are at least `LEFT_AFTER_MS` old.
-    async fn finish_old_loans(&self) {
-        // If settling a loan fails, skip the remaining loans with the same target partition. Otherwise one unreachable
-        // partition would delay all other loans.
-        let mut silent = BTreeSet::new();
-        for partition in self.meta.partitions().filter(|one| !one.is_catalog() && self.meta.serving(*one)) {
-            let loans = self.meta.local_view(partition).map_err(meta_error);
-            let loans = loans.and_then(|view| queries::open_loans(&view, LOANS_IN_ROUND_MAX).map_err(index_error));
-            let loans = loans.unwrap_or_else(|error| {
-                tracing::debug!(%partition, %error, "abandoned renames can't be read; will retry");
-                Vec::new()
-            });
-            let now = self.clock.wall();
-            for OpenLoan { bucket, key, version, row } in loans {
-                let target = self.partition(row.copy.map_or(bucket, |copy| copy.to_bucket), &row.to);
-                if now.ms_since(row.lent.timestamp) < LEFT_AFTER_MS || silent.contains(&target) {
-                    continue;
-                }
-                let loan = Loan { partition, bucket, key, version, lent: row.lent };
-                if let Err(error) = self.settle(&loan, target).await {
-                    tracing::debug!(key = %loan.key, %error, "an abandoned rename is unresolved; will retry");
-                    silent.insert(target);
-                }
-            }
-        }
     }
 
     /// The object's attributes under the new key. The data key is bound to the object's name, so it is sealed
@@ -428,7 +326,7 @@ impl Inner {
         attributes: &Attributes,
     ) -> Result<Option<Attributes>, ObjectError> {
         let Some(encryption) = &attributes.encryption else { return Ok(Some(attributes.clone())) };
-        let Some(encryption) = self.sealed_again(bucket.id, (from, to), attributes, encryption)? else {
+        let Some(encryption) = self.parts.data_keys.sealed_again(bucket.id, (from, to), attributes, encryption)? else {
             return Ok(None);
         };
         Ok(Some(Attributes { encryption: Some(Box::new(encryption)), ..attributes.clone() }))

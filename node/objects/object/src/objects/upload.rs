@@ -7,28 +7,29 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use meridian_boxed::boxed;
+use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Operation, Outcome, Part, PartChoice,
     UploadChecksum, UploadRow, VersionId, queries,
 };
+use meridian_partitions::ReadView;
+use meridian_rows::{ObjectError, index_error, refusal, unexpected};
 use meridian_types::limits::PART_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Stamp, Timestamp, UploadId};
 
-use crate::assembled::{assembled_checksums, check_algorithm, check_claimed};
-use crate::bytes_in::{BodyCipher, ProposedChunks, greatest_stamp, store_body};
-use crate::checksum::{ALGORITHM_DEFAULT, computed_checksum};
-use crate::encryption::{NewEncryption, invalid_request};
-use crate::objects::Inner;
-use crate::propose::{refusal, unexpected};
-use crate::put::{check_attributes, check_md5};
-use crate::quota::Addition;
-use crate::read_row::{check_part_number, index_error};
-use crate::version::{shown_version, with_default_lock};
-use crate::{
-    BodyFinish, ByteStream, CopySource, CustomerKey, ObjectError, ObjectInfo, Objects, RangeSpec, RequestedEncryption,
-};
-use meridian_partitions::ReadView;
+use super::Objects;
+use super::assembled::{assembled_checksums, check_algorithm, check_claimed};
+use super::copy::CopySource;
+use super::head::ObjectInfo;
+use super::put::{check_attributes, check_md5};
+use super::read_row::check_part_number;
+use super::version::{shown_version, with_default_lock};
+use crate::checksum::{ALGORITHM_DEFAULT, BodyFinish, computed_checksum};
+use crate::encryption::{CustomerKey, NewEncryption, RequestedEncryption, invalid_request};
+use crate::precondition::RangeSpec;
+use crate::quotas::Addition;
 
 /// An upload's id contains the upload's start time, in ms since 1970. This is the length of that field in bytes.
 const UPLOAD_TIME_LENGTH: usize = 6;
@@ -137,27 +138,27 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `create_upload`; `Refused` if the encryption key is missing.
+    #[boxed]
     pub async fn create_upload_with_key(
         &self,
         request: CreateUploadRequest,
         requested: RequestedEncryption,
     ) -> Result<CreateUploadOutcome, ObjectError> {
-        let inner = &self.inner;
         let CreateUploadRequest { bucket, key, attributes, checksum } = request;
         check_attributes(&attributes)?;
-        let bucket = inner.bucket_for_write(&bucket).await?;
+        let bucket = self.bucket_for_write(&bucket).await?;
         self.mark_if_expiring(&bucket, &attributes).await?;
         // A conditional Complete detects changes during the upload by comparing the upload's start time with the time
         // of the key's last change. So the start time must not precede an earlier change, even if a node with a faster
         // clock stamped that change.
-        let initiated = inner.clock.wall().max(inner.last_change(bucket.id, &key).await?);
-        let upload = new_upload_id(inner.config.datacenter, initiated);
+        let initiated = self.rows.wall().max(self.last_change(bucket.id, &key).await?);
+        let upload = new_upload_id(self.rows.datacenter(), initiated);
         let mut attributes = with_default_lock(&bucket, attributes, initiated.unix_ms())?;
-        let encryption = inner.new_encryption(&bucket, &key, &requested)?.map(|new| new.encryption);
+        let encryption = self.parts.data_keys.new_encryption(&bucket, &key, &requested)?.map(|new| new.encryption);
         attributes.encryption.clone_from(&encryption);
-        let partition = inner.partition(bucket.id, &key);
+        let partition = self.rows.partition(bucket.id, &key);
         let operation = Operation::CreateUpload { bucket: bucket.id, key, upload, attributes, initiated, checksum };
-        match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::UploadCreated => Ok(CreateUploadOutcome { upload, initiated, encryption }),
             outcome => Err(refusal(&outcome, &bucket.name).unwrap_or_else(|| unexpected("a create", &outcome))),
         }
@@ -185,23 +186,23 @@ impl Objects {
 
     /// `is_sent` is true if the client sends the bytes, and false for a copy. If the upload requires a composite
     /// checksum, a client that sends the bytes must also send their checksum.
+    #[boxed]
     async fn store_part(
         &self,
         request: PutPartRequest,
         customer: Option<&CustomerKey>,
         is_sent: bool,
     ) -> Result<PartOutcome, ObjectError> {
-        let inner = &self.inner;
         let PutPartRequest { bucket, key, upload, number, body, length, content_md5, finish } = request;
         check_part_number(number)?;
-        let bucket = inner.bucket_for_write(&bucket).await?;
-        let (row, _) = inner.upload_row(bucket.id, &key, upload).await?;
-        let new = inner.encryption_of_upload(bucket.id, &row, customer)?;
+        let bucket = self.bucket_for_write(&bucket).await?;
+        let (row, _) = self.upload_row(bucket.id, &key, upload).await?;
+        let new = self.encryption_of_upload(bucket.id, &row, customer)?;
         if is_sent && finish.is_none() {
             check_claimed(row.checksum)?;
         }
         if let Some(size) = length {
-            inner.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
+            self.parts.quotas.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
         }
         // Compute the part's checksum here, unless the upload requires a checksum and the client sends it. As in S3,
         // the object's checksum is later derived from the checksums of its parts.
@@ -214,7 +215,7 @@ impl Objects {
             }
         };
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: number });
-        let stored = store_body(inner, inner.code_of(&bucket), body, length, PART_SIZE_MAX, cipher).await?;
+        let stored = self.store_body(&bucket, body, length, PART_SIZE_MAX, cipher).await?;
         check_md5(content_md5, stored.md5)?;
         let claimed = finish.map_or(Ok(Vec::new()), |finish| finish())?;
         check_algorithm(row.checksum, &claimed)?;
@@ -225,11 +226,11 @@ impl Objects {
         checksums.extend(claimed);
         checksums.dedup();
         let etag = NewEncryption::etag(new.as_ref(), stored.md5);
-        let (size, stored_at) = (stored.size, inner.clock.wall());
-        inner.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
+        let (size, stored_at) = (stored.size, self.rows.wall());
+        self.parts.quotas.check_quota(&bucket, &key, Addition::Part { upload, number, size }).await?;
         let chunks = stored.chunks.release();
         let part = Part { size, etag: etag.clone(), chunks, stored: stored_at, checksums };
-        inner.commit_part(&bucket, key, upload, number, part).await?;
+        self.commit_part(&bucket, key, upload, number, part).await?;
         let encryption = new.map(|new| new.encryption);
         Ok(PartOutcome { etag, size, stored: stored_at, checksums: returned, encryption })
     }
@@ -246,6 +247,7 @@ impl Objects {
     ///
     /// # Errors
     /// Those of `copy_part`; `Refused` for keys that do not match.
+    #[boxed]
     pub async fn copy_part_with_keys(
         &self,
         request: CopyPartRequest,
@@ -253,7 +255,7 @@ impl Objects {
         customer: Option<&CustomerKey>,
     ) -> Result<(PartOutcome, ObjectInfo), ObjectError> {
         let CopyPartRequest { source, range, bucket, key, upload, number } = request;
-        let (source, data_key) = self.inner.copy_source(&source, source_key).await?;
+        let (source, data_key) = self.copy_source(&source, source_key).await?;
         let size = source.info.size;
         let range = match range {
             None => 0..size,
@@ -266,7 +268,7 @@ impl Objects {
         if length > PART_SIZE_MAX {
             return Err(ObjectError::CopySourceTooLarge { size: length, size_max: PART_SIZE_MAX });
         }
-        let body = source.open(&self.inner, data_key, range).await?;
+        let body = source.open(&self.parts.chunks, data_key, range).await?;
         let (length, content_md5, finish) = (Some(length), None, None);
         let put = PutPartRequest { bucket, key, upload, number, body, length, content_md5, finish };
         Ok((self.store_part(put, customer, false).await?, source.info))
@@ -276,15 +278,15 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchUpload`, `InvalidPart`, `InvalidPartOrder`, `EntityTooSmall`, `PreconditionFailed`, and those of `put`.
+    #[boxed]
     pub async fn complete_upload(&self, request: CompleteRequest) -> Result<CompleteOutcome, ObjectError> {
-        let inner = &self.inner;
-        let bucket = inner.bucket_for_write(&request.bucket).await?;
-        inner.check_upload_here(request.upload)?;
-        inner.check_copies(inner.code_of(&bucket).other_datacenters())?;
-        inner.check_key_unchanged(&bucket, &request).await?;
-        let (checksums, encryption) = inner.completed(&bucket, &request).await?;
+        let bucket = self.bucket_for_write(&request.bucket).await?;
+        self.check_upload_here(request.upload)?;
+        self.rows.trace().check_copies(self.buckets.code_of(&bucket).other_datacenters())?;
+        self.check_key_unchanged(&bucket, &request).await?;
+        let (checksums, encryption) = self.completed(&bucket, &request).await?;
         let CompleteRequest { key, upload, parts, condition, .. } = request;
-        let partition = inner.partition(bucket.id, &key);
+        let partition = self.rows.partition(bucket.id, &key);
         let parts = parts.into_iter().map(|part| PartChoice { number: part.number, etag: part.etag }).collect();
         // Propose even if the upload's row is missing. A repeated Complete finds no row, but the partition still
         // returns the result of the first Complete (upload-has-one-datacenter).
@@ -300,14 +302,14 @@ impl Objects {
         // A mutation must get a later timestamp than the chunks of data that it refers to (closed-before-watermark).
         // This partition's clock already advanced past those chunks when the parts were stored, so `Timestamp::ZERO` is
         // enough as the lower bound.
-        match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Completed { stamp, etag, size, version, checksums } => {
                 let version = shown_version(&bucket, version);
                 Ok(CompleteOutcome { etag, stamp, version, size, checksums, encryption })
             }
             Outcome::PreconditionFailed => {
                 // If the object is missing, report `NoSuchKey` instead of `PreconditionFailed`.
-                inner.check_condition_early(&bucket, &key, &condition).await?;
+                self.check_condition_early(&bucket, &key, &condition).await?;
                 Err(ObjectError::PreconditionFailed("the object is not in the required state"))
             }
             outcome => Err(upload_refusal(&outcome, &bucket, key, upload, "a complete")),
@@ -318,70 +320,46 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchUpload`, `UploadElsewhere`.
+    #[boxed]
     pub async fn abort_upload(
         &self,
         bucket: &BucketName,
         key: &ObjectKey,
         upload: UploadId,
     ) -> Result<(), ObjectError> {
-        let inner = &self.inner;
-        let bucket = inner.bucket_row(bucket).await?;
-        inner.check_upload_here(upload)?;
-        let partition = inner.partition(bucket.id, key);
+        let bucket = self.buckets.bucket_row(bucket).await?;
+        self.check_upload_here(upload)?;
+        let partition = self.rows.partition(bucket.id, key);
         let operation = Operation::AbortUpload { bucket: bucket.id, key: key.clone(), upload };
-        match inner.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
             Outcome::Aborted => Ok(()),
             outcome => Err(upload_refusal(&outcome, &bucket, key.clone(), upload, "an abort")),
         }
     }
-}
 
-/// Creates a unique id that begins with the start time. The rows of a key's uploads are sorted by id, so they are in
-/// the order of their start times. S3 lists uploads in this order.
-fn new_upload_id(datacenter: DatacenterId, initiated: Timestamp) -> UploadId {
-    let mut bytes = [0; 15];
-    entropy::fill(&mut bytes);
-    bytes[..UPLOAD_TIME_LENGTH].copy_from_slice(&initiated.unix_ms().to_be_bytes()[8 - UPLOAD_TIME_LENGTH..]);
-    UploadId::new(datacenter, bytes)
-}
-
-fn upload_refusal(
-    outcome: &Outcome,
-    bucket: &BucketRow,
-    key: ObjectKey,
-    upload: UploadId,
-    operation: &'static str,
-) -> ObjectError {
-    match outcome {
-        Outcome::NoSuchUpload => ObjectError::NoSuchUpload { key, upload },
-        outcome => refusal(outcome, &bucket.name).unwrap_or_else(|| unexpected(operation, outcome)),
-    }
-}
-
-impl Inner {
     /// Checks that the upload's id names this datacenter (upload-has-one-datacenter).
     fn check_upload_here(&self, upload: UploadId) -> Result<(), ObjectError> {
         let datacenter = upload.datacenter();
-        let here = datacenter == self.config.datacenter;
+        let here = datacenter == self.rows.datacenter();
         if here { Ok(()) } else { Err(ObjectError::UploadElsewhere { upload, datacenter }) }
     }
 
     /// The upload's row and the view it was read from.
-    pub(crate) async fn upload_row(
+    pub(super) async fn upload_row(
         &self,
         bucket: BucketId,
         key: &ObjectKey,
         upload: UploadId,
     ) -> Result<(UploadRow, ReadView), ObjectError> {
         self.check_upload_here(upload)?;
-        let view = self.read(self.partition(bucket, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket, key)).await?;
         let row = queries::upload(&view, bucket, key, upload).map_err(index_error)?;
         row.map(|row| (row, view)).ok_or_else(|| ObjectError::NoSuchUpload { key: key.clone(), upload })
     }
 
     /// When the key was last written or deleted; zero if it never was.
     async fn last_change(&self, bucket: BucketId, key: &ObjectKey) -> Result<Timestamp, ObjectError> {
-        let view = self.read(self.partition(bucket, key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket, key)).await?;
         let current = queries::object_row(&view, bucket, key).map_err(index_error)?;
         Ok(current.map_or(Timestamp::ZERO, |row| row.stamp.timestamp))
     }
@@ -428,11 +406,13 @@ impl Inner {
             }
             _ => {}
         }
-        let key = self.data_key(bucket, &row.key, &row.attributes, customer).map_err(|error| match error {
-            ObjectError::Refused { code: "AccessDenied", .. } => invalid_request(
-                "The provided encryption parameters did not match the ones used originally to encrypt the object.",
-            ),
-            error => error,
+        let key = self.parts.data_keys.data_key(bucket, &row.key, &row.attributes, customer).map_err(|error| {
+            match error {
+                ObjectError::Refused { code: "AccessDenied", .. } => invalid_request(
+                    "The provided encryption parameters did not match the ones used originally to encrypt the object.",
+                ),
+                error => error,
+            }
         })?;
         Ok(encryption.zip(key).map(|(encryption, key)| NewEncryption { encryption, key }))
     }
@@ -445,22 +425,22 @@ impl Inner {
         bucket: &BucketRow,
         request: &CompleteRequest,
     ) -> Result<(Vec<Checksum>, Option<Box<Encryption>>), ObjectError> {
-        let view = self.read(self.partition(bucket.id, &request.key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket.id, &request.key)).await?;
         let row = queries::upload(&view, bucket.id, &request.key, request.upload).map_err(index_error)?;
         let Some(row) = row else {
             // This may be a repeated Complete. The first Complete has removed the rows of the parts, so it is unknown
             // which volumes hold the object's bytes. A request with `x-meridian-ack: remote` must then wait for all
             // datacenters.
-            self.trace.note_bytes_anywhere();
+            self.rows.trace().note_bytes_anywhere();
             return Ok((Vec::new(), None));
         };
         let stored: BTreeMap<u16, Part> = queries::parts(&view, bucket.id, &request.key, request.upload, 0, usize::MAX)
             .map_err(index_error)?
             .into_iter()
             .collect();
-        stored.values().for_each(|part| self.trace.note_chunks(&part.chunks));
+        stored.values().for_each(|part| self.rows.trace().note_chunks(&part.chunks));
         let checksums = assembled_checksums(row.checksum, &stored, request)?;
-        self.check_quota(bucket, &request.key, Addition::Complete).await?;
+        self.parts.quotas.check_quota(bucket, &request.key, Addition::Complete).await?;
         Ok((checksums, row.attributes.encryption))
     }
 
@@ -474,11 +454,11 @@ impl Inner {
         number: u16,
         part: Part,
     ) -> Result<(), ObjectError> {
-        let chunks = ProposedChunks::new(self, part.chunks.clone());
+        let chunks = ProposedChunks::new(&self.parts.chunks, part.chunks.clone());
         let chunk_stamp_max = greatest_stamp(&part.chunks);
-        let partition = self.partition(bucket.id, &key);
+        let partition = self.rows.partition(bucket.id, &key);
         let operation = Operation::PutPart { bucket: bucket.id, key: key.clone(), upload, number, part };
-        let proposed = self.propose(partition, operation, chunk_stamp_max).await;
+        let proposed = self.rows.propose(partition, operation, chunk_stamp_max).await;
         let error = match proposed.outcome {
             Ok(Outcome::PartStored) => {
                 chunks.committed();
@@ -491,5 +471,27 @@ impl Inner {
             chunks.discard();
         }
         Err(error)
+    }
+}
+
+/// Creates a unique id that begins with the start time. The rows of a key's uploads are sorted by id, so they are in
+/// the order of their start times. S3 lists uploads in this order.
+fn new_upload_id(datacenter: DatacenterId, initiated: Timestamp) -> UploadId {
+    let mut bytes = [0; 15];
+    entropy::fill(&mut bytes);
+    bytes[..UPLOAD_TIME_LENGTH].copy_from_slice(&initiated.unix_ms().to_be_bytes()[8 - UPLOAD_TIME_LENGTH..]);
+    UploadId::new(datacenter, bytes)
+}
+
+fn upload_refusal(
+    outcome: &Outcome,
+    bucket: &BucketRow,
+    key: ObjectKey,
+    upload: UploadId,
+    operation: &'static str,
+) -> ObjectError {
+    match outcome {
+        Outcome::NoSuchUpload => ObjectError::NoSuchUpload { key, upload },
+        outcome => refusal(outcome, &bucket.name).unwrap_or_else(|| unexpected(operation, outcome)),
     }
 }

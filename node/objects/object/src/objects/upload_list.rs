@@ -4,15 +4,15 @@
 //! Invariants: uploads are ordered by key and then by upload id; for each page, every partition is read at a raft read
 //! index that was taken after the request arrived (listing-complete-or-error).
 
+use meridian_boxed::boxed;
 use meridian_index::{Attributes, Checksum, Part, UploadChecksum, UploadRow, queries};
+use meridian_partitions::ReadView;
+use meridian_rows::{ObjectError, index_error, on_blocking_thread};
 use meridian_types::limits::LIST_PAGE_MAX;
 use meridian_types::{BucketId, BucketName, NameError, ObjectKey, Timestamp, UploadId};
 
-use crate::list::on_blocking_thread;
-use crate::merge::{Fetched, Item, Lane, merge, share_of};
-use crate::read_row::index_error;
-use crate::{ObjectError, Objects};
-use meridian_partitions::ReadView;
+use super::Objects;
+use super::merge::{Fetched, Item, Lane, merge, share_of};
 
 #[derive(Debug, Clone)]
 pub struct ListPartsRequest {
@@ -81,11 +81,12 @@ pub struct UploadsPage {
 impl Objects {
     /// # Errors
     /// `NoSuchUpload`, `UploadElsewhere`, `Unavailable`.
+    #[boxed]
     pub async fn list_parts(&self, request: ListPartsRequest) -> Result<PartsPage, ObjectError> {
         let ListPartsRequest { bucket, key, upload, after, limit } = request;
-        let bucket = self.inner.bucket_row(&bucket).await?.id;
+        let bucket = self.buckets.bucket_row(&bucket).await?.id;
         let limit = limit.min(LIST_PAGE_MAX);
-        let (row, view) = self.inner.upload_row(bucket, &key, upload).await?;
+        let (row, view) = self.upload_row(bucket, &key, upload).await?;
         let found = queries::parts(&view, bucket, &key, upload, after, limit + 1).map_err(index_error)?;
         let truncated = limit > 0 && found.len() > limit;
         let parts: Vec<_> = found
@@ -105,8 +106,9 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchBucket`, `Unavailable`; `InvalidArgument` for a marker that is not a valid key.
+    #[boxed]
     pub async fn list_uploads(&self, request: ListUploadsRequest) -> Result<UploadsPage, ObjectError> {
-        let bucket = self.inner.bucket_row(&request.bucket).await?.id;
+        let bucket = self.buckets.bucket_row(&request.bucket).await?.id;
         let after = match request.after_key.as_deref().filter(|key| !key.is_empty()) {
             None => None,
             Some(key) => {
@@ -118,7 +120,7 @@ impl Objects {
             }
         };
         let limit = request.limit.min(LIST_PAGE_MAX);
-        let views = self.inner.read_all().await?;
+        let views = self.rows.read_all().await?;
         let delimiter = request.delimiter.filter(|delimiter| !delimiter.is_empty());
         let scan = UploadScan { bucket, prefix: request.prefix, delimiter, after, share: share_of(limit, views.len()) };
         on_blocking_thread(move || scan.page(views, limit)).await

@@ -6,19 +6,19 @@
 
 use std::cmp::Reverse;
 
-use futures::FutureExt;
+use meridian_boxed::boxed;
 use meridian_index::{
     Attributes, BucketRow, Retention, VersionId, VersionKind, VersionListPage, VersionListQuery, Versioning, queries,
 };
 use meridian_partitions::ReadView;
+use meridian_rows::{ObjectError, VersionName, index_error, on_blocking_thread};
 use meridian_types::limits::LIST_PAGE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
 
-use crate::list::on_blocking_thread;
-use crate::merge::{Fetched, Item, Lane, merge, share_of};
-use crate::objects::Inner;
-use crate::read_row::{index_error, read_row};
-use crate::{ObjectError, ObjectInfo, Objects, VersionName};
+use super::Objects;
+use super::head::ObjectInfo;
+use super::merge::{Fetched, Item, Lane, merge, share_of};
+use super::read_row::read_row;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// S3 counts this many days for a year of default retention.
@@ -68,7 +68,7 @@ pub struct VersionsPage {
 }
 
 /// The version id that clients see. Returns `None` for a bucket that never had versioning.
-pub(crate) fn shown_version<V>(bucket: &BucketRow, version: V) -> Option<V> {
+pub(super) fn shown_version<V>(bucket: &BucketRow, version: V) -> Option<V> {
     (bucket.settings.versioning != Versioning::Off).then_some(version)
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn shown_version<V>(bucket: &BucketRow, version: V) -> Option<V> {
 ///
 /// # Errors
 /// `NoObjectLock` for a lock in a bucket that was created without object lock.
-pub(crate) fn with_default_lock(
+pub(super) fn with_default_lock(
     bucket: &BucketRow,
     mut attributes: Attributes,
     now_unix_ms: u64,
@@ -104,8 +104,9 @@ impl Objects {
     ///
     /// # Errors
     /// `NoSuchBucket`; `Unavailable` when one partition can't be read. A partial page is never returned.
+    #[boxed]
     pub async fn list_versions(&self, request: ListVersionsRequest) -> Result<VersionsPage, ObjectError> {
-        let bucket = self.inner.bucket_row(&request.bucket).await?;
+        let bucket = self.buckets.bucket_row(&request.bucket).await?;
         let limit = request.limit.min(LIST_PAGE_MAX);
         if limit == 0 {
             let (versions, common_prefixes) = (Vec::new(), Vec::new());
@@ -118,17 +119,15 @@ impl Objects {
             });
         }
         let request = ListVersionsRequest { limit, ..request };
-        match self.inner.old_store_of(&bucket) {
-            None => self.inner.list_versions_here(bucket.id, request).await,
-            Some(old_store) => self.inner.list_versions_with_old(&*old_store, &bucket, request).boxed().await,
+        match self.old_store_of(&bucket) {
+            None => self.list_versions_here(bucket.id, request).await,
+            Some(old_store) => self.list_versions_with_old(&*old_store, &bucket, request).await,
         }
     }
-}
 
-impl Inner {
     /// Lists one page of the versions that Meridian itself stores. While the bucket is being imported from another
     /// store, the page omits the versions that have not been imported yet.
-    pub(crate) async fn list_versions_here(
+    pub(super) async fn list_versions_here(
         &self,
         bucket: BucketId,
         request: ListVersionsRequest,
@@ -143,7 +142,7 @@ impl Inner {
                 Some((key, place))
             }
         };
-        let views = self.read_all().await?;
+        let views = self.rows.read_all().await?;
         let query = VersionListQuery {
             prefix: request.prefix,
             delimiter: request.delimiter,
@@ -154,14 +153,14 @@ impl Inner {
     }
 
     /// The position of a version among the versions of its key.
-    pub(crate) async fn place_of(
+    pub(super) async fn place_of(
         &self,
         bucket: BucketId,
         key: &str,
         version: &VersionName,
     ) -> Result<Option<Stamp>, ObjectError> {
         let Ok(key) = key.parse::<ObjectKey>() else { return Ok(None) };
-        let view = self.read(self.partition(bucket, &key)).await?;
+        let view = self.rows.read(self.rows.partition(bucket, &key)).await?;
         Ok(version.find(&view, bucket, &key).map_err(index_error)?.map(|row| row.place()))
     }
 }
@@ -182,7 +181,7 @@ fn merge_views(
                 if let Some(last) = items.last() {
                     query.after = Some((last.at.0.clone(), last.at.1.map(|Reverse(stamp)| stamp)));
                 }
-                Ok((items, more))
+                Ok::<_, ObjectError>((items, more))
             })
         })
         .collect();

@@ -22,16 +22,16 @@ async fn buckets_are_created_once_and_belong_to_their_owner() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("mine").await;
-    let again = stack.objects.create_bucket(&name, BucketSettings::default(), "owner").await.unwrap();
+    let again = stack.objects.buckets().create_bucket(&name, BucketSettings::default(), "owner").await.unwrap();
     assert!(again.existed);
-    let stolen = stack.objects.create_bucket(&name, BucketSettings::default(), "thief").await;
+    let stolen = stack.objects.buckets().create_bucket(&name, BucketSettings::default(), "thief").await;
     assert!(matches!(stolen, Err(ObjectError::BucketAlreadyExists(_))));
     stack.bucket("another").await;
-    let names: Vec<_> = stack.objects.list_buckets().await.unwrap().into_iter().map(|row| row.name).collect();
+    let names: Vec<_> = stack.objects.buckets().list_buckets().await.unwrap().into_iter().map(|row| row.name).collect();
     assert_eq!(names.iter().map(BucketName::as_str).collect::<Vec<_>>(), ["another", "mine"]);
     let settings = BucketSettings { code: Some("010".parse().unwrap()), ..BucketSettings::default() };
-    stack.objects.update_bucket(&name, settings.clone()).await.unwrap();
-    assert_eq!(stack.objects.head_bucket(&name).await.unwrap().settings, settings);
+    stack.objects.buckets().update_bucket(&name, settings.clone()).await.unwrap();
+    assert_eq!(stack.objects.buckets().head_bucket(&name).await.unwrap().settings, settings);
     // The write is refused, because a single node can't satisfy this replica code. Redundancy is never silently
     // reduced.
     let refused = stack.put(&name, "k", b"x").await;
@@ -46,19 +46,19 @@ async fn only_an_empty_bucket_is_deleted_and_its_name_can_be_reused() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("short-lived").await;
-    let first = stack.objects.head_bucket(&name).await.unwrap().id;
+    let first = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     stack.put(&name, "k", b"x").await.unwrap();
-    assert!(matches!(stack.objects.delete_bucket(&name).await, Err(ObjectError::BucketNotEmpty(_))));
+    assert!(matches!(stack.objects.buckets().delete_bucket(&name).await, Err(ObjectError::BucketNotEmpty(_))));
     assert!(stack.elsewhere.write_freezes.lock().is_empty());
     stack.objects.delete(&name, delete_item("k")).await.unwrap();
     *stack.elsewhere.reports.lock() = vec![elsewhere(true)];
-    stack.objects.delete_bucket(&name).await.unwrap();
+    stack.objects.buckets().delete_bucket(&name).await.unwrap();
     assert_eq!(*stack.elsewhere.write_freezes.lock(), [(first, true)]);
-    assert!(matches!(stack.objects.head_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
+    assert!(matches!(stack.objects.buckets().head_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
     assert!(matches!(stack.put(&name, "k", b"x").await, Err(ObjectError::NoSuchBucket(_))));
-    assert!(matches!(stack.objects.delete_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
+    assert!(matches!(stack.objects.buckets().delete_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
     stack.bucket("short-lived").await;
-    assert_ne!(stack.objects.head_bucket(&name).await.unwrap().id, first);
+    assert_ne!(stack.objects.buckets().head_bucket(&name).await.unwrap().id, first);
     stack.put(&name, "k", b"new").await.unwrap();
     assert_eq!(stack.get(&name, "k").await.unwrap(), b"new");
     stack.stop().await;
@@ -69,11 +69,11 @@ async fn a_failed_bucket_deletion_ends_all_its_write_freezes() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("kept").await;
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     // Another datacenter keeps reporting that the bucket is not empty, although this datacenter has no log entries of
     // that datacenter left to apply. The deletion assumes that the other datacenter lags, waits for it, and times out.
     *stack.elsewhere.reports.lock() = vec![elsewhere(true), elsewhere(false)];
-    let outcome = stack.objects.delete_bucket(&name).await;
+    let outcome = stack.objects.buckets().delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");
     assert_eq!(
         stack.elsewhere.write_freezes.lock().iter().filter(|write_freeze| **write_freeze == (id, false)).count(),
@@ -84,7 +84,7 @@ async fn a_failed_bucket_deletion_ends_all_its_write_freezes() {
     stack.objects.delete(&name, delete_item("k")).await.unwrap();
 
     *stack.elsewhere.unreachable.lock() = true;
-    let outcome = stack.objects.delete_bucket(&name).await;
+    let outcome = stack.objects.buckets().delete_bucket(&name).await;
     let Err(ObjectError::Unavailable { reason, .. }) = outcome else { panic!("{outcome:?}") };
     assert!(reason.contains("dc-b"), "{reason}");
     stack.put(&name, "k", b"x").await.unwrap();
@@ -96,10 +96,10 @@ async fn bucket_deletion_waits_until_all_datacenters_have_applied_the_object_del
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("emptied").await;
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     *stack.elsewhere.reports.lock() = vec![elsewhere(false)];
     *stack.elsewhere.later_reports.lock() = Some(vec![elsewhere(true)]);
-    stack.objects.delete_bucket(&name).await.unwrap();
+    stack.objects.buckets().delete_bucket(&name).await.unwrap();
     assert_eq!(*stack.elsewhere.write_freezes.lock(), [(id, true), (id, true)]);
     stack.stop().await;
 }
@@ -110,7 +110,7 @@ async fn frozen_buckets_reject_mutations() {
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("frozen").await;
     stack.put(&name, "k", b"x").await.unwrap();
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     let attempt = WriteFreezeAttempt { datacenter: here(), attempt: RequestId([7; 16]) };
     let report = freeze_bucket(&stack.meta, here(), id, attempt, WriteFreezeStep::Raise).await.unwrap();
     assert!(!report.empty);
@@ -141,7 +141,7 @@ async fn bucket_deletion_waits_for_the_logs_of_other_datacenters() {
     *stack.elsewhere.reports.lock() = vec![WriteFreezeReport { positions: vec![position], ..elsewhere(true) }];
     // No entry of the other datacenter's log ever arrives here: the deletion is abandoned, and the write freeze is
     // lifted.
-    let outcome = stack.objects.delete_bucket(&name).await;
+    let outcome = stack.objects.buckets().delete_bucket(&name).await;
     assert!(matches!(outcome, Err(ObjectError::Unavailable { .. })), "{outcome:?}");
     stack.put(&name, "k", b"x").await.unwrap();
     stack.stop().await;
@@ -149,7 +149,7 @@ async fn bucket_deletion_waits_for_the_logs_of_other_datacenters() {
 
 /// The chunks of an object, from its row.
 async fn chunks(stack: &Stack, bucket: &BucketName, name: &str) -> Vec<Fid> {
-    let id = stack.objects.head_bucket(bucket).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(bucket).await.unwrap().id;
     let view = stack.meta.read(partition_of(id, &key(name), PARTITIONS)).await.unwrap();
     let version = queries::object(&view, id, &key(name)).unwrap().unwrap();
     version.body().unwrap().chunks.iter().flat_map(|chunk| chunk.fids()).collect()
@@ -190,15 +190,15 @@ async fn missing_chunks_are_read_from_other_datacenters_or_cause_an_error() {
 async fn writes_waiting_for_remote_acknowledgement_are_bounded() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
-    let turn = || stack.objects.ack(Some(b"remote"));
+    let turn = || stack.objects.acks().ack(Some(b"remote"));
     let mut turns: Vec<_> = (0..1024).map(|_| turn().unwrap()).collect();
     assert!(matches!(turn(), Err(ObjectError::Busy(_))));
     assert!(
-        stack.objects.ack(Some(b"local")).is_ok() && stack.objects.ack(None).is_ok(),
+        stack.objects.acks().ack(Some(b"local")).is_ok() && stack.objects.acks().ack(None).is_ok(),
         "local acknowledgements need no slot"
     );
     turns.pop();
     assert!(turn().is_ok());
-    assert!(matches!(stack.objects.ack(Some(b"all")), Err(ObjectError::InvalidArgument { .. })));
+    assert!(matches!(stack.objects.acks().ack(Some(b"all")), Err(ObjectError::InvalidArgument { .. })));
     stack.stop().await;
 }

@@ -252,7 +252,7 @@ async fn default_encryption_applies_when_a_request_specifies_no_encryption() {
     let bucket = stack.bucket("defaults").await;
     let set = async |text: Option<String>| {
         let change = SettingChange::Document(DocumentKind::Encryption, text);
-        stack.objects.change_bucket(&bucket, change).await.unwrap();
+        stack.objects.buckets().change_bucket(&bucket, change).await.unwrap();
     };
     let method = async |name: &str| {
         let put = stack.put(&bucket, name, b"bytes").await.unwrap();

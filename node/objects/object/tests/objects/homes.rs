@@ -35,7 +35,7 @@ fn is_elsewhere<T: std::fmt::Debug>(outcome: Result<T, ObjectError>) -> bool {
 }
 
 async fn home_of(stack: &Stack, name: &BucketName) -> Option<String> {
-    stack.objects.home_of(&stack.objects.head_bucket(name).await.unwrap())
+    stack.objects.buckets().home_of(&stack.objects.buckets().head_bucket(name).await.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,12 +44,12 @@ async fn writes_are_rejected_while_the_home_is_in_another_datacenter() {
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("moved").await;
     stack.put(&name, "k", b"x").await.unwrap();
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     *stack.elsewhere.reports.lock() = vec![report(true)];
-    stack.objects.set_home(&name, Some(there())).await.unwrap();
+    stack.objects.buckets().set_home(&name, Some(there())).await.unwrap();
     assert_eq!(*stack.elsewhere.write_freezes.lock(), [(id, true), (id, false)]);
     assert_eq!(home_of(&stack, &name).await.as_deref(), Some("dc-b"));
-    assert_eq!(stack.objects.home_elsewhere(&name), Some(there()));
+    assert_eq!(stack.objects.buckets().home_elsewhere(&name), Some(there()));
 
     assert!(is_elsewhere(stack.put(&name, "k", b"y").await));
     assert!(is_elsewhere(stack.objects.delete(&name, delete_item("k")).await));
@@ -69,10 +69,10 @@ async fn writes_are_rejected_while_the_home_is_in_another_datacenter() {
     let late = stack.meta.propose(partition, RequestId([9; 16]), operation, Timestamp::ZERO).await.unwrap();
     assert_eq!(late, Outcome::HomeElsewhere { home: there() });
 
-    stack.objects.set_home(&name, Some(here())).await.unwrap();
-    assert_eq!(stack.objects.home_elsewhere(&name), None);
+    stack.objects.buckets().set_home(&name, Some(here())).await.unwrap();
+    assert_eq!(stack.objects.buckets().home_elsewhere(&name), None);
     stack.put(&name, "k", b"y").await.unwrap();
-    stack.objects.set_home(&name, None).await.unwrap();
+    stack.objects.buckets().set_home(&name, None).await.unwrap();
     assert_eq!(home_of(&stack, &name).await, None);
     stack.put(&name, "k", b"z").await.unwrap();
     stack.stop().await;
@@ -91,7 +91,7 @@ async fn a_home_moves_only_if_all_datacenters_agree_and_have_all_writes() {
     ] {
         *stack.elsewhere.reports.lock() = reports;
         *stack.elsewhere.unreachable.lock() = unreachable;
-        let refused = stack.objects.set_home(&name, Some(there())).await;
+        let refused = stack.objects.buckets().set_home(&name, Some(there())).await;
         let Err(ObjectError::Unavailable { reason, .. }) = refused else { panic!("{refused:?}") };
         assert!(reason.contains(said), "{reason}");
         assert_eq!(home_of(&stack, &name).await, None);
@@ -102,14 +102,14 @@ async fn a_home_moves_only_if_all_datacenters_agree_and_have_all_writes() {
     // The other datacenter catches up late, but within the time limit.
     *stack.elsewhere.reports.lock() = vec![report(false)];
     *stack.elsewhere.later_reports.lock() = Some(vec![report(true)]);
-    stack.objects.set_home(&name, Some(there())).await.unwrap();
+    stack.objects.buckets().set_home(&name, Some(there())).await.unwrap();
     assert!(is_elsewhere(stack.put(&name, "k", b"z").await));
     for wrong in ["dc-z", "", "DC-B"] {
-        let refused = stack.objects.home_named(wrong);
+        let refused = stack.objects.buckets().home_named(wrong);
         assert!(matches!(&refused, Err(ObjectError::InvalidArgument { reason, .. }) if reason.contains("dc-a, dc-b")));
     }
     assert_eq!(
-        (stack.objects.home_named("none").unwrap(), stack.objects.home_named("dc-b").unwrap()),
+        (stack.objects.buckets().home_named("none").unwrap(), stack.objects.buckets().home_named("dc-b").unwrap()),
         (None, Some(there()))
     );
     stack.stop().await;
@@ -122,27 +122,27 @@ async fn a_bucket_with_a_home_is_created_only_if_the_home_can_be_set() {
     let name: BucketName = "new".parse().unwrap();
     let settings = || BucketSettings { home: Some(there()), ..BucketSettings::default() };
     *stack.elsewhere.unreachable.lock() = true;
-    let refused = stack.objects.create_bucket(&name, settings(), "owner").await;
+    let refused = stack.objects.buckets().create_bucket(&name, settings(), "owner").await;
     assert!(matches!(refused, Err(ObjectError::Unavailable { .. })), "{refused:?}");
-    assert!(matches!(stack.objects.head_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
+    assert!(matches!(stack.objects.buckets().head_bucket(&name).await, Err(ObjectError::NoSuchBucket(_))));
     *stack.elsewhere.unreachable.lock() = false;
     *stack.elsewhere.reports.lock() = vec![report(true)];
     // The datacenters agree on the home in a background task, not in the task of the request. The request's causal
     // token, which records the newest changes that the client has seen, must still cover the changes that the
     // background task commits.
     let trace = RequestTrace::new(Ack::Local);
-    let created = stack.objects.traced(&trace).create_bucket(&name, settings(), "owner").await;
+    let created = stack.objects.traced(&trace).buckets().create_bucket(&name, settings(), "owner").await;
     let bucket = created.unwrap().bucket;
     assert!(trace.token().iter().any(|(origin, seen)| origin == here() && seen >= bucket.created.timestamp));
     assert!(is_elsewhere(stack.put(&name, "k", b"x").await));
-    let again = stack.objects.create_bucket(&name, settings(), "owner").await.unwrap();
+    let again = stack.objects.buckets().create_bucket(&name, settings(), "owner").await.unwrap();
     assert!(again.existed);
-    let thief = stack.objects.create_bucket(&name, settings(), "thief").await;
+    let thief = stack.objects.buckets().create_bucket(&name, settings(), "thief").await;
     assert!(matches!(thief, Err(ObjectError::BucketAlreadyExists(_))), "{thief:?}");
 
     *stack.elsewhere.reports.lock() = vec![report(true)];
     let trace = RequestTrace::new(Ack::Local);
-    stack.objects.traced(&trace).delete_bucket(&name).await.unwrap();
+    stack.objects.traced(&trace).buckets().delete_bucket(&name).await.unwrap();
     let token = trace.token();
     let own = token.iter().find(|(origin, _)| *origin == here());
     assert!(own.is_some_and(|(_, seen)| seen > bucket.created.timestamp), "the token does not cover the deletion");

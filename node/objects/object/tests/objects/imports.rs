@@ -36,7 +36,7 @@ fn version(name: &str, slot: ImportedSlot, modified_ms: u64, data: &[u8]) -> Imp
 
 async fn importing(stack: &Stack, name: &str) -> (BucketName, Arc<BucketRow>) {
     let bucket = stack.bucket(name).await;
-    let row = stack.objects.set_import(&bucket, Some(("secret", "{}"))).await.unwrap();
+    let row = stack.objects.buckets().set_import(&bucket, Some(("secret", "{}"))).await.unwrap();
     (bucket, row)
 }
 
@@ -45,7 +45,7 @@ async fn an_import_preserves_metadata_and_never_overwrites_client_changes() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let (bucket, row) = importing(&stack, "imported").await;
-    assert_eq!(stack.objects.import_of(&row).unwrap().unwrap(), ("secret".to_owned(), "{}"));
+    assert_eq!(stack.objects.buckets().import_of(&row).unwrap().unwrap(), ("secret".to_owned(), "{}"));
     let import = async |name, modified_ms, data: &[u8]| {
         let version = version(name, ImportedSlot::Null, modified_ms, data);
         stack.objects.import_version(&row, version).await.unwrap()
@@ -94,12 +94,12 @@ async fn resealing_keeps_the_newest_import_and_restarts_none() {
     let stack = Stack::start(directory.path()).await;
     let (bucket, _) = importing(&stack, "resealed").await;
     for import in [Some(("newer", "{ }")), None] {
-        let changed = stack.objects.set_import(&bucket, import);
-        let (resealed, changed) = tokio::join!(stack.objects.reseal_import(&bucket), changed);
+        let changed = stack.objects.buckets().set_import(&bucket, import);
+        let (resealed, changed) = tokio::join!(stack.objects.buckets().reseal_import(&bucket), changed);
         resealed.and(changed).unwrap();
-        stack.objects.reseal_import(&bucket).await.unwrap();
-        let row = stack.objects.list_buckets().await.unwrap().remove(0);
-        let found = stack.objects.import_of(&row).unwrap();
+        stack.objects.buckets().reseal_import(&bucket).await.unwrap();
+        let row = stack.objects.buckets().list_buckets().await.unwrap().remove(0);
+        let found = stack.objects.buckets().import_of(&row).unwrap();
         assert_eq!(found, import.map(|(secret, text)| (secret.to_owned(), text)));
     }
     stack.stop().await;
@@ -140,11 +140,11 @@ async fn an_object_deleted_at_the_source_is_removed_and_can_be_imported_again() 
     assert_eq!(stack.get(&bucket, "a").await.unwrap(), b"client");
     // During an import, a delete leaves a delete marker. These markers are removed when the import ends.
     stack.objects.delete(&bucket, delete_item("a")).await.unwrap();
-    let ended = stack.objects.set_import(&bucket, None).await.unwrap();
+    let ended = stack.objects.buckets().set_import(&bucket, None).await.unwrap();
     stack.objects.remove_import_marker(&ended, &key("a")).await.unwrap();
     let late = stack.objects.import_version(&row, version("b", ImportedSlot::Null, MODIFIED_MS, b"old")).await;
     assert!(matches!(late, Err(ObjectError::Unavailable { .. })), "a version was not refused after the import ended");
-    stack.objects.delete_bucket(&bucket).await.unwrap();
+    stack.objects.buckets().delete_bucket(&bucket).await.unwrap();
     stack.stop().await;
 }
 

@@ -9,8 +9,8 @@ use crate::stack::{Stack, here};
 use meridian_index::{BucketHome, Operation, Outcome, WriteFreezeAttempt, WriteFreezeOutcome, queries};
 use meridian_object::{ObjectError, SettingChange, WriteFreezeStep, freeze_bucket};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, RequestId, Stamp, Timestamp};
+use meridian_workers::Workers;
 use tempfile::tempdir;
-use tokio::task::JoinHandle;
 
 const WAIT: Duration = Duration::from_secs(60);
 
@@ -25,9 +25,10 @@ fn own_attempt() -> WriteFreezeAttempt {
     WriteFreezeAttempt { datacenter: here(), attempt: RequestId(name) }
 }
 
-fn keep_lifting(stack: &Stack) -> JoinHandle<()> {
-    let objects = stack.objects.clone();
-    tokio::spawn(async move { objects.lift_left_write_freezes(std::future::pending()).await })
+fn keep_lifting(stack: &Stack) -> Workers {
+    let workers = Workers::for_tests();
+    stack.objects.start_workers(&workers);
+    workers
 }
 
 /// Retries a write until the bucket is no longer frozen, and returns the result.
@@ -52,7 +53,7 @@ async fn a_deletion_whose_coordinator_crashed_is_abandoned() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("left").await;
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     leave_behind(&stack, id).await;
     assert!(matches!(stack.put(&name, "k", b"x").await, Err(ObjectError::BucketFrozen(_))));
     let lifting = keep_lifting(&stack);
@@ -63,7 +64,7 @@ async fn a_deletion_whose_coordinator_crashed_is_abandoned() {
     let late = stack.meta.propose(PartitionId::CATALOG, RequestId([8; 16]), operation, Timestamp::ZERO).await;
     assert_eq!(late.unwrap(), Outcome::Frozen);
     assert_eq!(stack.get(&name, "k").await.unwrap(), b"x");
-    lifting.abort();
+    lifting.stop();
     stack.stop().await;
 }
 
@@ -72,7 +73,7 @@ async fn a_committed_move_is_applied_to_every_partition() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("moved").await;
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     leave_behind(&stack, id).await;
     let change = Box::new(Operation::ChangeBucket { bucket: id, change: SettingChange::Home(Some(there())) });
     let operation = Operation::UnderWriteFreeze { bucket: id, attempt: own_attempt(), operation: change };
@@ -99,7 +100,7 @@ async fn a_committed_move_is_applied_to_every_partition() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
-    lifting.abort();
+    lifting.stop();
     stack.stop().await;
 }
 
@@ -108,7 +109,7 @@ async fn a_write_freeze_from_another_datacenter_lasts_until_the_attempt_is_repor
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("queried").await;
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     let attempt = WriteFreezeAttempt { datacenter: there(), attempt: RequestId([3; 16]) };
     freeze_bucket(&stack.meta, here(), id, attempt, WriteFreezeStep::Raise).await.unwrap();
     let lifting = keep_lifting(&stack);
@@ -127,7 +128,7 @@ async fn a_write_freeze_from_another_datacenter_lasts_until_the_attempt_is_repor
     let home = Some(BucketHome { changed, datacenter: Some(here()) });
     *stack.elsewhere.outcome.lock() = Some(WriteFreezeOutcome::Over { home });
     put_once_lifted(&stack, &name).await.unwrap();
-    lifting.abort();
+    lifting.stop();
     stack.stop().await;
 }
 
@@ -138,8 +139,8 @@ async fn write_freezes_of_deleted_buckets_stay_and_are_not_checked_again() {
     let mut deleted = Vec::new();
     for name in ["one", "two", "three"] {
         let name = stack.bucket(name).await;
-        deleted.push(stack.objects.head_bucket(&name).await.unwrap().id);
-        stack.objects.delete_bucket(&name).await.unwrap();
+        deleted.push(stack.objects.buckets().head_bucket(&name).await.unwrap().id);
+        stack.objects.buckets().delete_bucket(&name).await.unwrap();
     }
     let partitions = || stack.meta.partitions().filter(|partition| !partition.is_catalog());
     let open = || -> usize {
@@ -157,6 +158,6 @@ async fn write_freezes_of_deleted_buckets_stay_and_are_not_checked_again() {
         let view = stack.meta.local_view(partition).unwrap();
         assert!(deleted.iter().all(|bucket| queries::is_frozen(&view, *bucket).unwrap()));
     }
-    lifting.abort();
+    lifting.stop();
     stack.stop().await;
 }

@@ -25,12 +25,12 @@ async fn delete(stack: &Stack, bucket: &BucketName) -> Result<(), ObjectError> {
     let trace = RequestTrace::new(Ack::Local);
     stack.objects.traced(&trace).delete(bucket, delete_item("k")).await?;
     assert!(trace.awaits_others());
-    stack.objects.await_ack(&trace).await
+    stack.objects.acks().await_ack(&trace).await
 }
 
 async fn set(stack: &Stack, bucket: &BucketName, budget: LossBudget) {
     let change = SettingChange::Document(DocumentKind::LossBudget, Some(budget.to_string()));
-    stack.objects.change_bucket(bucket, change).await.unwrap();
+    stack.objects.buckets().change_bucket(bucket, change).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,7 +38,7 @@ async fn writes_wait_for_a_copy_when_the_budget_is_used_up() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("guarded").await;
-    let refused = stack.objects.set_loss_budget(&bucket, Some(BUDGET)).await;
+    let refused = stack.objects.buckets().set_loss_budget(&bucket, Some(BUDGET)).await;
     assert!(matches!(refused, Err(ObjectError::InvalidArgument { .. })), "a budget was set without a remote copy");
     set(&stack, &bucket, BUDGET).await;
     let events = || std::mem::take(&mut *stack.elsewhere.budget_events.lock());

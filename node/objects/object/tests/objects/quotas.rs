@@ -21,14 +21,14 @@ async fn a_write_above_the_quota_is_refused_until_there_is_room() {
     let directory = tempdir().unwrap();
     let stack = Stack::start(directory.path()).await;
     let name = stack.bucket("small").await;
-    let id = stack.objects.head_bucket(&name).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&name).await.unwrap().id;
     stack.put(&name, "a", &[1; 600]).await.unwrap();
-    assert!(!stack.objects.usage().await.unwrap().is_complete);
+    assert!(!stack.objects.buckets().usage().await.unwrap().is_complete);
     count(&stack).await;
-    let usage = stack.objects.usage().await.unwrap();
+    let usage = stack.objects.buckets().usage().await.unwrap();
     assert_eq!((usage.is_complete, usage.buckets[&id].objects), (true, Stored { count: 1, bytes: 600 }));
 
-    stack.objects.set_bucket_quota(&name, quota(1000)).await.unwrap();
+    stack.objects.buckets().set_bucket_quota(&name, quota(1000)).await.unwrap();
     let refused = stack.put(&name, "b", &[1; 401]).await;
     assert!(matches!(refused, Err(ObjectError::QuotaExceeded(_))), "{refused:?}");
     stack.put(&name, "b", &[1; 400]).await.unwrap();
@@ -36,10 +36,10 @@ async fn a_write_above_the_quota_is_refused_until_there_is_room() {
     stack.objects.delete(&name, delete_item("b")).await.unwrap();
     stack.put(&name, "b", &[1; 500]).await.unwrap();
     // The bucket now exceeds its lowered quota. An overwrite that does not increase the usage is still allowed.
-    stack.objects.set_bucket_quota(&name, quota(1)).await.unwrap();
+    stack.objects.buckets().set_bucket_quota(&name, quota(1)).await.unwrap();
     stack.put(&name, "b", &[2; 500]).await.unwrap();
     assert!(matches!(stack.put(&name, "c", &[1]).await, Err(ObjectError::QuotaExceeded(_))));
-    stack.objects.set_bucket_quota(&name, Quota::default()).await.unwrap();
+    stack.objects.buckets().set_bucket_quota(&name, Quota::default()).await.unwrap();
     stack.put(&name, "c", &[1; 5000]).await.unwrap();
     stack.stop().await;
 }
@@ -56,18 +56,18 @@ async fn a_user_quota_covers_all_buckets_of_the_user_and_cannot_be_set_on_an_acc
         key: NewKey::None,
         ..NewUser::default()
     };
-    stack.objects.create_user(new("ann", None)).await.unwrap();
-    stack.objects.create_user(new("reader", Some("ann-id"))).await.unwrap();
+    stack.objects.accounts().create_user(new("ann", None)).await.unwrap();
+    stack.objects.accounts().create_user(new("reader", Some("ann-id"))).await.unwrap();
     let names: [BucketName; 2] = ["first", "second"].map(|name| name.parse().unwrap());
     for name in &names {
-        stack.objects.create_bucket(name, BucketSettings::default(), "ann-id").await.unwrap();
+        stack.objects.buckets().create_bucket(name, BucketSettings::default(), "ann-id").await.unwrap();
     }
-    let user = stack.objects.set_user_quota("ann", quota(1000)).await.unwrap();
+    let user = stack.objects.accounts().set_user_quota("ann", quota(1000)).await.unwrap();
     assert_eq!(Quota::of_user(&user), quota(1000));
     stack.put(&names[0], "k", &[1; 600]).await.unwrap();
     let Err(ObjectError::QuotaExceeded(reason)) = stack.put(&names[1], "k", &[1; 600]).await else { panic!() };
     assert!(reason.contains("user ann stores 600 B of at most 1000 B"), "{reason}");
-    let refused = stack.objects.set_user_quota("reader", quota(1)).await;
+    let refused = stack.objects.accounts().set_user_quota("reader", quota(1)).await;
     assert!(matches!(refused, Err(ObjectError::InvalidArgument { argument: "quota", .. })), "{refused:?}");
     stack.stop().await;
 }

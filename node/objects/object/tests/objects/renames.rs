@@ -50,7 +50,7 @@ async fn an_object_gets_another_name_and_keeps_its_bytes() {
 async fn buckets(stack: &Stack) -> [BucketName; 2] {
     let buckets = [stack.bucket("plain").await, stack.bucket("versioned").await];
     let settings = BucketSettings { versioning: Versioning::Enabled, ..BucketSettings::default() };
-    stack.objects.update_bucket(&buckets[1], settings).await.unwrap();
+    stack.objects.buckets().update_bucket(&buckets[1], settings).await.unwrap();
     buckets
 }
 

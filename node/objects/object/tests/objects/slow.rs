@@ -56,7 +56,7 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
     let free = stack.objects.transfer_memory_free_bytes();
     let data = pattern(CHUNK_SIZE_MAX + 300_000, 1);
     let (begun, rest) = data.split_at(CHUNK_SIZE_MAX - 500_000);
-    let blob = BlobAddress { first: stack.objects.assign_blobs(1, None, None).await.unwrap().first, delta: 0 };
+    let blob = BlobAddress { first: stack.objects.blobs().assign_blobs(1, None, None).await.unwrap().first, delta: 0 };
     let mut uploads = Vec::new();
     for number in 0..UPLOADS {
         let (sender, body) = unbounded();
@@ -66,6 +66,7 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
             let stored = match number {
                 0 => {
                     objects
+                        .blobs()
                         .put_blob(blob_request(blob, put.body, length))
                         .await
                         .map_err(|error| error.to_string())?
@@ -104,7 +105,7 @@ async fn stalled_uploads_leave_memory_to_others_and_are_stored_completely() {
     for number in 1..UPLOADS {
         assert!(stack.get(&bucket, &format!("slow-{number}")).await.unwrap() == data, "{number}");
     }
-    let opened = stack.objects.open_blob(blob).await.unwrap();
+    let opened = stack.objects.blobs().open_blob(blob).await.unwrap();
     let BlobBody::Stream(read) = opened.body(0..data.len() as u64).await.unwrap() else { panic!("not streamed") };
     assert!(collect(read).await.unwrap() == data);
     until("memory is not given back", || stack.objects.transfer_memory_free_bytes() == free).await;

@@ -12,7 +12,7 @@ use tempfile::tempdir;
 
 async fn set(stack: &Stack, bucket: &BucketName, versioning: Versioning) {
     let settings = BucketSettings { versioning, ..BucketSettings::default() };
-    stack.objects.update_bucket(bucket, settings).await.unwrap();
+    stack.objects.buckets().update_bucket(bucket, settings).await.unwrap();
 }
 
 async fn read(stack: &Stack, bucket: &BucketName, version: Option<VersionId>) -> Result<Vec<u8>, ObjectError> {
@@ -85,7 +85,7 @@ async fn versions_are_written_read_hidden_and_deleted() {
         assert!(matches!(read(&stack, &bucket, Some(*version)).await, Err(ObjectError::NoSuchVersion { .. })));
     }
     assert!(matches!(read(&stack, &bucket, None).await, Err(ObjectError::NoSuchKey { .. })));
-    stack.objects.delete_bucket(&bucket).await.unwrap();
+    stack.objects.buckets().delete_bucket(&bucket).await.unwrap();
     stack.stop().await;
 }
 
@@ -117,7 +117,7 @@ async fn imported_versions_are_found_by_their_original_id() {
     let stack = Stack::start(directory.path()).await;
     let bucket = stack.bucket("imported").await;
     set(&stack, &bucket, Versioning::Enabled).await;
-    let id = stack.objects.head_bucket(&bucket).await.unwrap().id;
+    let id = stack.objects.buckets().head_bucket(&bucket).await.unwrap().id;
     let operation = Operation::Import {
         bucket: id,
         key: key("k"),
@@ -186,7 +186,7 @@ async fn default_retention_applies_to_writes_and_copies() {
         object_lock: Some(ObjectLock { default: Some(DefaultRetention { mode, days: 1, years: 0 }) }),
         ..BucketSettings::default()
     };
-    stack.objects.update_bucket(&bucket, settings).await.unwrap();
+    stack.objects.buckets().update_bucket(&bucket, settings).await.unwrap();
     let version = stack.put(&bucket, "k", b"locked").await.unwrap().version.unwrap();
     let retention = stack.objects.head(get_request(&bucket, "k")).await.unwrap().info.attributes.retention.unwrap();
     assert_eq!(retention.mode, mode);

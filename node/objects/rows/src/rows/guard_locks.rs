@@ -13,9 +13,9 @@ use meridian_index::{Change, GUARD_LOCKS_LEVEL, Operation, queries};
 use meridian_types::{PartitionId, Timestamp};
 use tokio::time::Instant;
 
-use crate::ObjectError;
-use crate::objects::Inner;
-use crate::propose::{PROPOSE_WAIT, meta_error};
+use super::Rows;
+use super::propose::PROPOSE_WAIT;
+use crate::error::{ObjectError, index_error, meta_error};
 
 /// How long a node waits to learn the feature levels of the other datacenters. It waits only once, because a datacenter
 /// with an older release must not delay every lock.
@@ -23,7 +23,7 @@ const LEVEL_WAIT_MAX: Duration = Duration::from_secs(10);
 const LEVEL_PAUSE: Duration = Duration::from_millis(50);
 
 /// Whether an operation sets or lifts a lock.
-pub(crate) fn changes_locks(operation: &Operation) -> bool {
+pub(super) fn changes_locks(operation: &Operation) -> bool {
     match operation {
         Operation::Put { body, .. } => body.attributes.has_lock(),
         Operation::Import { body, .. } => body.as_ref().is_some_and(|body| body.attributes.has_lock()),
@@ -35,23 +35,23 @@ pub(crate) fn changes_locks(operation: &Operation) -> bool {
     }
 }
 
-impl Inner {
+impl Rows {
     /// Proposes `Operation::GuardLocks` if the partition has not applied it and all datacenters understand it.
     ///
     /// # Errors
     /// `Unavailable` or `Busy` if the partition can't be read or written.
-    pub(crate) async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
+    pub(super) async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
         let is_guarded = queries::guards_locks(&self.read(partition).await?);
-        if is_guarded.map_err(crate::read_row::index_error)? {
+        if is_guarded.map_err(index_error)? {
             return Ok(());
         }
-        while self.buckets.feature_level() < GUARD_LOCKS_LEVEL {
-            if Instant::now() >= *self.level_deadline.get_or_init(|| Instant::now() + LEVEL_WAIT_MAX) {
+        while self.node.others.feature_level() < GUARD_LOCKS_LEVEL {
+            if Instant::now() >= *self.node.level_deadline.get_or_init(|| Instant::now() + LEVEL_WAIT_MAX) {
                 return Ok(());
             }
             tokio::time::sleep(LEVEL_PAUSE).await;
         }
-        let proposal = self.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
+        let proposal = self.node.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
         match tokio::time::timeout(PROPOSE_WAIT, proposal).await {
             Ok(outcome) => outcome.map(drop).map_err(meta_error),
             Err(_) => Err(ObjectError::unavailable(format!("partition {partition} does not respond to writes"))),

@@ -19,8 +19,8 @@ use meridian_env::{ClockConfig, HybridClock, RealDisk, SystemClock};
 use meridian_index::{WriteFreezeAttempt, WriteFreezeOutcome};
 use meridian_object::{
     Attributes, BucketSettings, BudgetEvent, ByteStream, Condition, DeleteItem, GetRequest, ObjectError, Objects,
-    ObjectsConfig, Preconditions, PutOutcome, PutRequest, RangeSpec, RemoteBuckets, RemoteBytes, RemoteError, Spool,
-    StreamError, WriteFreezeReport, WriteFreezeStep,
+    ObjectsConfig, Preconditions, PutOutcome, PutRequest, RangeSpec, RemoteBuckets, RemoteBytes, RemoteChunks,
+    RemoteError, Spool, StreamError, WriteFreezeReport, WriteFreezeStep,
 };
 use meridian_partitions::{Meta, MetaConfig};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
@@ -140,7 +140,7 @@ impl Stack {
 
     pub async fn bucket(&self, name: &str) -> BucketName {
         let name: BucketName = name.parse().unwrap();
-        let created = self.objects.create_bucket(&name, BucketSettings::default(), "owner").await.unwrap();
+        let created = self.objects.buckets().create_bucket(&name, BucketSettings::default(), "owner").await.unwrap();
         assert!(!created.existed);
         name
     }
@@ -222,7 +222,7 @@ impl Elsewhere {
 }
 
 #[async_trait]
-impl RemoteBytes for Elsewhere {
+impl RemoteChunks for Elsewhere {
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
         self.reachable()?;
         self.fetches.lock().push((fid, range.clone()));
@@ -235,7 +235,10 @@ impl RemoteBytes for Elsewhere {
         self.appends_awaited.fetch_add(1, Ordering::SeqCst);
         drop(self.appends.read().await);
     }
+}
 
+#[async_trait]
+impl RemoteBytes for Elsewhere {
     fn known_copies(&self) -> Vec<KnownCopy> {
         self.copies.lock().clone()
     }

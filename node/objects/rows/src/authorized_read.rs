@@ -9,18 +9,19 @@
 use meridian_index::{Attributes, EncryptionMethod};
 use meridian_types::{BucketName, ObjectKey};
 
-use crate::{GetRequest, ObjectError, Objects, VersionName};
+use crate::error::ObjectError;
+use crate::version_name::VersionName;
 
 /// What a gateway found under a name when it authorised a request.
 #[derive(Debug)]
-pub(crate) struct AuthorizedRead {
-    bucket: BucketName,
-    key: ObjectKey,
-    version: Option<VersionName>,
+pub struct AuthorizedRead {
+    pub bucket: BucketName,
+    pub key: ObjectKey,
+    pub version: Option<VersionName>,
     /// `None`: there was no object.
-    found: Option<Attributes>,
+    pub found: Option<Attributes>,
     /// Whether the decision used the tags.
-    uses_tags: bool,
+    pub uses_tags: bool,
 }
 
 impl AuthorizedRead {
@@ -52,45 +53,5 @@ fn kms_key(attributes: &Attributes) -> Option<&str> {
     match &attributes.encryption.as_deref()?.method {
         EncryptionMethod::Kms { key_id, .. } => Some(key_id),
         EncryptionMethod::Managed { .. } | EncryptionMethod::Customer => None,
-    }
-}
-
-impl Objects {
-    /// The attributes of an object; `None` if there is no such object, or if it is a delete marker.
-    ///
-    /// # Errors
-    /// The other errors of `head`.
-    pub async fn attributes(&self, request: GetRequest) -> Result<Option<Attributes>, ObjectError> {
-        match self.head(request).await {
-            Ok(found) => Ok(Some(found.info.attributes)),
-            Err(
-                ObjectError::NoSuchKey { .. } | ObjectError::NoSuchVersion { .. } | ObjectError::DeleteMarker { .. },
-            ) => Ok(None),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// Like `attributes`, for a decision about the request of this handle (see `traced`). From now on, the request
-    /// fails if it finds an object with another owner, ACL or KMS key under this name. With `uses_tags`, it also fails
-    /// if the object has other tags.
-    ///
-    /// # Errors
-    /// Those of `attributes`.
-    pub async fn attributes_to_authorize(
-        &self,
-        request: GetRequest,
-        uses_tags: bool,
-    ) -> Result<Option<Attributes>, ObjectError> {
-        let (bucket, key, version) = (request.bucket.clone(), request.key.clone(), request.version.clone());
-        let found = self.attributes(request).await?;
-        let checked = found.as_ref().map(|found| Attributes {
-            owner: found.owner.clone(),
-            acl: found.acl.clone(),
-            encryption: found.encryption.clone(),
-            tags: if uses_tags { found.tags.clone() } else { Vec::new() },
-            ..Attributes::default()
-        });
-        self.inner.trace.note_authorized(AuthorizedRead { bucket, key, version, found: checked, uses_tags });
-        Ok(found)
     }
 }

@@ -1,0 +1,26 @@
+//! The bytes of objects: "store this stream and give me references", and "read these references". A stream is split
+//! into chunks, and each chunk is one needle. This crate knows nothing of keys, buckets or rows.
+//!
+//! Invariants: a chunk is durable before its reference is returned. Bytes are verified before they are sent. The memory
+//! of all running transfers is limited.
+
+mod body;
+mod bytes_in;
+mod bytes_out;
+mod error;
+mod incoming;
+mod md5_lanes;
+mod memory;
+mod remote;
+mod spool;
+mod store;
+
+pub use body::{ByteStream, StreamError};
+pub use bytes_in::{BodyCipher, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp};
+pub use bytes_out::{ReadLease, Source};
+pub use error::ChunkError;
+pub use incoming::Gathered;
+pub use memory::{SMALL_SIZE_MAX, reserved, trim};
+pub use remote::{RemoteChunks, RemoteError};
+pub use spool::Spool;
+pub use store::ChunkStore;

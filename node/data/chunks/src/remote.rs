@@ -1,0 +1,33 @@
+//! What chunks need from the other datacenters. `meridian-replication` implements it.
+//!
+//! Invariants: a datacenter never forwards a fetch request to another datacenter. Fetched bytes are verified.
+
+use std::ops::Range;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use meridian_types::Fid;
+
+#[async_trait]
+pub trait RemoteChunks: Send + Sync {
+    /// Reads a needle from a datacenter that has it.
+    /// `range` is relative to the needle's data. The result is exactly as long as the range.
+    ///
+    /// # Errors
+    /// `RemoteError` if no datacenter that stores the volume can be reached, or if none of them has the needle.
+    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError>;
+
+    /// Called before a chunk of `size` bytes is appended. Delays the append if a reachable datacenter is falling behind
+    /// in replication (`replication_backpressure`). The delay is limited.
+    async fn before_append(&self, _size: usize) {}
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RemoteError {
+    /// `datacenter` names the datacenter that does not respond, or all datacenters that were tried.
+    #[error("datacenter {datacenter} is unreachable: {reason}")]
+    Unreachable { datacenter: String, reason: String },
+    /// Every datacenter that could have the data has responded, and none has it yet.
+    #[error("no datacenter has it: {reason}")]
+    NotFound { reason: String },
+}

@@ -1,0 +1,175 @@
+//! Maps access keys, canonical ids and e-mail addresses to users. Every request needs these look-ups, so they are
+//! cached.
+//!
+//! The catalog (the partition that stores buckets and users) counts the changes of users and groups, whichever node
+//! made them. The cache is discarded when that count changes.
+//!
+//! Invariants: an access key that is absent from this node's replica of the catalog is looked up linearizably before it
+//! is reported as unknown; at most `IDENTITIES_MAX` keys are cached.
+
+use std::sync::Arc;
+
+use meridian_boxed::boxed;
+use meridian_index::kv::KvRead;
+use meridian_index::{MemberKind, UserRow, queries};
+use meridian_partitions::ReadView;
+use meridian_rows::{ObjectError, index_error};
+use meridian_sigv4::{Purpose, SealError, SecretKey};
+use meridian_types::PartitionId;
+
+use crate::accounts::Accounts;
+use crate::identity::{
+    ADMINISTRATOR, ExplainedUser, Identity, KeyHolder, UserDirectory, documents, identity, with_policies,
+};
+use crate::key_format::check_key_version;
+use crate::quota::Quota;
+use crate::user::unsealed_text;
+
+/// The maximum number of cached access keys. If the cache is full when a key is added, all cached keys are removed
+/// first.
+const IDENTITIES_MAX: usize = 4096;
+
+impl Accounts {
+    /// The user of an access key; `None` when there is no such key, or when the key or its user is disabled.
+    ///
+    /// # Errors
+    /// `Unavailable` when the catalog can't be read; `Storage` for a secret that was not sealed by this cluster.
+    #[boxed]
+    pub async fn key_holder(&self, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
+        check_key_version(&self.cluster_keys, access_key)?;
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let changes = queries::user_changes(&view).map_err(index_error)?;
+        if let Some(found) = self.identities.at(changes, |remembered| remembered.keys.get(access_key).cloned()) {
+            return Ok(Some(found));
+        }
+        let (view, found) = match self.look_up(&view, access_key)? {
+            Some(found) => (ReadView::Here(view), Some(found)),
+            None => {
+                let view = self.rows.read(PartitionId::CATALOG).await?;
+                let found = self.look_up(&view, access_key)?;
+                (view, found)
+            }
+        };
+        if let Some(found) = &found {
+            let changes = queries::user_changes(&view).map_err(index_error)?;
+            self.identities.at(changes, |remembered| {
+                if remembered.keys.len() >= IDENTITIES_MAX {
+                    remembered.keys.clear();
+                }
+                remembered.keys.insert(access_key.to_owned(), found.clone());
+            });
+        }
+        Ok(found)
+    }
+
+    /// A user with all policies that apply to it.
+    ///
+    /// # Errors
+    /// `UserRefused` if there is no user with this name; `Unavailable`, `Storage`.
+    #[boxed]
+    pub async fn explained_user(&self, name: &str) -> Result<ExplainedUser, ObjectError> {
+        if name == ADMINISTRATOR {
+            return Ok(ExplainedUser { identity: Arc::new(Identity::administrator()), policies: Vec::new() });
+        }
+        let row = self.existing_user(name).await?;
+        let view = self.rows.read(PartitionId::CATALOG).await?;
+        let (policies, texts) = documents(&view, &row)?.into_iter().unzip();
+        Ok(ExplainedUser { identity: Arc::new(with_policies(row, texts)), policies })
+    }
+
+    /// The active user with this canonical id. It is read from this node's replica of the catalog, which may lag.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub fn identity_by_id(&self, id: &str) -> Result<Option<Arc<Identity>>, ObjectError> {
+        Ok(self.people()?.by_id.get(id).cloned())
+    }
+
+    /// All principals that a policy can name: active users and roles. Each role is represented as a session of that
+    /// role. The field `policies` is left empty.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    #[boxed]
+    pub async fn principals(&self) -> Result<Vec<Identity>, ObjectError> {
+        let rows = self.all_members().await?;
+        let named = rows.into_iter().filter(|row| matches!(row.profile.kind, MemberKind::User | MemberKind::Role));
+        let identity = |row: UserRow| {
+            let role_session = (row.profile.kind == MemberKind::Role).then(String::new);
+            Identity { role_session, ..with_policies(row, Vec::new()) }
+        };
+        Ok(std::iter::once(Identity::administrator()).chain(named.map(identity)).collect())
+    }
+
+    /// The active user with an e-mail address.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    pub fn identity_by_email(&self, email: &str) -> Result<Option<Arc<Identity>>, ObjectError> {
+        let people = self.people()?;
+        Ok(people.id_by_email.get(&email.to_lowercase()).and_then(|id| people.by_id.get(id)).cloned())
+    }
+
+    fn look_up(&self, view: &impl KvRead, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
+        let Some(user) = queries::user_by_access_key(view, access_key).map_err(index_error)? else { return Ok(None) };
+        if !has_account(view, &user)? {
+            return Ok(None); // its account was deleted
+        }
+        let key = user.access_keys.get(access_key).and_then(|register| register.value.as_ref());
+        let Some(key) = key.filter(|key| key.active) else { return Ok(None) };
+        let damaged = |what: &str| ObjectError::Storage(format!("the secret of user {}: {what}", user.name));
+        let sealed = unsealed_text(&key.secret_key).ok_or_else(|| damaged("is not base64"))?;
+        let opened = self.cluster_keys.open(Purpose::SecretKey, access_key, &sealed);
+        let opened = opened.map_err(|error| match error {
+            // The version of the cluster key that sealed this secret was retired. The secret has been sealed again with
+            // another version, but the updated user row has not arrived here yet.
+            SealError::UnknownKey(_) | SealError::RetiredKey(_) => ObjectError::unavailable(error.to_string()),
+            _ => damaged(&error.to_string()),
+        })?;
+        let secret = std::str::from_utf8(&opened).map_err(|_| damaged("is not text"))?;
+        let secret_key = SecretKey::new(secret);
+        let identity = Arc::new(identity(view, user)?);
+        Ok(Some(KeyHolder { identity, secret_key }))
+    }
+
+    /// The name of an account and its quota, if it has one.
+    pub fn quota_of_account(&self, id: &str) -> Result<Option<(String, Quota)>, ObjectError> {
+        let people = self.people()?;
+        let Some(quota) = people.quotas.get(id) else { return Ok(None) };
+        Ok(people.by_id.get(id).map(|identity| (identity.name.clone(), *quota)))
+    }
+
+    fn people(&self) -> Result<Arc<UserDirectory>, ObjectError> {
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let changes = queries::user_changes(&view).map_err(index_error)?;
+        if let Some(people) = self.identities.at(changes, |remembered| remembered.people.clone()) {
+            return Ok(people);
+        }
+        let mut people = UserDirectory::default();
+        people.by_id.insert(ADMINISTRATOR.to_owned(), Arc::new(Identity::administrator()));
+        for user in queries::users(&view).map_err(index_error)? {
+            let quota = Quota::of_user(&user);
+            if quota != Quota::default() {
+                people.quotas.insert(user.profile.id.clone(), quota);
+            }
+            let identity = Arc::new(with_policies(user, Vec::new())); // identity only, without rights
+            if let Some(email) = &identity.email {
+                people.id_by_email.insert(email.to_lowercase(), identity.id.clone());
+            }
+            people.by_id.insert(identity.id.clone(), identity);
+        }
+        let people = Arc::new(people);
+        self.identities.at(changes, |remembered| remembered.people = Some(Arc::clone(&people)));
+        Ok(people)
+    }
+}
+
+/// Whether the account that a user belongs to still exists.
+fn has_account(view: &impl KvRead, user: &UserRow) -> Result<bool, ObjectError> {
+    let account = user.account();
+    if account == user.profile.id || account == ADMINISTRATOR || !user.profile.is_member() {
+        return Ok(true);
+    }
+    let users = queries::users(view).map_err(index_error)?;
+    Ok(users.iter().any(|other| other.profile.id == account))
+}

@@ -1,0 +1,155 @@
+//! The import document of a bucket: the sealed secret key of the source store, and a text that describes the import.
+
+use std::sync::Arc;
+
+use meridian_boxed::boxed;
+use meridian_env::entropy;
+use meridian_index::{BucketRow, DocumentKind, SettingChange, SettingName, queries};
+use meridian_rows::{ObjectError, index_error};
+use meridian_sigv4::{NONCE_LENGTH, Purpose, key_version};
+use meridian_types::{BucketName, DatacenterId, FeatureLevel, PartitionId};
+
+use super::Buckets;
+
+/// The feature level from which all datacenters understand imports.
+const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
+
+/// The encryption context of a source's secret key. A user's secret key is sealed with the access key as its context.
+/// No access key equals this string, so a user's secret can't be opened as a source's secret.
+const SEALING_CONTEXT: &str = "import/";
+
+impl Buckets {
+    /// Whether this node is the raft leader of the catalog (the partition with buckets and users) in its datacenter.
+    /// Only that node runs imports.
+    pub fn leads_catalog(&self) -> bool {
+        self.rows.meta().serving(PartitionId::CATALOG)
+    }
+
+    /// Whether every datacenter has applied the last change of a bucket's import document, the bucket setting that
+    /// describes the import. Until then, an S3 gateway in another datacenter may not know of the import. If that
+    /// gateway deleted an object, the import could later restore the object.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    #[boxed]
+    pub async fn knows_import_everywhere(&self, bucket: &BucketRow) -> Result<bool, ObjectError> {
+        if self.rows.others().others_count() == 0 {
+            return Ok(true);
+        }
+        let Some(change) = bucket.changes.get(&SettingName::Document(DocumentKind::Import)) else { return Ok(true) };
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        let stable = queries::stable(&view).map_err(index_error)?;
+        Ok(stable.meta >= change.stamp.timestamp)
+    }
+
+    /// Sets the import document of a bucket. The argument `import` is a pair: the secret key of the source, and a text
+    /// that describes the import. `None` ends the import. The document stores the sealed (encrypted) secret, followed
+    /// by the text.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    #[boxed]
+    pub async fn set_import(
+        &self,
+        name: &BucketName,
+        import: Option<(&str, &str)>,
+    ) -> Result<Arc<BucketRow>, ObjectError> {
+        self.rows.require_level(IMPORT_LEVEL, "support imports").await?;
+        let document = import.map(|(secret, text)| format!("{}\n{text}", self.sealed_secret(secret)));
+        self.change_bucket(name, SettingChange::Document(DocumentKind::Import, document)).await?;
+        self.bucket_row_linearizable(name).await
+    }
+
+    /// Changes the text that `set_import` stored, and also the secret if a new one is given. `revise` gets the current
+    /// text, and returns the new text or `None` to change nothing. This function returns whether the document was
+    /// changed. An import that has ended meanwhile is not restarted.
+    ///
+    /// # Errors
+    /// `NoSuchBucket`, `Busy`, `Unavailable`.
+    pub async fn revise_import(
+        &self,
+        name: &BucketName,
+        secret: Option<&str>,
+        revise: impl Fn(&str) -> Option<String>,
+    ) -> Result<bool, ObjectError> {
+        let new = secret.map(|secret| self.sealed_secret(secret));
+        let revised = self.revise_document(name, DocumentKind::Import, |document| {
+            let (sealed, text) = document.and_then(|document| document.split_once('\n')).ok_or(())?;
+            Ok(Some(format!("{}\n{}", new.as_deref().unwrap_or(sealed), revise(text).ok_or(())?)))
+        });
+        revised.await.map(|changed: Result<(), ()>| changed.is_ok())
+    }
+
+    fn sealed_secret(&self, secret: &str) -> String {
+        let keys = &self.node.cluster_keys;
+        hex::encode(keys.seal(
+            Purpose::SecretKey,
+            SEALING_CONTEXT,
+            secret.as_bytes(),
+            entropy::secret::<NONCE_LENGTH>(),
+        ))
+    }
+
+    /// Returns the secret key of the bucket's source store and the text that `set_import` stored, or `None` if the
+    /// bucket has no import.
+    ///
+    /// # Errors
+    /// `Storage` if the secret was not sealed by this cluster.
+    pub fn import_of<'b>(&self, bucket: &'b BucketRow) -> Result<Option<(String, &'b str)>, ObjectError> {
+        let document = bucket.settings.document(DocumentKind::Import);
+        let Some((sealed, text)) = document.and_then(|document| document.split_once('\n')) else { return Ok(None) };
+        Ok(Some((self.opened_secret(&bucket.name, sealed)?, text)))
+    }
+
+    fn opened_secret(&self, bucket: &BucketName, sealed: &str) -> Result<String, ObjectError> {
+        let failed = |error: String| ObjectError::Storage(format!("the import of bucket {bucket}: {error}"));
+        let sealed = hex::decode(sealed).map_err(|error| failed(error.to_string()))?;
+        let plain = self.node.cluster_keys.open(Purpose::SecretKey, SEALING_CONTEXT, &sealed);
+        let plain = plain.map_err(|error| failed(error.to_string()))?;
+        String::from_utf8(plain.to_vec()).map_err(|error| failed(error.to_string()))
+    }
+
+    /// Reseals the secret key of each import source, if that secret is sealed under this version of the cluster key.
+    pub(crate) async fn reseal_imports(&self, version: u32) -> Result<(), ObjectError> {
+        for row in self.list_buckets().await?.iter().filter(|row| is_sealed_under(row, version)) {
+            self.reseal_import(&row.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Seals the secret key of a bucket's source under the current version of the cluster key. A concurrent change of
+    /// the import is kept, and an import that has ended is not restarted.
+    ///
+    /// # Errors
+    /// `Busy`, `Unavailable`; `Storage` if the secret was not sealed by this cluster.
+    #[boxed]
+    pub async fn reseal_import(&self, name: &BucketName) -> Result<(), ObjectError> {
+        let revised = self.revise_document(name, DocumentKind::Import, |document| {
+            let Some((sealed, text)) = document.and_then(|document| document.split_once('\n')) else {
+                return Err(None);
+            };
+            Ok(Some(format!("{}\n{text}", self.sealed_secret(&self.opened_secret(name, sealed).map_err(Some)?))))
+        });
+        match revised.await {
+            Ok(Ok(()) | Err(None)) | Err(ObjectError::NoSuchBucket(_)) => Ok(()),
+            Ok(Err(Some(error))) | Err(error) => Err(error),
+        }
+    }
+
+    /// Whether this datacenter runs a job on `bucket` that was given to the datacenter `given`. If that datacenter has
+    /// left the cluster, the job passes to the bucket's home, or to the member with the lowest id.
+    pub fn runs_job_of(&self, given: DatacenterId, bucket: &BucketRow) -> bool {
+        let (own, others) = (self.rows.datacenter(), self.rows.others().members());
+        if given == own || others.iter().any(|(other, _)| *other == given) {
+            return given == own;
+        }
+        bucket.settings.home.map_or_else(|| others.iter().all(|(other, _)| own < *other), |home| home == own)
+    }
+}
+
+/// Whether the secret key of a bucket's source is sealed under this version of the cluster key.
+pub(crate) fn is_sealed_under(bucket: &BucketRow, version: u32) -> bool {
+    let sealed = bucket.settings.document(DocumentKind::Import).and_then(|document| document.split_once('\n'));
+    let sealed = sealed.and_then(|(sealed, _)| hex::decode(sealed).ok());
+    sealed.is_some_and(|sealed| key_version(&sealed) == Ok(version))
+}

@@ -1,0 +1,98 @@
+//! Sets the quota and the loss budget of a bucket, and reports its usage. `quotas` and `acks` enforce these limits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use meridian_accounts::Quota;
+use meridian_boxed::boxed;
+use meridian_index::{BucketRow, DocumentKind, SettingChange, Usage, queries};
+use meridian_replicator::LossBudget;
+use meridian_rows::{BudgetOf, ObjectError, index_error, on_blocking_thread};
+use meridian_types::{BucketId, BucketName, FeatureLevel};
+
+use super::Buckets;
+
+/// The feature level that all datacenters must support before a bucket can have a quota.
+const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
+/// The feature level from which all datacenters understand loss budgets.
+const LOSS_BUDGET_LEVEL: FeatureLevel = FeatureLevel(2);
+/// The smallest budget. With a smaller budget, most writes would wait, because other datacenters report their progress
+/// only about once a second.
+const MAX_LOSS_MS_MIN: u64 = 1_000;
+const ARGUMENT: &str = "max-loss";
+
+/// The usage of the buckets in this datacenter.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct UsageReport {
+    /// Buckets that store nothing are omitted.
+    pub buckets: BTreeMap<BucketId, Usage>,
+    /// False after an upgrade, until everything that the earlier release wrote is counted. Until then the reported
+    /// usage is too low.
+    pub is_complete: bool,
+}
+
+impl Buckets {
+    /// The usage of each bucket in this datacenter, including everything that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// `Unavailable` when a partition can't be read.
+    #[boxed]
+    pub async fn usage(&self) -> Result<UsageReport, ObjectError> {
+        let views = self.rows.read_all().await?;
+        on_blocking_thread(move || {
+            let mut report = UsageReport { buckets: BTreeMap::new(), is_complete: true };
+            for view in views {
+                report.is_complete &= queries::is_usage_counted(&view).map_err(index_error)?;
+                for (bucket, usage) in queries::usage(&view).map_err(index_error)? {
+                    let sum = report.buckets.entry(bucket).or_default();
+                    *sum = *sum + usage;
+                }
+            }
+            Ok(report)
+        })
+        .await
+    }
+
+    /// # Errors
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    #[boxed]
+    pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
+        self.rows.require_level(QUOTA_LEVEL, "support quotas of buckets").await?;
+        self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
+        self.bucket_row_linearizable(name).await
+    }
+
+    /// The loss budget of a bucket, if it has one.
+    pub fn loss_budget(bucket: &BucketRow) -> Option<LossBudget> {
+        BudgetOf::bucket(bucket).map(|of| of.budget)
+    }
+
+    /// Changes or removes the loss budget of a bucket.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the budget is less than a second, or if no other datacenter stores the bucket.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    #[boxed]
+    pub async fn set_loss_budget(
+        &self,
+        name: &BucketName,
+        budget: Option<LossBudget>,
+    ) -> Result<Arc<BucketRow>, ObjectError> {
+        let refused = |reason: &str| ObjectError::InvalidArgument { argument: ARGUMENT, reason: reason.to_owned() };
+        let bucket = self.bucket_row_linearizable(name).await?;
+        if let Some(budget) = budget {
+            if budget.max_loss_ms < MAX_LOSS_MS_MIN {
+                return Err(refused(
+                    "must be at least 1s; to lose no writes, send the header `x-meridian-ack: remote`",
+                ));
+            }
+            if self.code_of(&bucket).other_datacenters() == 0 {
+                return Err(refused("the bucket's replica code keeps no copy in another datacenter: change it first"));
+            }
+        }
+        self.rows.require_level(LOSS_BUDGET_LEVEL, "support loss budgets").await?;
+        let text = budget.map(|budget| budget.to_string());
+        self.change_bucket(name, SettingChange::Document(DocumentKind::LossBudget, text)).await?;
+        self.bucket_row_linearizable(name).await
+    }
+}

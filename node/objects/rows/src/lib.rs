@@ -1,0 +1,24 @@
+//! What all parts of the object layer build on: reads of partitions and proposals to them (`Rows`), the record of what
+//! a request has seen and written (`RequestTrace`), the interface to other datacenters, and the errors for clients.
+//!
+//! Invariant: a mutation that was proposed here has taken effect at most once, however often it was retried.
+
+mod authorized_read;
+mod error;
+mod expiring;
+mod remote;
+mod request_trace;
+mod rows;
+mod version_name;
+mod written_places;
+
+pub use authorized_read::AuthorizedRead;
+pub use error::{ObjectError, index_error, meta_error, refusal, unexpected};
+pub use expiring::{EXPIRY_METADATA, expires_unix_ms, expiry_in};
+pub use remote::{BudgetEvent, RemoteBuckets, RemoteBytes, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep};
+pub use request_trace::{ACK_HEADER, AFTER_HEADER, Ack, BudgetOf, RequestTrace, Written};
+pub use rows::propose::{DERIVED_LEVEL, Proposed};
+pub use rows::required_level::require_feature;
+pub use rows::{Rows, is_importing, on_blocking_thread};
+pub use version_name::VersionName;
+pub use written_places::{WRITTEN_HEADER, WrittenPlaces, WrittenPlacesError};

@@ -1,0 +1,201 @@
+//! `Rows`, through which one request reads and changes the partitions and the catalog.
+
+mod guard_locks;
+pub(crate) mod propose;
+pub(crate) mod required_level;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use meridian_boxed::boxed;
+use meridian_chunks::RemoteError;
+use meridian_env::HybridClock;
+use meridian_index::{BucketRow, DocumentKind};
+use meridian_partitions::{Meta, ReadView};
+use meridian_store::GroupView;
+use meridian_types::{
+    BucketId, CausalToken, DatacenterId, DatacenterName, ObjectKey, PartitionId, Timestamp, partition_of,
+};
+use tokio::time::Instant;
+
+use crate::error::{ObjectError, meta_error};
+use crate::remote::{RemoteBuckets, RemoteBytes};
+use crate::request_trace::{AFTER_HEADER, RequestTrace};
+
+/// How long one linearizable read waits for its partition.
+const READ_WAIT: Duration = Duration::from_secs(10);
+
+/// Cheap to clone. Each handle records what it reads and writes in the trace of its request.
+#[derive(Clone)]
+pub struct Rows {
+    node: Arc<Node>,
+    trace: RequestTrace,
+}
+
+/// What all requests of a node share.
+struct Node {
+    datacenter: DatacenterId,
+    region: DatacenterName,
+    partitions: u16,
+    meta: Meta,
+    /// Used only to read the wall time. Mutations are stamped by `meta`.
+    clock: Arc<HybridClock>,
+    remote: Arc<dyn RemoteBytes>,
+    others: Arc<dyn RemoteBuckets>,
+    /// Until when a change of a lock waits for the feature levels of the other datacenters (see `guard_locks`).
+    level_deadline: OnceLock<Instant>,
+}
+
+impl Rows {
+    /// A handle for work that belongs to no request. `partitions` is at least 1.
+    pub fn new(
+        datacenter: DatacenterId,
+        region: DatacenterName,
+        partitions: u16,
+        meta: Meta,
+        clock: Arc<HybridClock>,
+        remote: Arc<dyn RemoteBytes>,
+        others: Arc<dyn RemoteBuckets>,
+    ) -> Self {
+        assert!(partitions > 0, "a cluster has at least one partition");
+        let node =
+            Node { datacenter, region, partitions, meta, clock, remote, others, level_deadline: OnceLock::new() };
+        Self { node: Arc::new(node), trace: RequestTrace::default() }
+    }
+
+    /// Returns a handle for one request.
+    #[must_use]
+    pub fn traced(&self, trace: &RequestTrace) -> Self {
+        Self { node: Arc::clone(&self.node), trace: trace.clone() }
+    }
+
+    pub fn trace(&self) -> &RequestTrace {
+        &self.trace
+    }
+
+    /// The partitions themselves. What is read or proposed there bypasses the checks and the trace of this handle.
+    pub fn meta(&self) -> &Meta {
+        &self.node.meta
+    }
+
+    pub fn datacenter(&self) -> DatacenterId {
+        self.node.datacenter
+    }
+
+    pub fn region(&self) -> &DatacenterName {
+        &self.node.region
+    }
+
+    /// The other datacenters of the cluster.
+    pub fn others(&self) -> &dyn RemoteBuckets {
+        &*self.node.others
+    }
+
+    /// The number of partitions, without the catalog.
+    pub fn partitions(&self) -> u16 {
+        self.node.partitions
+    }
+
+    pub fn wall(&self) -> Timestamp {
+        self.node.clock.wall()
+    }
+
+    pub fn now_unix_ms(&self) -> u64 {
+        self.wall().unix_ms()
+    }
+
+    /// # Errors
+    /// `Unavailable` while this datacenter accepts no writes.
+    pub fn check_writable(&self) -> Result<(), ObjectError> {
+        self.node.remote.write_refusal().map_or(Ok(()), |reason| Err(ObjectError::unavailable(reason)))
+    }
+
+    /// What this node has applied of a partition, which may lag.
+    ///
+    /// # Errors
+    /// `Unavailable`, also if this node has no replica of the partition.
+    pub fn local_view(&self, partition: PartitionId) -> Result<GroupView, ObjectError> {
+        self.node.meta.local_view(partition).map_err(meta_error)
+    }
+
+    pub fn partition(&self, bucket: BucketId, key: &ObjectKey) -> PartitionId {
+        partition_of(bucket, key, self.node.partitions)
+    }
+
+    /// Returns a view of one partition. The view contains every write that was acknowledged before the call.
+    #[boxed]
+    pub async fn read(&self, partition: PartitionId) -> Result<ReadView, ObjectError> {
+        if let Some(reason) = self.node.remote.missing_metadata() {
+            // Refuse the read, because rows that are not copied yet would appear not to exist.
+            return Err(ObjectError::unavailable(reason));
+        }
+        match tokio::time::timeout(READ_WAIT, self.node.meta.read(partition)).await {
+            Ok(view) => view.map_err(meta_error),
+            Err(_) => Err(ObjectError::unavailable(format!("partition {partition} does not respond to reads"))),
+        }
+    }
+
+    /// A linearizable view of every partition, without the catalog.
+    #[boxed]
+    pub async fn read_all(&self) -> Result<Vec<ReadView>, ObjectError> {
+        let views = try_join_all((0..self.node.partitions).map(|partition| self.read(PartitionId(partition)))).await?;
+        let partitions = (0..self.node.partitions).map(PartitionId);
+        partitions.zip(&views).for_each(|(at, view)| self.trace.note_view(at, view, self.node.datacenter));
+        Ok(views)
+    }
+
+    /// Waits until this datacenter has everything that a client has seen elsewhere. `text` is the client's token.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if `text` is not a token of this cluster. `SessionBehind` if the writes do not arrive within
+    /// the time limit. That error names the datacenter that has the writes, and the link on which they are delayed.
+    #[boxed]
+    pub async fn await_seen(&self, text: &str) -> Result<(), ObjectError> {
+        let refused = |reason| ObjectError::InvalidArgument { argument: AFTER_HEADER, reason };
+        let wanted =
+            CausalToken::from_text(text).map_err(|error| refused(format!("is not a session token: {error}")))?;
+        self.node.remote.await_seen(&wanted).await.map_err(|error| match error {
+            RemoteError::NotFound { reason } => refused(reason),
+            RemoteError::Unreachable { datacenter, reason } => {
+                let reason = format!("this session still waits for writes from datacenter {datacenter}: {reason}");
+                ObjectError::SessionBehind { origin: self.datacenter_named(&datacenter), reason }
+            }
+        })?;
+        self.trace.note_token(&wanted);
+        Ok(())
+    }
+
+    /// All datacenters of the cluster, by id and name.
+    pub fn members(&self) -> Vec<(DatacenterId, String)> {
+        let others = self.node.others.members().into_iter().map(|(id, name)| (id, name.to_string()));
+        let mut members: Vec<_> = others.chain([(self.node.datacenter, self.node.region.to_string())]).collect();
+        members.sort();
+        members
+    }
+
+    pub fn datacenter_named(&self, name: &str) -> Option<DatacenterId> {
+        self.members().into_iter().find(|(_, known)| known == name).map(|(id, _)| id)
+    }
+
+    pub fn name_of(&self, datacenter: DatacenterId) -> String {
+        let found = self.members().into_iter().find(|(id, _)| *id == datacenter);
+        found.map_or_else(|| format!("datacenter {datacenter}"), |(_, name)| name)
+    }
+}
+
+/// Runs a scan on a blocking thread, so that it does not delay connections. A scan takes milliseconds, or longer if it
+/// waits for the disk.
+pub async fn on_blocking_thread<T: Send + 'static>(
+    scan: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
+) -> Result<T, ObjectError> {
+    match tokio::task::spawn_blocking(scan).await {
+        Ok(result) => result,
+        Err(error) => Err(ObjectError::Storage(format!("a scan ended early: {error}"))),
+    }
+}
+
+/// Whether a bucket is being imported.
+pub fn is_importing(bucket: &BucketRow) -> bool {
+    bucket.settings.document(DocumentKind::Import).is_some()
+}
