@@ -76,3 +76,4 @@ mod usage;
 mod users;
 mod verification;
 mod webdav;
+mod workers;

@@ -12,6 +12,7 @@ pub mod kms;
 pub mod mount;
 pub mod secrets;
 pub mod users;
+mod workload;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +31,7 @@ pub use kms::{KeyPlace, KmsCommand};
 use mount::MountArgs;
 pub use secrets::SecretsCommand;
 pub use users::{BucketCommand, GroupCommand, KeyCommand, Limit, PolicyCommand, UserCommand};
+pub use workload::Workload;
 
 /// Meridian: an object store that spans datacenters.
 #[derive(Debug, Parser)]
@@ -83,6 +85,13 @@ pub enum Command {
     /// Show the nodes, partitions and volumes of a datacenter. The exit code is 1 if the datacenter is not ready, is
     /// being rebuilt after losing its disks, has volumes with too few copies, or has damaged data. Otherwise it is 0.
     Status,
+    /// List the background workers of a node, with their states and their last errors. The exit code is 1 if a worker
+    /// keeps failing. Otherwise it is 0.
+    Workers {
+        /// The name of the node in the ready file. Default: the first node that responds.
+        #[arg(long, value_name = "NAME")]
+        node: Option<String>,
+    },
     /// Check whether a node is ready, for health checks. If the node is not ready, the command prints the reason and
     /// exits with code 1. It needs no keys.
     Ready,

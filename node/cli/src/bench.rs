@@ -13,7 +13,6 @@ mod probe;
 mod process;
 mod report;
 mod target;
-mod workload;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -22,13 +21,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::arguments::{BenchArgs, ConnectionArgs};
+use crate::arguments::{BenchArgs, ConnectionArgs, Workload};
 use crate::output::say;
 use load::{Load, Measured, Volume};
 use meridian_server::UsageError;
 use report::{ProcessMemory, Report, Row, Skipped, Storage};
 use target::Target;
-pub use workload::Workload;
 
 pub async fn bench(connection: &ConnectionArgs, args: &BenchArgs) -> Result<ExitCode> {
     if [args.clients, args.large_clients].contains(&0) || [args.objects, args.large_objects].contains(&0) {

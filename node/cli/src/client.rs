@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use meridian_env::{Clock, SystemClock};
 use meridian_rest::SealedReport;
 use meridian_server::UsageError;
-use meridian_server::setup::{ReadyDatacenter, ReadyFile, read_ready};
+use meridian_server::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
 use meridian_sigv4::{Credentials, PayloadHash, Purpose, Scope, SecretKey};
 use serde::de::DeserializeOwned;
 
@@ -49,32 +49,40 @@ impl AdminClient {
     /// Finds the endpoints and the keys. With `--endpoint`, the keys come from the environment or from the ready file.
     /// Without it, both the endpoints and the keys come from the ready file that `find_ready` selects.
     pub fn connect(connection: &ConnectionArgs) -> Result<Self> {
-        Self::connect_among(connection, |_, _| true)
+        Self::connect_among(connection, |_, _, _| true)
     }
 
     /// Like `connect`, but uses only the datacenter that contains `node`.
     pub fn connect_beside(connection: &ConnectionArgs, node: &str) -> Result<Self> {
-        Self::connect_among(connection, |_, datacenter| datacenter.nodes.iter().any(|other| other.name == node))
+        Self::connect_among(connection, |_, datacenter, _| datacenter.nodes.iter().any(|other| other.name == node))
+    }
+
+    /// Like `connect`, but uses only the node `name`.
+    pub fn connect_to_node(connection: &ConnectionArgs, name: &str) -> Result<Self> {
+        Self::connect_among(connection, |_, _, node| node.name == name)
     }
 
     /// Like `connect`, but uses only the datacenter `name`.
     pub fn connect_to(connection: &ConnectionArgs, name: &str) -> Result<Self> {
-        Self::connect_among(connection, |_, datacenter| datacenter.name == name)
+        Self::connect_among(connection, |_, datacenter, _| datacenter.name == name)
     }
 
     /// Like `connect`, but avoids the datacenters in `names`, which may be lost.
     pub fn connect_beyond(connection: &ConnectionArgs, names: &[String]) -> Result<Self> {
-        Self::connect_among(connection, |_, datacenter| !names.contains(&datacenter.name))
+        Self::connect_among(connection, |_, datacenter, _| !names.contains(&datacenter.name))
     }
 
     /// Like `connect`, but never falls back to another datacenter: with a ready file, only the nodes of the first
     /// datacenter are tried. Commands that name a node by its number need this, because the numbers are unique only
     /// within a datacenter.
     pub fn connect_to_first(connection: &ConnectionArgs) -> Result<Self> {
-        Self::connect_among(connection, |place, _| place == 0)
+        Self::connect_among(connection, |place, _, _| place == 0)
     }
 
-    fn connect_among(connection: &ConnectionArgs, is_used: impl Fn(usize, &ReadyDatacenter) -> bool) -> Result<Self> {
+    fn connect_among(
+        connection: &ConnectionArgs,
+        is_used: impl Fn(usize, &ReadyDatacenter, &ReadyNode) -> bool,
+    ) -> Result<Self> {
         let without =
             |name: &str| UsageError(format!("--endpoint needs {name} in the environment, or a --ready-file with keys"));
         let (endpoints, access_key, secret_key, ca_pem) = match (&connection.endpoint, &connection.ready_file) {
@@ -94,8 +102,9 @@ impl AdminClient {
             }
             (None, ready_file) => {
                 let ready = find_ready(ready_file.as_deref())?;
-                let candidates = ready.datacenters.iter().enumerate().filter(|(place, dc)| is_used(*place, dc));
-                let nodes = candidates.flat_map(|(_, dc)| &dc.nodes);
+                let datacenters = ready.datacenters.iter().enumerate();
+                let nodes = datacenters.flat_map(|(place, dc)| dc.nodes.iter().map(move |node| (place, dc, node)));
+                let nodes = nodes.filter(|(place, dc, node)| is_used(*place, dc, node)).map(|(_, _, node)| node);
                 (nodes.map(|node| node.rest.clone()).collect(), ready.access_key, ready.secret_key, ready.ca_pem)
             }
         };
@@ -317,7 +326,15 @@ pub fn find_ready(named: Option<&Path>) -> Result<ReadyFile> {
 /// # Errors
 /// `UsageError` if no file is named, and none of the default files exists.
 pub fn ready_path(named: Option<&Path>) -> Result<PathBuf> {
-    first_ready_path(named, [crate::dev::default_directory().join("ready.json"), PACKAGE_READY_FILE.into()])
+    first_ready_path(named, [development_directory().join("ready.json"), PACKAGE_READY_FILE.into()])
+}
+
+/// The default directory of `meridian dev`.
+pub fn development_directory() -> PathBuf {
+    let base = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).unwrap_or_else(|| {
+        std::env::var_os("HOME").map_or_else(|| PathBuf::from("."), |home| Path::new(&home).join(".local/share"))
+    });
+    base.join("meridian/dev")
 }
 
 fn first_ready_path(named: Option<&Path>, defaults: [PathBuf; 2]) -> Result<PathBuf> {

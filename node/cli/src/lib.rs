@@ -7,9 +7,8 @@ mod arguments;
 mod bench;
 mod client;
 mod commands;
-mod dev;
 mod output;
-mod restart;
+mod running;
 mod signals;
 mod tls_client;
 
@@ -31,6 +30,9 @@ pub fn main(words: Vec<OsString>) -> ExitCode {
     with_all_descriptors();
     let cli = Cli::parse_from(arguments::mount::words_of_helper(&words).unwrap_or(words));
     init_logging(matches!(cli.command, Command::Node(_)));
+    if matches!(cli.command, Command::Node(NodeArgs { command: None, .. }) | Command::Dev(_)) {
+        meridian_workers::end_process_on_panic();
+    }
     rustls::crypto::aws_lc_rs::default_provider().install_default().expect("the first provider of this process");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -74,14 +76,15 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Node(NodeArgs { command: Some(command), .. }) => {
             commands::node_command(&cli.connection, &command).await
         }
-        Command::Node(args) => commands::node(&args).await,
+        Command::Node(args) => running::node(&args).await,
         Command::Dc(command) => commands::datacenter(&cli.connection, &command).await,
         Command::Repair(command) => commands::repair(&cli.connection, &command).await,
         Command::Volume(VolumeCommand::List) => commands::volumes(&cli.connection, None).await,
         Command::Volume(VolumeCommand::Show { volume }) => commands::volumes(&cli.connection, Some(volume)).await,
         Command::Volume(VolumeCommand::Verify(args)) => commands::verify(&cli.connection, &args).await,
-        Command::Dev(args) => dev::run(&args, cli.connection.ready_file.as_deref()).await,
+        Command::Dev(args) => running::dev(&args, cli.connection.ready_file.as_deref()).await,
         Command::Ready => commands::ready(&cli.connection).await,
+        Command::Workers { node } => commands::workers(&cli.connection, node.as_deref()).await,
         Command::Status => commands::status(&cli.connection).await,
         Command::Replication(ReplicationCommand::Status { watch }) => {
             commands::replication_status(&cli.connection, watch).await

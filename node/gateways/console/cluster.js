@@ -299,6 +299,36 @@ function volumeTables(volumes) {
   ];
 }
 
+/** @param {any} listing @param {any[]} failing */
+function workerTables(listing, failing) {
+  const broken = failing.map((worker) => [h("strong", {}, worker.name), worker.node, worker.error]);
+  const rows = (listing?.workers ?? []).map((/** @type {any} */ worker) => [
+    h("strong", {}, worker.name),
+    [
+      badge(worker.consecutive_failures ? "warn" : worker.state === "busy" ? "ok" : "idle", worker.state),
+      worker.status ? h("small", {}, worker.status) : null,
+    ],
+    count(worker.failures),
+    worker.last_error ? [worker.last_error, h("small", {}, `${span(worker.last_error_age_ms)} ago`)] : "",
+  ]);
+  return [
+    broken.length
+      ? [
+          h("p", {}, badge("warn", `Repeated failures in ${counted(broken.length, "worker")}`)),
+          table(["Worker", "Node", "Error"], broken, ""),
+        ]
+      : h("p", {}, badge("ok", "No worker keeps failing")),
+    listing
+      ? h(
+          "details",
+          {},
+          h("summary", {}, `${counted(rows.length, "worker")} on ${listing.node}`),
+          table(["Worker", "State", "Failures#", "Last error"], rows, "There are none."),
+        )
+      : null,
+  ];
+}
+
 /** @type {import("./app.js").Page} */
 export const cluster = {
   title: "Cluster",
@@ -306,11 +336,12 @@ export const cluster = {
   forAdmins: true,
   async show(context) {
     const { api } = context;
-    const [status, nodes, volumes, repair, datacenters] = await Promise.all([
+    const [status, nodes, volumes, repair, workers, datacenters] = await Promise.all([
       api.get("status", { volumes: "false" }),
       api.get("nodes"),
       api.getIfThere("volumes/summary"),
       api.get("repair"),
+      api.getIfThere("workers"),
       api.getIfThere("datacenters").catch(() => null), // The Replication page reports unreachable datacenters.
     ]);
     const silent = (status.partitions ?? []).filter((/** @type {any} */ partition) => partition.writable === false);
@@ -342,6 +373,7 @@ export const cluster = {
         "Objects are stored in volumes, large files that are copied as a whole.",
         volumeTables(volumes),
       ),
+      section("Workers", "They do the background work.", workerTables(workers, status.failing_workers ?? [])),
     ];
   },
 };

@@ -1,18 +1,69 @@
-//! The metrics about replication and volumes that `/metrics` exports.
+//! The metrics that `/metrics` exports.
 //!
 //! Invariant: a lag or an age that is not known yet is left out.
 
 pub mod events;
 pub mod lifecycle;
-pub mod usage;
+mod usage;
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use meridian_lifecycle::LifecycleCounts;
+use meridian_partitions::Meta;
 use meridian_replication::Replication;
 use meridian_rest::NodeMetrics;
 use meridian_types::Timestamp;
 use meridian_volume::VolumeSet;
 use metrics::Label;
+use parking_lot::Mutex;
 
-/// Updates the gauges.
+use crate::client_ports::ClientPorts;
+
+/// `/metrics` reads the usage of all buckets. If that takes at most this long, the usage may be read again at once.
+const USAGE_READ_SHORT: Duration = Duration::from_millis(50);
+/// After a longer read, the usage is not read again for `(read time - USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR`.
+const USAGE_PAUSE_FACTOR: u32 = 20;
+
+/// The metrics of a node, and the counters that are copied into them.
+pub struct Figures {
+    metrics: Arc<NodeMetrics>,
+    lifecycle: Arc<LifecycleCounts>,
+    ports: ClientPorts,
+    /// When the usage of buckets may be read again.
+    usage_due: Mutex<Option<Instant>>,
+}
+
+impl Figures {
+    pub fn new(metrics: Arc<NodeMetrics>, lifecycle: Arc<LifecycleCounts>, ports: ClientPorts) -> Self {
+        Self { metrics, lifecycle, ports, usage_due: Mutex::default() }
+    }
+
+    pub fn metrics(&self) -> &NodeMetrics {
+        &self.metrics
+    }
+
+    pub fn show_counters(&self) {
+        lifecycle::show(&self.lifecycle, &self.metrics);
+        self.ports.show(&self.metrics);
+    }
+
+    /// Updates the usage of buckets in `/metrics`. With many buckets the update is slow, and any client may request
+    /// `/metrics`. So only one request at a time updates the usage, and a slow update is followed by a pause. Requests
+    /// that arrive during an update or a pause get the previous values.
+    pub fn show_usage(&self, meta: &Meta, of_each_bucket: bool) {
+        let Some(mut due) = self.usage_due.try_lock() else { return };
+        let begun = Instant::now();
+        if due.is_some_and(|due| begun < due) {
+            return;
+        }
+        tokio::task::block_in_place(|| usage::show(&self.metrics, meta, of_each_bucket));
+        let pause = begun.elapsed().saturating_sub(USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR;
+        *due = Some(Instant::now() + pause);
+    }
+}
+
+/// Updates the gauges about replication and volumes.
 pub fn show(metrics: &NodeMetrics, now: Timestamp, replication: &Replication, volumes: &VolumeSet) {
     let gauge = |name, labels: Vec<Label>, value: f64| metrics.gauge(name, labels).set(value);
     let age = |name, labels: Vec<Label>, now: Timestamp, at: Timestamp| {

@@ -8,7 +8,7 @@
 //! gossip traffic.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_env::{DiskRoom, Room};
@@ -16,6 +16,7 @@ use meridian_gossip::{ChitchatMembership, Membership};
 use meridian_replication::short_bytes;
 use meridian_types::NodeId;
 use meridian_volume::DISK_RESERVE_BYTES;
+use meridian_workers::Workers;
 
 /// The gossip key; its value is in bytes, as decimal digits.
 const KEY: &str = "free_bytes";
@@ -24,43 +25,34 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The announced value is rounded down to a multiple of this.
 const STEP: u64 = 16 << 20;
 
-/// Periodically announces the free space of the file system that contains `directory`. Returns when the gossip
-/// membership is dropped.
-pub async fn announce(gossip: Weak<ChitchatMembership>, directory: PathBuf) {
-    loop {
-        let path = directory.clone();
-        let free = tokio::task::spawn_blocking(move || meridian_env::free_bytes(&path)).await;
-        let Some(gossip) = gossip.upgrade() else { return };
-        match free {
-            Ok(Ok(free)) => {
-                if let Err(error) = gossip.set(KEY, &(free / STEP * STEP).to_string()) {
-                    tracing::warn!(%error, "can't announce the free space of this node");
-                }
-            }
-            Ok(Err(error)) => tracing::warn!(%error, "can't determine the free space of this node's disk"),
-            // The blocking task fails when the runtime shuts down.
-            Err(_) => return,
+/// Starts the worker that announces the free space of the file system that contains `directory`.
+pub fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, directory: PathBuf) {
+    let gossip = Arc::clone(gossip);
+    workers.now_and_every("announce free space", INTERVAL, move || {
+        let (gossip, directory) = (Arc::clone(&gossip), directory.clone());
+        let read = move || {
+            meridian_env::free_bytes(&directory)
+                .map_err(|error| format!("read the free space of {}: {error}", directory.display()))
+        };
+        async move {
+            let free = tokio::task::spawn_blocking(read).await??;
+            Ok(gossip.set(KEY, &(free / STEP * STEP).to_string())?)
         }
-        drop(gossip);
-        tokio::time::sleep(INTERVAL).await;
-    }
+    });
 }
 
-/// Checks the free space periodically, to detect when a full disk has room for metadata again. Also maintains the
-/// ballast file, which reserves space that can be freed when the disk is full.
-pub async fn watch(room: Arc<DiskRoom>) {
-    loop {
-        let looked = Arc::clone(&room);
+/// Starts the worker that detects when a full disk has room for metadata again. It also maintains the ballast file,
+/// which reserves space that can be freed when the disk is full.
+pub fn watch(workers: &Workers, room: &Arc<DiskRoom>) {
+    let room = Arc::clone(room);
+    workers.now_and_every("watch free space", WATCH_INTERVAL, move || {
+        let room = Arc::clone(&room);
         let look = move || {
-            looked.look();
-            looked.keep_ballast();
+            room.look();
+            room.keep_ballast();
         };
-        if tokio::task::spawn_blocking(look).await.is_err() {
-            // The blocking task fails when the runtime shuts down.
-            return;
-        }
-        tokio::time::sleep(WATCH_INTERVAL).await;
-    }
+        async move { Ok(tokio::task::spawn_blocking(look).await?) }
+    });
 }
 
 /// The message for operators when a node's disk is too full to write metadata. `None` if the disk has room for

@@ -17,9 +17,9 @@ mod listeners;
 mod map_changes;
 mod replication;
 mod storage;
-mod tasks;
 mod traces;
 mod view;
+mod workers;
 
 pub use consensus::JOIN_WAIT_MS_MAX;
 pub use group_restart::{RestartReport, RestartRequest, restart_groups};
@@ -33,6 +33,7 @@ use anyhow::{Context, Result};
 use meridian_replication::Replication;
 use meridian_rest::{NodeView, Readiness};
 use meridian_store::SharedMemory;
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 
 use crate::client_ports::ClientPorts;
@@ -41,8 +42,8 @@ use crate::free_space;
 use crate::identity::{Identity, Layout};
 use crate::node::consensus::Consensus;
 use crate::node::storage::Storage;
-use crate::node::tasks::Tasks;
 use crate::node::view::View;
+use crate::node::workers::NodeWorkers;
 use crate::private_files;
 
 /// How long `wait_ready` pauses between two checks.
@@ -67,7 +68,7 @@ pub struct RunningNode {
     replication: Replication,
     consensus: Consensus,
     storage: Storage,
-    tasks: Tasks,
+    workers: NodeWorkers,
     /// Holds the lock of the data directory.
     _identity: Arc<Mutex<Identity>>,
 }
@@ -86,22 +87,23 @@ impl RunningNode {
         group_restart::check_finished(&config.data)?;
         private_files::tighten_data(&config.data);
         let (for_nodes, for_clients) = listeners::bind(&config).await?;
-        let mut tasks = Tasks::new();
+        let workers = NodeWorkers::new();
+        let serving = &workers.serving;
 
         let storage = Storage::open(&config, memory).await?;
-        tasks.spawn_until_stop(free_space::watch(Arc::clone(&storage.room)));
-        tasks.spawn_until_stop(damaged_store::verify(storage.store.clone()));
-        let (consensus, parts) = Consensus::start(&config, identity, &storage, for_nodes, &mut tasks).await?;
-        tasks.spawn_until_stop(damaged_store::announce(Arc::downgrade(&consensus.gossip), storage.clone()));
+        free_space::watch(serving, &storage.room);
+        serving.spawn(damaged_store::Verifier::new(storage.store.clone()));
+        let (consensus, parts) = Consensus::start(&config, identity, &storage, for_nodes, &workers).await?;
+        damaged_store::announce(serving, &consensus.gossip, &storage);
+        workers::announce(serving, &consensus.gossip);
         let identity = Arc::clone(&parts.identity);
-        let changes = consensus.map_changes(Arc::clone(&identity));
-        let replication = parts.start(&storage, &consensus, &mut tasks)?;
-        tasks.spawn_until_stop(changes.follow(replication.clone()));
-        tasks.spawn_until_stop(group_plans::plan(consensus.control.clone(), consensus.meta.clone()));
+        let replication = parts.start(&storage, &consensus, &workers)?;
+        serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
+        group_plans::plan(serving, &consensus.control, &consensus.meta);
         joining::begin(&replication).await?;
-        tasks.spawn_until_stop(joining::finish(replication.clone(), config.datacenter.name.clone()));
-        let view = clients::serve(config, ports, (&storage, &consensus, &replication), for_clients, &mut tasks)?;
-        Ok(Self { view, replication, consensus, storage, tasks, _identity: identity })
+        serving.spawn(joining::Joining::new(replication.clone(), config.datacenter.name.clone()));
+        let view = clients::serve(config, ports, (&storage, &consensus, &replication), for_clients, &workers)?;
+        Ok(Self { view, replication, consensus, storage, workers, _identity: identity })
     }
 
     /// Returns once the node is ready for requests: leaders are known and volumes are writable.
@@ -109,6 +111,11 @@ impl RunningNode {
         while !self.view.readiness().ready {
             tokio::time::sleep(READY_POLL).await;
         }
+    }
+
+    /// The supervisor of the node's background work.
+    pub fn workers(&self) -> &Workers {
+        &self.workers.all
     }
 
     /// Why the node is not ready for requests; `None` if it is ready.
@@ -145,9 +152,9 @@ impl RunningNode {
         // delay.
         self.consensus.host.hand_over().await;
         self.storage.room.close();
-        self.tasks.stop();
+        self.workers.serving.stop();
         self.replication.end_waits();
-        self.tasks.join().await;
+        self.workers.end_serving().await;
         self.view.tracer.shutdown().await;
         self.replication.shutdown().await;
         self.consensus.control.shutdown().await;

@@ -4,12 +4,14 @@
 //! Invariants: a panic in anything that was started here reaches the supervisor's panic handler, which ends the process
 //! of a node. A worker is listed from its start until its future is dropped.
 
+mod panics;
 mod report;
 mod supervisor;
 #[cfg(test)]
 mod tests;
 mod worker;
 
+pub use panics::{contain_blocking_panics, contain_panics, end_process, end_process_on_panic};
 pub use report::{Health, WorkerReport, WorkerState};
-pub use supervisor::{Workers, end_process};
+pub use supervisor::Workers;
 pub use worker::{Next, WorkError, Worker};

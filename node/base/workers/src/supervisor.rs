@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use crate::panics::{contain_blocking_panics, contain_panics};
 use crate::report::{Health, WorkerReport};
 use crate::worker::{Periodic, WorkError, Worker, drive};
 
@@ -42,7 +43,7 @@ struct Supervisor {
 
 impl Workers {
     /// A new supervisor. If a worker panics, `on_panic` receives a message with the worker's name and the panic's text.
-    /// A node passes [`end_process`].
+    /// A node passes [`end_process`](crate::end_process).
     pub fn new(on_panic: impl Fn(&str) + Send + Sync + 'static) -> Self {
         let supervisor = Supervisor { listed: Mutex::default(), next_id: 0.into(), on_panic: Box::new(on_panic) };
         let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
@@ -119,7 +120,7 @@ impl Workers {
     pub fn thread(&self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHandle<()>> {
         let (supervisor, name) = (Arc::clone(&self.supervisor), name.to_owned());
         thread::Builder::new().name(name.clone()).spawn(move || {
-            if let Err(panic) = std::panic::catch_unwind(AssertUnwindSafe(work)) {
+            if let Err(panic) = std::panic::catch_unwind(AssertUnwindSafe(|| contain_blocking_panics(work))) {
                 supervisor.panicked(&name, &*panic);
             }
         })
@@ -189,7 +190,7 @@ impl Workers {
         let tokens: Vec<_> = self.trackers.iter().map(TaskTracker::token).collect();
         let listing = health.map(|health| Listing::new(Arc::clone(&supervisor), health));
         // The fields of a tuple are dropped in order, so `shutdown` returns only after the work is dropped.
-        let mut task = (AssertUnwindSafe(work).catch_unwind(), listing, tokens);
+        let mut task = (AssertUnwindSafe(Box::pin(contain_panics(work))).catch_unwind(), listing, tokens);
         tokio::spawn(async move {
             let task = &mut task;
             tokio::select! {
@@ -232,14 +233,4 @@ impl Drop for Listing {
     fn drop(&mut self) {
         self.supervisor.listed.lock().remove(&self.id);
     }
-}
-
-/// The panic handler of a node: prints `message` and ends the process, so that the service manager starts it again. A
-/// node that continued without the worker would report that it is ready, and not do its work.
-pub fn end_process(message: &str) {
-    use io::Write;
-    // `eprintln` would panic if the standard error is closed.
-    let _ = writeln!(io::stderr(), "error: {message}. This is a bug in Meridian. The process ends now.");
-    // `exit` would run the destructors of RocksDB while other threads still use it.
-    std::process::abort();
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::arguments::{parse_duration, parse_size};
-use crate::bench::Workload;
+use crate::arguments::{Workload, parse_duration, parse_size};
 
 #[derive(Debug, Clone, Args)]
 pub struct BenchArgs {

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 
 use super::connection::{Connections, ServerResponse};
 use super::content::{Content, Contents, scatter};
-use super::workload::Workload;
+use crate::arguments::Workload;
 
 const BUCKET: &str = "meridian-bench";
 /// The maximum number of keys in one page of a listing.

@@ -9,8 +9,8 @@ use serde::Serialize;
 use super::load::Measured;
 use super::probe::DiskProbe;
 use super::process::{Disk, Memory};
-use super::workload::Workload;
 use crate::arguments::BenchArgs;
+use crate::arguments::Workload;
 use crate::output::table;
 use meridian_replication::short_bytes;
 

@@ -1,4 +1,4 @@
-//! `meridian init`, `meridian node`, `meridian status`.
+//! `meridian init`, `meridian ready`, `meridian status`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -7,17 +7,14 @@ use anyhow::{Context, Result};
 use meridian_env::{Clock, SystemClock};
 use meridian_replication::{NodeVerification, RebuildListing, VerificationListing};
 use meridian_server::UsageError;
-use meridian_server::config::{LimitsSection, NodeConfig, RestSection};
-use meridian_server::node::{ProcessMemory, RunningNode};
+use meridian_server::config::{LimitsSection, RestSection};
 use meridian_server::setup::{ClusterPlan, read_ready};
 use serde_json::Value;
 
-use super::{short_bytes, verify};
-use crate::arguments::{ConnectionArgs, InitArgs, NodeArgs};
+use super::{short_bytes, verify, workers};
+use crate::arguments::{ConnectionArgs, InitArgs};
 use crate::client::{AdminClient, find_ready, get_ready};
 use crate::output::{say, say_json, table};
-use crate::restart::{self, Restart};
-use crate::signals::StopSignals;
 use crate::tls_client::read_ca;
 
 /// `status` warns this many days before certificates expire.
@@ -59,57 +56,6 @@ pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
         starts.join("\n"),
         args.dir.join("ready.json").display()
     ))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Runs one node until it receives a signal to stop.
-pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
-    let mut stop = StopSignals::listen()?;
-    let config = args.config.as_deref().ok_or_else(|| UsageError("node needs --config node.toml".to_owned()))?;
-    let mut config = NodeConfig::load(config)?;
-    if let Some(data) = &args.data {
-        config.data = data.clone();
-    }
-    let memory = ProcessMemory::new(&config.limits);
-    let name = config.member.name.clone();
-    let restart = Restart::new(vec![config.data.clone()]);
-    let started = tokio::select! {
-        started = restart.unless_damaged(RunningNode::start(config, memory)) => started,
-        // Startup may wait several minutes for the other nodes of the datacenter, so a signal must be able to interrupt
-        // it. The interruption is as safe as killing the process, and the next startup continues the work.
-        () = stop.received() => return Ok(ExitCode::SUCCESS),
-    };
-    let node = match started {
-        Ok(node) => [node],
-        Err(error) if restart.is_worth_repeating(&error) => {
-            let reason = format!("{error:#}");
-            tracing::error!(node = %name, reason, "the start failed; the node starts again when the disk has room");
-            tokio::select! {
-                () = restart.room() => {}
-                () = stop.received() => return Ok(ExitCode::SUCCESS),
-            }
-            return restart::again(Vec::new(), &mut stop).await;
-        }
-        Err(error) => return Err(error),
-    };
-    let working = async {
-        node[0].wait_ready().await;
-        tracing::info!(node = %name, "ready");
-        std::future::pending::<()>().await;
-    };
-    let is_needed = tokio::select! {
-        () = working => false,
-        () = restart.needed(&node) => true,
-        () = stop.received() => false,
-    };
-    if is_needed {
-        return restart::again(node.into(), &mut stop).await;
-    }
-    let [node] = node;
-    let notice = node.announce_stop();
-    tracing::info!(node = %name, notice_ms = notice.as_millis() as u64, "stopping; a second signal skips the delay");
-    let _ = tokio::time::timeout(notice, stop.received()).await;
-    node.stop().await;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -209,6 +155,7 @@ pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
     if let Some(line) = expiring(&status["nodes"], SystemClock::new().wall().unix_ms()) {
         say(line)?;
     }
+    workers::say_failing(&status["failing_workers"])?;
     verify::say_damage(&VerificationListing { silent: BTreeMap::new(), ..verification })?;
     Ok(code)
 }

@@ -22,9 +22,10 @@ mod secrets;
 mod usage;
 mod user;
 mod verify;
+mod workers;
 
 pub use bucket::bucket;
-pub use cluster::{init, node, ready, status};
+pub use cluster::{init, ready, status};
 pub use comparison::{replication_backlog, replication_verify};
 pub use datacenters::datacenter;
 pub use drill::drill;
@@ -40,5 +41,6 @@ pub use replication::{replication_status, replication_wait};
 pub use secrets::secrets;
 pub use user::{group, user};
 pub use verify::verify;
+pub use workers::workers;
 
 use meridian_replication::short_bytes;

@@ -51,7 +51,16 @@ pub struct Readiness {
     pub missing: Vec<String>,
 }
 
-/// Gives the REST gateway access to the state and the operations of the node. The `meridian` binary implements it.
+/// The response of `/admin/v1/workers`.
+#[derive(Debug, Clone, serde::Serialize, Deserialize)]
+pub struct WorkerListing {
+    /// The node that runs the workers.
+    pub node: String,
+    /// Ordered by name.
+    pub workers: Vec<meridian_workers::WorkerReport>,
+}
+
+/// Gives the REST gateway access to the state and the operations of the node. `meridian-server` implements it.
 #[async_trait]
 pub trait NodeView: Send + Sync + 'static {
     fn readiness(&self) -> Readiness;
@@ -59,6 +68,8 @@ pub trait NodeView: Send + Sync + 'static {
     fn now_unix_ms(&self) -> u64;
     /// The response of `/admin/v1/status`.
     async fn status(&self) -> Value;
+    /// The background workers of this node.
+    fn workers(&self) -> WorkerListing;
     /// The versions of the cluster's secrets, and which nodes have them.
     async fn secrets(&self) -> SecretsListing;
     /// Performs one step of a rotation of the cluster's secrets. The report is encrypted with the secret key of the
@@ -111,6 +122,10 @@ pub(crate) async fn status(State(state): State<AdminState>, query: QueryResult<S
         fields.remove("volumes");
     }
     Json(status).into_response()
+}
+
+pub(crate) async fn workers(State(state): State<AdminState>) -> Response {
+    Json(state.view.workers()).into_response()
 }
 
 pub(crate) async fn replication_status(State(state): State<AdminState>) -> Response {

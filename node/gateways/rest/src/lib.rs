@@ -58,7 +58,7 @@ mod users;
 mod volume_summary;
 mod webdav;
 
-pub use admin::{AdminKeys, DrainRequest, NodeView, Readiness, Removal, RemoveRequest, RepairRequest};
+pub use admin::{AdminKeys, DrainRequest, NodeView, Readiness, Removal, RemoveRequest, RepairRequest, WorkerListing};
 pub use blob::BlobAuth;
 pub use buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo};
 pub use console::{S3Body, S3Handler};

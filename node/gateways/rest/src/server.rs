@@ -184,6 +184,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
     };
     let admin = Router::new()
         .route("/admin/v1/status", get(admin::status))
+        .route("/admin/v1/workers", get(admin::workers))
         .route("/admin/v1/nodes", get(admin::nodes))
         .route("/admin/v1/nodes/drain", post(admin::drain))
         .route("/admin/v1/nodes/remove", post(admin::remove))
@@ -251,6 +252,7 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
         Some("/readyz") => "readyz",
         Some("/metrics") => "metrics",
         Some("/admin/v1/status") => "status",
+        Some("/admin/v1/workers") => "workers",
         Some("/admin/v1/nodes") => "nodes",
         Some("/admin/v1/nodes/drain") => "node-drain",
         Some("/admin/v1/nodes/remove") => "node-remove",

@@ -17,14 +17,14 @@ use meridian_types::FeatureLevel;
 
 use crate::client_ports::ClientPorts;
 use crate::config::{BlobAuthSetting, NodeConfig};
-use crate::figures::lifecycle;
+use crate::figures::{Figures, lifecycle};
 use crate::node::consensus::Consensus;
 use crate::node::forwarding;
 use crate::node::listeners::ClientListeners;
 use crate::node::storage::Storage;
-use crate::node::tasks::Tasks;
 use crate::node::traces;
 use crate::node::view::View;
+use crate::node::workers::NodeWorkers;
 use crate::secrets::SealedSearch;
 use crate::secrets::key_list::KeyFile;
 use crate::secrets::users::Users;
@@ -39,27 +39,20 @@ pub(super) fn serve(
     ports: ClientPorts,
     (storage, consensus, replication): (&Storage, &Consensus, &Replication),
     listeners: ClientListeners,
-    tasks: &mut Tasks,
+    workers: &NodeWorkers,
 ) -> Result<Arc<View>> {
+    let serving = &workers.serving;
     let objects = objects(&config, storage, consensus, replication)?;
-    consensus.secrets.attach(SealedSearch::new(objects.clone()));
+    consensus.secrets.attach(SealedSearch::new(objects.clone(), serving.clone()));
     let imports = Imports::new(&objects);
-    tasks.spawn(Arc::clone(&imports).run(tasks.stopped()));
+    serving.run_to_end("imports", |_| Arc::clone(&imports).run(serving.stopped()));
     let lifecycle = Arc::new(LifecycleCounts::default());
-    let workers = meridian_workers::Workers::new(meridian_workers::end_process);
     let (rules, control) = (lifecycle::config(config.lifecycle), consensus.control.clone());
-    Lifecycle::new(objects.rows().clone(), control, rules, Arc::clone(&lifecycle)).start(&workers);
-    objects.start_workers(&workers);
-    tasks.spawn({
-        let stopped = tasks.stopped();
-        async move {
-            stopped.await;
-            workers.shutdown().await;
-        }
-    });
-    tasks.spawn_until_stop(ports.clone().follow());
+    Lifecycle::new(objects.rows().clone(), control, rules, Arc::clone(&lifecycle)).start(serving);
+    objects.start_workers(serving);
+    serving.run("reload the files of client ports", |_| ports.clone().follow());
     let events = events(&config, consensus)?;
-    tasks.spawn_until_stop(events.clone().run());
+    serving.run("send events", |_| events.clone().run());
 
     let metrics = Arc::new(NodeMetrics::new());
     let users = Arc::new(Users::new(consensus.secrets.keeper().clone(), objects.clone()));
@@ -73,8 +66,8 @@ pub(super) fn serve(
         tracer: tracer.clone(),
         ..s3_config(&config, Arc::clone(&users), &metrics, &ports)
     };
-    tasks.spawn({
-        let (objects, stopped) = (objects.clone(), tasks.stopped());
+    serving.run_to_end("S3 port", |_| {
+        let (objects, stopped) = (objects.clone(), serving.stopped());
         async move {
             if let Err(error) = meridian_s3::serve(s3, objects, listeners.s3, stopped).await {
                 tracing::error!(%error, "the S3 port failed");
@@ -87,16 +80,14 @@ pub(super) fn serve(
         control: consensus.control.clone(),
         replication: replication.clone(),
         storage: storage.clone(),
-        metrics: Arc::clone(&metrics),
+        figures: Figures::new(Arc::clone(&metrics), lifecycle, ports.clone()),
         gossip: Arc::clone(&consensus.gossip),
         secrets: consensus.secrets.clone(),
-        lifecycle,
         events,
         tracer,
+        workers: workers.all.clone(),
         access: AccessCheck::new(objects.clone()),
-        ports,
         stopping: AtomicBool::new(false),
-        usage_due: Default::default(),
     });
     let rest = RestConfig {
         view: Arc::clone(&view) as Arc<dyn NodeView>,
@@ -106,11 +97,11 @@ pub(super) fn serve(
         metrics,
         connections_max: view.config.limits.s3_connections_max,
         handshakes_max: view.config.limits.handshakes_max,
-        tls: view.ports.tls.clone(),
-        counts: Arc::clone(&view.ports.rest),
-        access: view.ports.access.clone(),
-        key_limits: Arc::clone(&view.ports.key_limits),
-        unauthenticated: Arc::clone(&view.ports.unauthenticated),
+        tls: ports.tls.clone(),
+        counts: Arc::clone(&ports.rest),
+        access: ports.access.clone(),
+        key_limits: Arc::clone(&ports.key_limits),
+        unauthenticated: Arc::clone(&ports.unauthenticated),
         s3: forwarding::of_console(consensus.forwarded.clone()),
         imports,
         webdav: view.config.rest.webdav.unwrap_or(true),
@@ -119,7 +110,7 @@ pub(super) fn serve(
             BlobAuthSetting::Open => BlobAuth::Open,
         },
     };
-    tasks.spawn(meridian_rest::serve(rest, listeners.rest, tasks.stopped()));
+    serving.run_to_end("REST port", |_| meridian_rest::serve(rest, listeners.rest, serving.stopped()));
     Ok(view)
 }
 

@@ -18,12 +18,13 @@ use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys,
 use meridian_partitions::{GroupMembers, Meta, MetaConfig};
 use meridian_raft::{HostConfig, RaftHost};
 use meridian_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
-use meridian_replication::{ReplicationService, serve_bulk};
+use meridian_replication::{Replication, ReplicationService, serve_bulk};
 use meridian_s3::ForwardedRequests;
 use meridian_types::{DatacenterId, NodeId};
 use meridian_volume::VolumeSet;
 use meridian_wire::tls::{Identity as TlsIdentity, server_name};
 use meridian_wire::{LinkTimings, Members};
+use meridian_workers::{Next, WorkError, Worker};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -36,10 +37,10 @@ use crate::links::DatacenterLinks;
 use crate::node::boot::{self, ConfirmedBoot, OwnDisk};
 use crate::node::forwarding;
 use crate::node::listeners::{NodeListeners, unbindable, unusable_identity};
-use crate::node::map_changes::MapChanges;
+use crate::node::map_changes::{MapChanges, Seen};
 use crate::node::replication::{ReplicationParts, compare_config, local_node, replication_config, verify_config};
 use crate::node::storage::Storage;
-use crate::node::tasks::Tasks;
+use crate::node::workers::NodeWorkers;
 use crate::secrets::{self, NodeCertificate, SecretExchange, SecretKeeper};
 
 /// How long a node waits for all partitions to begin a new incarnation of their logs.
@@ -76,7 +77,7 @@ impl Consensus {
         mut identity: Identity,
         storage: &Storage,
         listeners: NodeListeners,
-        tasks: &mut Tasks,
+        workers: &NodeWorkers,
     ) -> Result<(Self, ReplicationParts)> {
         let Storage { clock, store, volumes, .. } = storage;
         let own_name = server_name(&config.member.name, &config.datacenter.name);
@@ -101,8 +102,8 @@ impl Consensus {
             .add_service(meridian_wire::replication_server(service.clone()))
             .add_service(meridian_wire::comparison_server(service.clone()))
             .add_service(secrets.service())
-            .serve_with_incoming_shutdown(incoming, tasks.stopped());
-        tasks.spawn(async move {
+            .serve_with_incoming_shutdown(incoming, workers.serving.stopped());
+        workers.serving.run_to_end("gRPC port", |_| async move {
             if let Err(error) = grpc.await {
                 tracing::error!(%error, "the gRPC port failed");
             }
@@ -127,19 +128,20 @@ impl Consensus {
 
         let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes));
         let forwarded = ForwardedRequests::default();
-        tasks.spawn(serve_bulk(
+        let bulk = serve_bulk(
             listeners.bulk,
             (tls.clone(), members.clone()),
             Arc::clone(volumes),
             replicas.handler(),
             forwarding::through(forwarded.clone()),
-            tasks.stopped(),
-        ));
+            workers.serving.stopped(),
+        );
+        workers.serving.run_to_end("bulk port", |_| bulk);
         let gossip = start_gossip(config, boot_counter, clock, secrets.keeper().gossip_keys()).await?;
         feature_level::announce(&gossip, config.feature_level)?;
-        tasks.spawn_until_stop(free_space::announce(Arc::downgrade(&gossip), config.data.join("volumes")));
-        tasks.spawn_until_stop(secrets::announce_expiry(Arc::downgrade(&gossip), tls.clone()));
-        tasks.spawn_until_stop(secrets.clone().follow());
+        free_space::announce(&workers.serving, &gossip, config.data.join("volumes"));
+        secrets::announce_expiry(&workers.serving, &gossip, tls.clone());
+        workers.serving.run("exchange secrets", |health| secrets.clone().follow(health));
 
         let plan = map.groups();
         let voters = GroupMembers::from(&plan);
@@ -167,16 +169,16 @@ impl Consensus {
             raised.context("start a new incarnation of the log")?;
             identity.renewed()?;
         }
-        tasks.spawn_until_stop(follow_liveness(gossip.watch(), control.clone()));
-        tasks.spawn_until_stop(lead_while_fit(Arc::clone(&host), storage.clone()));
+        workers.serving.run("follow live nodes", |_| follow_liveness(gossip.watch(), control.clone()));
+        workers.serving.spawn(Fitness { host: Arc::clone(&host), storage: storage.clone(), unfit_since: None });
         let (verification, comparison) = (verify_config(config), compare_config(config));
         let identity = Arc::new(Mutex::new(identity));
         let parts = ReplicationParts { config: replication, service, tls, verification, comparison, identity };
         Ok((Self { host, gossip, replicas, meta, control, forwarded, secrets, map, links, members }, parts))
     }
 
-    /// The task that applies later changes of the cluster map to all parts of this node.
-    pub fn map_changes(&self, identity: Arc<Mutex<Identity>>) -> MapChanges {
+    /// The worker that applies later changes of the cluster map to all parts of this node.
+    pub fn map_changes(&self, identity: Arc<Mutex<Identity>>, replication: Replication) -> MapChanges {
         MapChanges {
             map: self.map.clone(),
             node: self.host.node(),
@@ -185,7 +187,9 @@ impl Consensus {
             secrets: self.secrets.clone(),
             control: self.control.clone(),
             meta: self.meta.clone(),
+            replication,
             identity,
+            seen: Seen::nothing(&self.control),
         }
     }
 }
@@ -193,21 +197,28 @@ impl Consensus {
 /// While this node's clock can't be trusted, its disk is full or its store is damaged, transfers its leaderships to
 /// other nodes. A leader needs a correct clock, because it assigns the timestamps of writes. It needs free disk space,
 /// because it refuses writes that do not fit on its own disk.
-async fn lead_while_fit(host: Arc<RaftHost>, storage: Storage) {
-    let mut unfit_since = None;
-    loop {
-        tokio::time::sleep(LEAD_LOOK_INTERVAL).await;
+struct Fitness {
+    host: Arc<RaftHost>,
+    storage: Storage,
+    unfit_since: Option<Instant>,
+}
+
+impl Worker for Fitness {
+    fn name(&self) -> String {
+        "lead while fit".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        let Self { host, storage, unfit_since } = self;
         if storage.clock.refusal().is_none() && storage.room.room() == Room::Metadata && storage.damage().is_none() {
-            unfit_since = None;
+            *unfit_since = None;
             host.set_takes_leads(true);
-            continue;
-        }
-        // Wait for `UNFIT_MIN` first. If the clock has jumped and peers confirm the new time within seconds, the
-        // leaders need not change.
-        if unfit_since.get_or_insert_with(Instant::now).elapsed() >= UNFIT_MIN || !host.takes_leads() {
+        } else if unfit_since.get_or_insert_with(Instant::now).elapsed() >= UNFIT_MIN || !host.takes_leads() {
+            // If the clock has jumped and peers confirm the new time within `UNFIT_MIN`, the leaders need not change.
             host.set_takes_leads(false);
             host.hand_over().await;
         }
+        Ok(Next::After(LEAD_LOOK_INTERVAL))
     }
 }
 

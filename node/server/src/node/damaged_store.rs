@@ -6,7 +6,7 @@
 //!
 //! Invariant: if the repair fails, the node runs on the damaged store and is not ready, so nothing readable is lost.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -16,6 +16,7 @@ use meridian_store::{Column, GroupId, Salvage, SharedMemory, Store};
 use meridian_types::{NodeId, PartitionId};
 use meridian_wire::LinkTimings;
 use meridian_wire::tls::server_name;
+use meridian_workers::{Next, WorkError, Worker, Workers};
 use tokio::runtime::Handle;
 
 use crate::cluster_map::ClusterMap;
@@ -72,31 +73,47 @@ pub(super) fn repair(config: &NodeConfig, memory: &SharedMemory, runtime: &Handl
 
 /// Reads all rows regularly, so that damage is found before a client needs the rows, and while other replicas are
 /// intact.
-pub(super) async fn verify(store: Store) {
-    loop {
-        for column in [Column::State, Column::Log] {
-            let mut next = Some(Vec::new());
-            while let Some(from) = next {
-                let store = store.clone();
-                let step = tokio::task::spawn_blocking(move || store.verify(column, &from, VERIFY_STEP_BYTES));
-                // The blocking task fails when the runtime shuts down.
-                let Ok(step) = step.await else { return };
-                next = step.inspect_err(|error| tracing::warn!(%error, "the store can't be verified")).unwrap_or(None);
-                tokio::time::sleep(VERIFY_PAUSE).await;
-            }
-        }
-        tokio::time::sleep(VERIFY_INTERVAL).await;
+pub(super) struct Verifier {
+    store: Store,
+    /// What is left of this pass, the next column last. Each column comes with the key at which it continues.
+    left: Vec<(Column, Vec<u8>)>,
+}
+
+impl Verifier {
+    pub fn new(store: Store) -> Self {
+        Self { store, left: whole_pass() }
     }
 }
 
-/// Notifies the other nodes as soon as the store is damaged, so that their status shows it too.
-pub(super) async fn announce(gossip: Weak<ChitchatMembership>, storage: Storage) {
-    while storage.damage().is_none() {
-        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+fn whole_pass() -> Vec<(Column, Vec<u8>)> {
+    vec![(Column::Log, Vec::new()), (Column::State, Vec::new())]
+}
+
+impl Worker for Verifier {
+    fn name(&self) -> String {
+        "verify metadata".to_owned()
     }
-    if let Some(Err(error)) = gossip.upgrade().map(|gossip| gossip.set(KEY, "yes")) {
-        tracing::warn!(%error, "can't announce that the metadata store is damaged");
+
+    /// After an error, the rest of the column is skipped.
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        let Some((column, from)) = self.left.pop() else {
+            self.left = whole_pass();
+            return Ok(Next::After(VERIFY_INTERVAL));
+        };
+        let store = self.store.clone();
+        let next = tokio::task::spawn_blocking(move || store.verify(column, &from, VERIFY_STEP_BYTES)).await??;
+        self.left.extend(next.map(|from| (column, from)));
+        Ok(Next::After(VERIFY_PAUSE))
     }
+}
+
+/// Starts the worker that notifies the other nodes as soon as the store is damaged, so that their status shows it too.
+pub(super) fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, storage: &Storage) {
+    let (gossip, storage) = (Arc::clone(gossip), storage.clone());
+    workers.now_and_every("announce damaged metadata", ANNOUNCE_INTERVAL, move || {
+        let announced = storage.damage().map_or(Ok(()), |_| gossip.set(KEY, "yes"));
+        std::future::ready(announced.map_err(Into::into))
+    });
 }
 
 /// Whether a node has announced that its store is damaged.

@@ -8,30 +8,32 @@
 //! Invariants: only the leader of the control group makes plans; a plan is committed before any group changes
 //! (`steps-name-their-plan`).
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use meridian_control::{Control, ControlError};
 use meridian_partitions::Meta;
+use meridian_workers::Workers;
 
 /// How often the leader checks the plan.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks and updates the plan periodically, until the node stops.
-pub(super) async fn plan(control: Control, meta: Meta) {
+/// Starts the worker that checks and updates the plan.
+pub(super) fn plan(workers: &Workers, control: &Control, meta: &Meta) {
     // The latest version of the cluster map for which the groups were found to need no change.
-    let mut settled = 0;
-    loop {
-        tokio::time::sleep(PLAN_INTERVAL).await;
-        if let Err(error) = step(&control, &meta, &mut settled).await {
-            tracing::warn!(%error, "the raft group plan could not be updated; retrying");
-        }
-    }
+    let settled = Arc::new(AtomicU64::new(0));
+    let (control, meta) = (control.clone(), meta.clone());
+    workers.every("plan raft groups", PLAN_INTERVAL, move || {
+        let (control, meta, settled) = (control.clone(), meta.clone(), Arc::clone(&settled));
+        async move { Ok(step(&control, &meta, &settled).await?) }
+    });
 }
 
-async fn step(control: &Control, meta: &Meta, settled: &mut u64) -> Result<(), ControlError> {
-    let Some(work) = control.group_work(*settled) else { return Ok(()) };
+async fn step(control: &Control, meta: &Meta, settled: &AtomicU64) -> Result<(), ControlError> {
+    let Some(work) = control.group_work(settled.load(Ordering::Relaxed)) else { return Ok(()) };
     if work.next.is_none() {
-        *settled = work.version;
+        settled.store(work.version, Ordering::Relaxed);
         if !work.has_done {
             return Ok(());
         }

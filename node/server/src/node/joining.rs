@@ -9,9 +9,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use meridian_env::Backoff;
 use meridian_index::DatacenterState;
 use meridian_replication::Replication;
 use meridian_types::DatacenterName;
+use meridian_workers::{Next, WorkError, Worker};
 
 use crate::node::JOIN_WAIT_MS_MAX;
 
@@ -43,17 +45,36 @@ pub(super) async fn begin(replication: &Replication) -> Result<()> {
     }
 }
 
-/// Makes this datacenter a member when it has copied all partitions. Returns immediately if the datacenter is not
-/// joining.
-pub(super) async fn finish(replication: Replication, own: DatacenterName) {
-    while replication.own_state() == DatacenterState::Joining {
-        tokio::time::sleep(COMPLETE_LOOK_INTERVAL).await;
-        if !replication.has_copied_all() {
-            continue;
+/// Makes this datacenter a member when it has copied all partitions. Ends at once if the datacenter is not joining.
+pub(super) struct Joining {
+    replication: Replication,
+    own: DatacenterName,
+}
+
+impl Joining {
+    pub fn new(replication: Replication, own: DatacenterName) -> Self {
+        Self { replication, own }
+    }
+}
+
+impl Worker for Joining {
+    fn name(&self) -> String {
+        "join the cluster".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        let Self { replication, own } = self;
+        if replication.own_state() != DatacenterState::Joining {
+            return Ok(Next::Done);
         }
-        match replication.set_datacenter_state(own.as_str(), DatacenterState::Member).await {
-            Ok(()) => tracing::info!(datacenter = %own, "this datacenter has joined the cluster"),
-            Err(error) => tracing::warn!(%error, "this datacenter could not be made a member; retrying"),
+        if replication.has_copied_all() {
+            replication.set_datacenter_state(own.as_str(), DatacenterState::Member).await?;
+            tracing::info!(datacenter = %own, "this datacenter has joined the cluster");
         }
+        Ok(Next::After(COMPLETE_LOOK_INTERVAL))
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(COMPLETE_LOOK_INTERVAL, COMPLETE_LOOK_INTERVAL)
     }
 }

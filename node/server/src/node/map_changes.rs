@@ -19,7 +19,9 @@ use meridian_partitions::Meta;
 use meridian_replication::Replication;
 use meridian_types::{DatacenterId, NodeId, PartitionId};
 use meridian_wire::Members;
+use meridian_workers::{Next, WorkError, Worker};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::cluster_map::ClusterMap;
 use crate::identity::Identity;
@@ -39,44 +41,60 @@ pub(super) struct MapChanges {
     pub secrets: SecretExchange,
     pub control: Control,
     pub meta: Meta,
+    pub replication: Replication,
     pub identity: Arc<Mutex<Identity>>,
+    pub seen: Seen,
+}
+
+/// What `MapChanges` has already looked at.
+pub(super) struct Seen {
+    registry: watch::Receiver<u64>,
+    /// The catalog's applied index.
+    catalog: Option<u64>,
+    is_first: bool,
+}
+
+impl Seen {
+    pub fn nothing(control: &Control) -> Self {
+        Self { registry: control.registry_changed(), catalog: None, is_first: true }
+    }
+}
+
+impl Worker for MapChanges {
+    fn name(&self) -> String {
+        "apply the cluster map".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        self.seen.registry.mark_unchanged();
+        // Update the list of datacenters first, because the control group keeps maps only for datacenters that it
+        // knows.
+        let has_datacenters =
+            self.learn_datacenters() | self.map.learn_datacenters(self.replication.reported_members());
+        let maps = self.control.newer_maps(|datacenter| self.map.version(datacenter));
+        if self.map.learn(maps) | has_datacenters | std::mem::take(&mut self.seen.is_first) {
+            self.take_over().await.map_err(|error| format!("{error:#}"))?;
+        }
+        // The catalog sends no notification, so it is polled. Polling an unchanged catalog costs nothing.
+        Ok(Next::After(CATALOG_LOOK_INTERVAL))
+    }
+
+    async fn wait_for_work(&mut self) {
+        if self.seen.registry.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
 }
 
 impl MapChanges {
-    /// Applies each change of the cluster map, until the node stops.
-    pub async fn follow(mut self, replication: Replication) {
-        let mut changed = self.control.registry_changed();
-        let (mut is_first, mut catalog_applied) = (true, None);
-        loop {
-            changed.borrow_and_update();
-            // Update the list of datacenters first, because the control group keeps maps only for datacenters that it
-            // knows.
-            let has_datacenters = self.learn_datacenters(&mut catalog_applied)
-                | self.map.learn_datacenters(replication.reported_members());
-            let maps = self.control.newer_maps(|datacenter| self.map.version(datacenter));
-            if (self.map.learn(maps) | has_datacenters || is_first)
-                && let Err(error) = self.take_over(&replication).await
-            {
-                tracing::error!(%error, "a change of the cluster map could not be applied");
-            }
-            is_first = false;
-            // The catalog sends no notification, so it is polled. Polling an unchanged catalog costs nothing.
-            match tokio::time::timeout(CATALOG_LOOK_INTERVAL, changed.changed()).await {
-                Ok(Ok(())) | Err(_) => {}
-                Ok(Err(_)) => return,
-            }
-        }
-    }
-
-    /// Updates the map from the datacenter rows in the catalog. `applied` is the catalog's applied index at the
-    /// previous call. If that index has not changed, the rows are not read. Returns whether any row was added or
-    /// changed.
-    fn learn_datacenters(&mut self, applied: &mut Option<u64>) -> bool {
+    /// Updates the map from the datacenter rows in the catalog, unless the catalog is unchanged. Returns whether any
+    /// row was added or changed.
+    fn learn_datacenters(&mut self) -> bool {
         let now = self.meta.applied(PartitionId::CATALOG).ok();
-        if now.is_none() || now == *applied {
+        if now.is_none() || now == self.seen.catalog {
             return false;
         }
-        *applied = now;
+        self.seen.catalog = now;
         let view = self.meta.local_view(PartitionId::CATALOG).map_err(anyhow::Error::from);
         match view.and_then(|view| Ok(queries::datacenters(&view)?)) {
             Ok(rows) => self.map.learn_datacenters(rows),
@@ -87,7 +105,7 @@ impl MapChanges {
         }
     }
 
-    async fn take_over(&self, replication: &Replication) -> Result<()> {
+    async fn take_over(&self) -> Result<()> {
         let datacenters = self.map.datacenters();
         let (own, others) = datacenters.split_first().expect("the own datacenter is configured");
         // Update the accepted certificates before the links, so that connections to a new node succeed and connections
@@ -99,8 +117,8 @@ impl MapChanges {
         let siblings: Vec<_> = own.nodes.iter().filter(|node| node.id != self.node).map(peer_node).collect();
         let others: Vec<_> =
             others.iter().map(|other| (peer_datacenter(other), self.map.partitions_of(other))).collect();
-        replication.set_datacenters(&others)?;
-        replication.set_siblings(&siblings)?;
+        self.replication.set_datacenters(&others)?;
+        self.replication.set_siblings(&siblings)?;
         let is_mirroring = |id: &DatacenterId| *id == own.id || self.map.state_of(*id) == DatacenterState::Member;
         let all: BTreeSet<DatacenterId> = datacenters.iter().map(|datacenter| datacenter.id).collect();
         let members = all.iter().copied().filter(is_mirroring).collect();

@@ -18,7 +18,7 @@ use crate::config::{Datacenter, Member, NodeConfig};
 use crate::identity::Identity;
 use crate::node::consensus::Consensus;
 use crate::node::storage::Storage;
-use crate::node::tasks::Tasks;
+use crate::node::workers::NodeWorkers;
 
 /// Within this time, all rows and needles are compared with their copies in another datacenter.
 const COMPARISON_PERIOD: Duration = Duration::from_secs(24 * 3600);
@@ -35,7 +35,7 @@ pub(super) struct ReplicationParts {
 }
 
 impl ReplicationParts {
-    pub fn start(self, storage: &Storage, consensus: &Consensus, tasks: &mut Tasks) -> Result<Replication> {
+    pub fn start(self, storage: &Storage, consensus: &Consensus, workers: &NodeWorkers) -> Result<Replication> {
         let Consensus { meta, control, gossip, replicas, .. } = consensus;
         let replication = Replication::start(
             self.config,
@@ -50,13 +50,13 @@ impl ReplicationParts {
         let gossip = Arc::clone(gossip);
         replication.count_live_nodes(Arc::new(move || gossip.live().len() as u32));
         self.service.set(replication.clone());
-        tasks.spawn_until_stop(mark_rollback(replication.clone(), self.identity));
-        tasks.spawn_until_stop(replication.clone().reclaim(replicas.clone()));
-        tasks.spawn_until_stop(replication.clone().rebuild());
-        tasks.spawn_until_stop(replication.clone().complete_renames());
-        tasks.spawn_until_stop(replication.clone().delete_unused_needles(replicas.clone()));
-        tasks.spawn_until_stop(replication.clone().verify(replicas.clone(), self.verification));
-        tasks.spawn_until_stop(replication.clone().compare(self.comparison));
+        workers.serving.task("record a rollback", mark_rollback(replication.clone(), self.identity));
+        workers.serving.run("reclaim space", |_| replication.clone().reclaim(replicas.clone()));
+        workers.serving.run("rebuild the datacenter", |_| replication.clone().rebuild());
+        workers.serving.run("complete renames", |_| replication.clone().complete_renames());
+        workers.serving.run("delete unused needles", |_| replication.clone().delete_unused_needles(replicas.clone()));
+        workers.serving.run("verify volumes", |_| replication.clone().verify(replicas.clone(), self.verification));
+        workers.serving.run("compare datacenters", |_| replication.clone().compare(self.comparison));
         Ok(replication)
     }
 }

@@ -3,40 +3,30 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_MIN};
 use meridian_env::Room;
 use meridian_events::Events;
 use meridian_gossip::{ChitchatMembership, Membership};
-use meridian_lifecycle::LifecycleCounts;
 use meridian_object::ObjectError;
 use meridian_partitions::Meta;
 use meridian_replication::{FullCopyProgress, Replication};
-use meridian_rest::{NodeMetrics, NodeView, Readiness, SealedReport, SecretsListing, SecretsStep};
+use meridian_rest::{NodeView, Readiness, SealedReport, SecretsListing, SecretsStep, WorkerListing};
 use meridian_s3::{AccessCheck, AccessQuestion};
 use meridian_sigv4::SecretKey;
 use meridian_traces::Tracer;
 use meridian_types::{NodeId, PartitionId};
-use parking_lot::Mutex;
+use meridian_workers::Workers;
 use serde_json::{Value, json};
 
-use crate::client_ports::ClientPorts;
 use crate::config::NodeConfig;
-use crate::figures;
-use crate::figures::events;
-use crate::figures::lifecycle;
-use crate::figures::usage;
+use crate::figures::{self, Figures, events};
 use crate::free_space;
 use crate::node::damaged_store;
 use crate::node::storage::Storage;
+use crate::node::workers;
 use crate::secrets::{self, SecretExchange};
-
-/// `/metrics` reads the usage of all buckets. If that takes at most this long, the usage may be read again at once.
-const USAGE_READ_SHORT: Duration = Duration::from_millis(50);
-/// After a longer read, the usage is not read again for `(read time - USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR`.
-const USAGE_PAUSE_FACTOR: u32 = 20;
 
 /// What the REST port reports of this node.
 pub(super) struct View {
@@ -45,17 +35,14 @@ pub(super) struct View {
     pub control: Control,
     pub replication: Replication,
     pub storage: Storage,
-    pub metrics: Arc<NodeMetrics>,
+    pub figures: Figures,
     pub gossip: Arc<ChitchatMembership>,
     pub secrets: SecretExchange,
-    pub lifecycle: Arc<LifecycleCounts>,
     pub events: Events,
     pub tracer: Tracer,
     pub access: AccessCheck,
-    pub ports: ClientPorts,
+    pub workers: Workers,
     pub stopping: AtomicBool,
-    /// When the usage of buckets may be read again for `/metrics`.
-    pub usage_due: Mutex<Option<Instant>>,
 }
 
 impl View {
@@ -94,20 +81,6 @@ impl View {
     /// The free space, if it is too small for a new volume.
     fn too_little_free(&self) -> Option<u64> {
         self.free_bytes().filter(|free| *free < PLACEMENT_FREE_BYTES_MIN)
-    }
-
-    /// Updates the usage of buckets in `/metrics`. With many buckets the update is slow, and any client may request
-    /// `/metrics`. So only one request at a time updates the usage, and a slow update is followed by a pause. Requests
-    /// that arrive during an update or a pause get the previous values.
-    fn show_usage(&self) {
-        let Some(mut due) = self.usage_due.try_lock() else { return };
-        let begun = Instant::now();
-        if due.is_some_and(|due| begun < due) {
-            return;
-        }
-        tokio::task::block_in_place(|| usage::show(&self.metrics, &self.meta, self.config.rest.bucket_metrics));
-        let pause = begun.elapsed().saturating_sub(USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR;
-        *due = Some(Instant::now() + pause);
     }
 
     /// The value of `meridian_disk_full`: 0 if there is room, 1 if object data is refused, 2 if only deletes work, 3 if
@@ -245,6 +218,7 @@ impl NodeView for View {
             .collect();
         let verification = self.replication.verification().await;
         let readiness = self.readiness();
+        let own = (self.config.member.id, self.config.member.name.as_str());
         json!({
             "cluster": self.config.cluster_name,
             "cluster_id": self.config.cluster.to_string(),
@@ -261,10 +235,15 @@ impl NodeView for View {
             "verification": verification,
             "rebuilds": self.replication.rebuilds(),
             "unreachable_datacenters": self.replication.unreachable_datacenters(),
+            "failing_workers": workers::failing(own, &self.workers, &self.gossip),
             "stable": self.replication.stable(),
             "feature_level": self.control.feature_level().0,
             "log_feature_level": self.replication.log_feature_level().0,
         })
+    }
+
+    fn workers(&self) -> WorkerListing {
+        WorkerListing { node: self.config.member.name.to_string(), workers: self.workers.list() }
     }
 
     async fn secrets(&self) -> SecretsListing {
@@ -292,22 +271,21 @@ impl NodeView for View {
     }
 
     fn refresh_metrics(&self) {
+        let (metrics, wall) = (self.figures.metrics(), self.storage.clock.wall());
         if let Some(expires) = self.secrets.certificate_expires_unix_ms() {
             let seconds = (expires / 1000) as f64;
-            self.metrics.gauge("meridian_certificate_expiry_seconds", Vec::new()).set(seconds);
+            metrics.gauge("meridian_certificate_expiry_seconds", Vec::new()).set(seconds);
         }
-        lifecycle::show(&self.lifecycle, &self.metrics);
-        events::show(&self.events, self.storage.clock.wall(), &self.metrics);
-        self.ports.show(&self.metrics);
+        self.figures.show_counters();
+        events::show(&self.events, wall, metrics);
         if let Some(free) = self.free_bytes() {
-            self.metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free as f64);
+            metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free as f64);
         }
         if let Ok(size) = meridian_env::size_bytes(&self.config.data) {
-            self.metrics.gauge("meridian_disk_size_bytes", Vec::new()).set(size as f64);
+            metrics.gauge("meridian_disk_size_bytes", Vec::new()).set(size as f64);
         }
-        self.metrics.gauge("meridian_disk_full", Vec::new()).set(self.disk_full());
-        self.show_usage();
-        let (wall, volumes) = (self.storage.clock.wall(), &self.storage.volumes);
-        figures::show(&self.metrics, wall, &self.replication, volumes);
+        metrics.gauge("meridian_disk_full", Vec::new()).set(self.disk_full());
+        self.figures.show_usage(&self.meta, self.config.rest.bucket_metrics);
+        figures::show(metrics, self.storage.clock.wall(), &self.replication, &self.storage.volumes);
     }
 }

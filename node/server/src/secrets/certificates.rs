@@ -16,7 +16,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -25,6 +25,7 @@ use jiff::tz::TimeZone;
 use meridian_gossip::{ChitchatMembership, Membership};
 use meridian_types::{NodeId, RecordError, RecordKind, decode_record, encode_record};
 use meridian_wire::tls::{Identity, IdentityError};
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
@@ -196,19 +197,14 @@ impl NodeCertificate {
     }
 }
 
-/// Periodically announces the expiry time of this node's certificate through gossip. Returns when `gossip` has been
-/// dropped.
-pub async fn announce_expiry(gossip: Weak<ChitchatMembership>, identity: Identity) {
-    loop {
-        let Some(gossip) = gossip.upgrade() else { return };
-        if let Some(expires) = expires_unix_ms(&identity.certificate_pem())
-            && let Err(error) = gossip.set(EXPIRY_KEY, &expires.to_string())
-        {
-            tracing::warn!(%error, "can't announce when this node's certificate expires");
-        }
-        drop(gossip);
-        tokio::time::sleep(ANNOUNCE_INTERVAL).await;
-    }
+/// Starts the worker that announces the expiry time of this node's certificate through gossip.
+pub fn announce_expiry(workers: &Workers, gossip: &Arc<ChitchatMembership>, identity: Identity) {
+    let gossip = Arc::clone(gossip);
+    workers.now_and_every("announce certificate expiry", ANNOUNCE_INTERVAL, move || {
+        let expires = expires_unix_ms(&identity.certificate_pem());
+        let announced = expires.map_or(Ok(()), |expires| gossip.set(EXPIRY_KEY, &expires.to_string()));
+        std::future::ready(announced.map_err(Into::into))
+    });
 }
 
 /// The expiry time that `node` has announced for its certificate.

@@ -24,6 +24,7 @@ use meridian_wire::secrets::{
 };
 use meridian_wire::tls::server_name;
 use meridian_wire::{Dialer, LinkTimings, LocalNode, Members, PeerCertificates, UNTRUSTED, call};
+use meridian_workers::Health;
 use parking_lot::RwLock;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -158,24 +159,30 @@ impl SecretExchange {
         let _ = tokio::time::timeout(START_WAIT_MAX, self.exchange_all()).await;
     }
 
-    /// Exchanges versions with the other nodes in turn. Runs until the future is dropped.
-    pub async fn follow(self) {
+    /// Exchanges versions with the other nodes in turn. Runs until the future is dropped. It counts as a failure only
+    /// if no other node responds.
+    pub async fn follow(self, health: Health) {
         let (keys, mut failures) = (self.0.keeper.cluster_keys(), 0);
         for turn in 0_usize.. {
             tokio::time::sleep(if keys.may_be_outdated() { RETRY_INTERVAL } else { EXCHANGE_INTERVAL }).await;
             let others: Vec<_> = self.nodes().into_iter().filter(|(_, _, is_own)| !is_own).collect();
             if others.is_empty() {
                 keys.set_may_be_outdated(false);
+                health.succeeded();
                 continue;
             }
             let (datacenter, node, _) = &others[turn % others.len()];
             match self.exchange(datacenter, node).await {
-                Ok(_) => failures = 0,
+                Ok(_) => {
+                    failures = 0;
+                    health.succeeded();
+                }
                 Err(reason) => {
                     tracing::debug!(node = %node.name, reason, "the exchange of secrets failed");
                     failures += 1;
                     if failures >= others.len() {
                         keys.set_may_be_outdated(true);
+                        health.failed(format_args!("{}: {reason}", node.name));
                     }
                 }
             }

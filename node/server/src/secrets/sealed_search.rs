@@ -13,6 +13,7 @@ use std::time::Duration;
 use meridian_object::{ObjectError, Objects};
 use meridian_rest::SealedTexts;
 use meridian_types::PartitionId;
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -29,6 +30,7 @@ const REST_FACTOR: u32 = 1;
 #[derive(Clone)]
 pub struct SealedSearch {
     objects: Objects,
+    workers: Workers,
     running: Arc<Mutex<Option<Search>>>,
     begun: Arc<AtomicU64>,
 }
@@ -56,8 +58,8 @@ impl Search {
 }
 
 impl SealedSearch {
-    pub fn new(objects: Objects) -> Self {
-        Self { objects, running: Arc::default(), begun: Arc::default() }
+    pub fn new(objects: Objects, workers: Workers) -> Self {
+        Self { objects, workers, running: Arc::default(), begun: Arc::default() }
     }
 
     pub fn objects(&self) -> &Objects {
@@ -81,7 +83,7 @@ impl SealedSearch {
                 let found = Ok(SealedTexts { partitions: self.objects.partitions(), ..SealedTexts::default() });
                 let (number, requested) = (self.begun.fetch_add(1, Ordering::Relaxed), Instant::now());
                 *running = Some(Search { number, version, found: found.clone(), ended: None, requested });
-                tokio::spawn(self.clone().run(number, version));
+                self.workers.run("search under an old cluster key", |_| self.clone().run(number, version));
                 found
             }
         };

@@ -19,10 +19,11 @@ use futures::FutureExt;
 use http::{HeaderValue, Request, Response, Version, header};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use meridian_http_framing::HEAD_SIZE_MAX;
+use meridian_workers::contain_panics;
 use rustls::server::Acceptor;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -161,7 +162,7 @@ impl Listener {
                     Some((place, eviction)) => {
                         let (shared, watcher) = (Arc::clone(&shared), graceful.watcher());
                         let open = Open::new(Arc::clone(&counts));
-                        tasks.spawn(async move {
+                        tasks.spawn(contain_panics(async move {
                             let counts = Arc::clone(&shared.listener.counts);
                             tokio::select! {
                                 biased;
@@ -169,7 +170,7 @@ impl Listener {
                                 () = eviction.evicted() => add_one(&counts.connections_evicted),
                             }
                             drop(open);
-                        });
+                        }));
                     }
                     None => {
                         add_one(&counts.connections_refused);
@@ -285,7 +286,7 @@ where
             let response = (shared.handler)(Request::from_parts(parts, body), peer);
             response.map(|response| Ok::<_, Infallible>(entry.follow(response)))
         });
-        let mut builder = auto::Builder::new(TokioExecutor::new());
+        let mut builder = auto::Builder::new(StreamTasks);
         builder
             .http1()
             .timer(TokioTimer::new())
@@ -306,6 +307,16 @@ where
             // Log at debug level only, because clients often just disconnect.
             tracing::debug!(port = self.listener.name, %failure, "a connection ended");
         }
+    }
+}
+
+/// Runs the streams of HTTP/2 connections. A panic ends only its stream.
+#[derive(Clone)]
+struct StreamTasks;
+
+impl<Stream: Future<Output = ()> + Send + 'static> hyper::rt::Executor<Stream> for StreamTasks {
+    fn execute(&self, stream: Stream) {
+        tokio::spawn(contain_panics(stream));
     }
 }
 

@@ -153,7 +153,8 @@ impl Pictures {
         let bytes = source.await?;
         let scaled = tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            scale(&bytes, wanted).map(|(scaled, media_type)| (scaled.unwrap_or(bytes), media_type))
+            meridian_workers::contain_blocking_panics(|| scale(&bytes, wanted))
+                .map(|(scaled, media_type)| (scaled.unwrap_or(bytes), media_type))
         });
         let (bytes, media_type) = scaled.await.map_err(|error| PictureError::Unreadable(error.to_string()))??;
         Ok((self.counted(bytes)?, media_type))

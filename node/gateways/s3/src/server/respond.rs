@@ -223,7 +223,7 @@ impl Responder {
             true => self.run(request, context).boxed(),
             false => self.run_unauthenticated(request, context).boxed(),
         };
-        AssertUnwindSafe(running).catch_unwind().await.unwrap_or_else(|panic| {
+        AssertUnwindSafe(meridian_workers::contain_panics(running)).catch_unwind().await.unwrap_or_else(|panic| {
             tracing::error!(request = context.id, panic = panic_text(&*panic), "a handler panicked");
             Err(internal_error())
         })

@@ -1,4 +1,4 @@
-//! The workloads, by name.
+//! The workloads of `meridian bench`, by name.
 
 use clap::ValueEnum;
 

@@ -1,7 +1,7 @@
 //! `meridian dev`: runs a whole cluster in one process. The nodes use sockets, raft, gossip, mTLS and RocksDB in the
 //! same way as `meridian node`. The nodes share nothing except the block cache and the write-buffer budget of RocksDB.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -14,9 +14,11 @@ use meridian_server::private_files;
 use meridian_server::private_files::write_atomically;
 use meridian_server::setup::{ClusterPlan, ReadyFile, node_files, read_ready};
 
+use super::panic_if_requested;
+use super::restart::{self, Restart};
 use crate::arguments::DevArgs;
+use crate::client::development_directory;
 use crate::output::{remark, say};
-use crate::restart::{self, Restart};
 use crate::signals::StopSignals;
 
 /// How long to wait for all datacenters to become ready.
@@ -24,19 +26,11 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The flush interval of bucket access logs. It is short, so that a user who tries the feature sees log objects soon.
 const BUCKET_LOGS_SECONDS: u64 = 5;
 
-/// The default directory of `meridian dev`.
-pub fn default_directory() -> PathBuf {
-    let base = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from).unwrap_or_else(|| {
-        std::env::var_os("HOME").map_or_else(|| PathBuf::from("."), |home| Path::new(&home).join(".local/share"))
-    });
-    base.join("meridian/dev")
-}
-
 /// Runs the cluster until it receives a signal to stop.
-pub async fn run(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> {
+pub async fn dev(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> {
     let started = Instant::now();
     let mut stop = StopSignals::listen()?;
-    let directory = args.dir.clone().unwrap_or_else(default_directory);
+    let directory = args.dir.clone().unwrap_or_else(development_directory);
     let ready = open_or_create(args, &directory)?;
     let mut configs: Vec<NodeConfig> =
         node_files(&directory)?.iter().map(|path| Ok(NodeConfig::load(path)?)).collect::<Result<_>>()?;
@@ -82,6 +76,7 @@ pub async fn run(args: &DevArgs, ready_file: Option<&Path>) -> Result<ExitCode> 
         if let Err(error) = say(welcome(&ready, &directory, started.elapsed())) {
             tracing::warn!(%error, "the cluster is running, but its addresses could not be printed");
         }
+        panic_if_requested(&nodes[0]);
         let is_needed = tokio::select! {
             () = restart.needed(&nodes) => true,
             () = stop.received() => false,

@@ -1,0 +1,59 @@
+//! `meridian workers`, and the lines about failing workers in `meridian status`.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use meridian_rest::WorkerListing;
+use meridian_server::UsageError;
+use meridian_workers::{WorkerReport, WorkerState};
+use serde_json::Value;
+
+use crate::arguments::ConnectionArgs;
+use crate::client::AdminClient;
+use crate::output::{say, say_json, table};
+
+/// Prints the workers of a node.
+pub async fn workers(connection: &ConnectionArgs, node: Option<&str>) -> Result<ExitCode> {
+    let client = match node {
+        Some(node) => AdminClient::connect_to_node(connection, node)?,
+        None => AdminClient::connect(connection)?,
+    };
+    let listing: WorkerListing = client.get("/admin/v1/workers").await?;
+    if let Some(node) = node.filter(|node| *node != listing.node) {
+        return Err(UsageError(format!("the endpoint belongs to {}, not to {node}", listing.node)).into());
+    }
+    if connection.json {
+        say_json(&listing)?;
+    } else {
+        let mut rows = table(&["WORKER", "STATE", "FAILURES", "PROGRESS", "LAST ERROR"]);
+        listing.workers.iter().for_each(|worker| rows.add_row(cells(worker)));
+        say(format!("node {}\n\n{}", listing.node, rows.fitted()))?;
+    }
+    Ok(ExitCode::from(u8::from(listing.workers.iter().any(WorkerReport::keeps_failing))))
+}
+
+fn cells(worker: &WorkerReport) -> Vec<String> {
+    let state = match worker.state {
+        _ if worker.keeps_failing() => "FAILING",
+        WorkerState::Busy => "busy",
+        WorkerState::Idle => "idle",
+        WorkerState::Retrying => "retrying",
+    };
+    let error = worker.last_error.as_ref().zip(worker.last_error_age_ms);
+    vec![
+        worker.name.clone(),
+        state.to_owned(),
+        worker.failures.to_string(),
+        worker.status.clone().unwrap_or_default(),
+        error.map(|(error, age_ms)| format!("{} s ago: {error}", age_ms / 1000)).unwrap_or_default(),
+    ]
+}
+
+/// Prints a line for each entry of the field `failing_workers` of a status.
+pub(super) fn say_failing(failing: &Value) -> Result<()> {
+    for worker in failing.as_array().into_iter().flatten() {
+        let [node, name, error] = ["node", "name", "error"].map(|field| worker[field].as_str().unwrap_or("?"));
+        say(format!("WORKER FAILS on {node}: {name}: {error}"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,85 @@
+//! The commands that run nodes in this process: `meridian node` and `meridian dev`.
+
+mod dev;
+mod restart;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use meridian_server::UsageError;
+use meridian_server::config::NodeConfig;
+use meridian_server::node::{ProcessMemory, RunningNode};
+
+pub use self::dev::dev;
+use self::restart::Restart;
+use crate::arguments::NodeArgs;
+use crate::signals::StopSignals;
+
+/// Runs one node until it receives a signal to stop.
+pub async fn node(args: &NodeArgs) -> Result<ExitCode> {
+    let mut stop = StopSignals::listen()?;
+    let config = args.config.as_deref().ok_or_else(|| UsageError("node needs --config node.toml".to_owned()))?;
+    let mut config = NodeConfig::load(config)?;
+    if let Some(data) = &args.data {
+        config.data = data.clone();
+    }
+    let memory = ProcessMemory::new(&config.limits);
+    let name = config.member.name.clone();
+    let restart = Restart::new(vec![config.data.clone()]);
+    let started = tokio::select! {
+        started = restart.unless_damaged(RunningNode::start(config, memory)) => started,
+        // Startup may wait several minutes for the other nodes of the datacenter, so a signal must be able to interrupt
+        // it. The interruption is as safe as killing the process, and the next startup continues the work.
+        () = stop.received() => return Ok(ExitCode::SUCCESS),
+    };
+    let node = match started {
+        Ok(node) => [node],
+        Err(error) if restart.is_worth_repeating(&error) => {
+            let reason = format!("{error:#}");
+            tracing::error!(node = %name, reason, "the start failed; the node starts again when the disk has room");
+            tokio::select! {
+                () = restart.room() => {}
+                () = stop.received() => return Ok(ExitCode::SUCCESS),
+            }
+            return restart::again(Vec::new(), &mut stop).await;
+        }
+        Err(error) => return Err(error),
+    };
+    let working = async {
+        node[0].wait_ready().await;
+        tracing::info!(node = %name, "ready");
+        panic_if_requested(&node[0]);
+        std::future::pending::<()>().await;
+    };
+    let is_needed = tokio::select! {
+        () = working => false,
+        () = restart.needed(&node) => true,
+        () = stop.received() => false,
+    };
+    if is_needed {
+        return restart::again(node.into(), &mut stop).await;
+    }
+    let [node] = node;
+    let notice = node.announce_stop();
+    tracing::info!(node = %name, notice_ms = notice.as_millis() as u64, "stopping; a second signal skips the delay");
+    let _ = tokio::time::timeout(notice, stop.received()).await;
+    node.stop().await;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Lets a test see what a panic does. `MERIDIAN_TEST_PANIC` says where it happens. Release builds ignore it.
+fn panic_if_requested(node: &RunningNode) {
+    if !cfg!(debug_assertions) {
+        return;
+    }
+    fn fail() {
+        panic!("MERIDIAN_TEST_PANIC is set");
+    }
+    match std::env::var("MERIDIAN_TEST_PANIC").as_deref() {
+        Ok("worker") => drop(node.workers().run("doomed", |_| async { fail() })),
+        Ok("task") => drop(tokio::spawn(async { fail() })),
+        Ok("thread") => drop(std::thread::spawn(fail)),
+        Ok("request") => drop(tokio::spawn(meridian_workers::contain_panics(async { fail() }))),
+        _ => {}
+    }
+}
