@@ -1,6 +1,11 @@
-//! Style rules that a tool can check: headers, names, lengths and layers. Fails with a list of what to fix.
+//! Style rules that a tool can check: headers, names, lengths and the layout. Fails with a list of what to fix.
 
-use std::collections::{BTreeMap, BTreeSet};
+#[path = "tidy/layout.rs"]
+mod layout;
+#[path = "tidy/source.rs"]
+mod source;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -124,7 +129,8 @@ fn every_end_to_end_test_is_compiled() {
         let name = path.file_stem().unwrap().to_str().unwrap();
         !["main", "tidy", "fuzz_seeds"].contains(&name) && !listed.lines().any(|line| line == format!("mod {name};"))
     };
-    let missing = rust_files(&directory).into_iter().filter(|path| is_missing(path));
+    let missing =
+        rust_files(&directory).into_iter().filter(|path| !path.starts_with(directory.join("tidy")) && is_missing(path));
     demand_none("modules missing in tests/tests/main.rs", &missing.map(|path| shown(&path)).collect::<Vec<_>>());
 }
 
@@ -250,76 +256,6 @@ fn pure_crates_have_no_io() {
         }
     }
     demand_none("impure dependencies and paths in pure crates", &problems);
-}
-
-#[test]
-fn crates_depend_only_on_lower_layers() {
-    // The layer of each crate; a crate depends only on lower layers.
-    let layers: BTreeMap<&str, u32> = [
-        ("meridian-types", 0),
-        ("meridian-topology", 10),
-        ("meridian-wire", 10),
-        ("meridian-http-framing", 10),
-        ("meridian-sigv4", 10),
-        ("meridian-cipher", 10),
-        ("meridian-policy", 10),
-        ("meridian-traces", 10),
-        ("meridian-replicator", 20),
-        ("meridian-upload-bodies", 20),
-        ("meridian-index", 30),
-        ("meridian-env", 30),
-        ("meridian-workers", 32),
-        ("meridian-gossip", 35),
-        ("meridian-http-listener", 35),
-        ("meridian-files", 40),
-        ("meridian-store", 40),
-        ("meridian-volume", 40),
-        ("meridian-mount", 45),
-        ("meridian-raft", 50),
-        ("meridian-replicas", 50),
-        ("meridian-partitions", 60),
-        ("meridian-control", 60),
-        ("meridian-boxed", 0),
-        ("meridian-chunks", 64),
-        ("meridian-rows", 66),
-        ("meridian-accounts", 68),
-        ("meridian-lifecycle", 68),
-        ("meridian-object", 70),
-        ("meridian-replication", 80),
-        ("meridian-events", 80),
-        ("meridian-import", 80),
-        ("meridian-s3", 90),
-        ("meridian-rest", 90),
-        ("meridian-server", 96),
-        ("meridian-cli", 98),
-        ("meridian", 100),
-        ("meridian-chaos", 110),
-        ("meridian-tests", 120),
-    ]
-    .into();
-    let workspace: toml::Table = toml::from_str(&fs::read_to_string(root().join("Cargo.toml")).unwrap()).unwrap();
-    let members: Vec<&str> =
-        workspace["workspace"]["members"].as_array().unwrap().iter().filter_map(|m| m.as_str()).collect();
-    let mut problems = Vec::new();
-    let mut seen = BTreeSet::new();
-    for member in members {
-        let manifest: toml::Table =
-            toml::from_str(&fs::read_to_string(root().join(member).join("Cargo.toml")).unwrap()).unwrap();
-        let name = manifest["package"]["name"].as_str().unwrap().to_owned();
-        let Some(layer) = layers.get(name.as_str()) else {
-            problems.push(format!("{name} has no layer here"));
-            continue;
-        };
-        for dependency in manifest["dependencies"].as_table().unwrap().keys().filter(|d| d.starts_with("meridian")) {
-            if layers.get(dependency.as_str()).is_none_or(|lower| lower >= layer) {
-                problems.push(format!("{name} depends on {dependency}, which does not lie below it"));
-            }
-        }
-        seen.insert(name);
-    }
-    let gone: Vec<&&str> = layers.keys().filter(|name| !seen.contains(**name)).collect();
-    assert!(gone.is_empty(), "layers of crates that are gone: {gone:?}");
-    demand_none("dependencies that violate the layers", &problems);
 }
 
 #[test]
