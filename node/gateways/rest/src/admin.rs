@@ -3,6 +3,20 @@
 //! Invariants: every admin request is signed with SigV4 (service `meridian`), using an access key that has the admin
 //! policy; an error response does not reveal which access keys exist, nor which check failed.
 
+pub(crate) mod buckets;
+pub(crate) mod comparison;
+pub(crate) mod datacenters;
+pub(crate) mod departures;
+pub(crate) mod drill;
+pub(crate) mod events;
+pub(crate) mod history;
+pub(crate) mod imports;
+pub(crate) mod kms;
+pub(crate) mod secrets;
+pub(crate) mod usage;
+pub(crate) mod users;
+pub(crate) mod volume_summary;
+
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -28,9 +42,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::caller::{Caller, TooMany};
-use crate::history::History;
-use crate::secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
-use crate::users::json_outcome;
+use history::History;
+use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
+use users::json_outcome;
 
 /// Longest admin request body, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;

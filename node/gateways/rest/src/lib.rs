@@ -34,42 +34,28 @@
 
 mod admin;
 mod blob;
-mod buckets;
 mod caller;
-mod comparison;
 mod conditions;
 mod console;
-mod datacenters;
-mod departures;
-mod drill;
-mod events;
 mod files;
-mod history;
-mod imports;
-mod kms;
 mod metrics;
 mod openapi;
 mod operations;
-mod secrets;
 mod server;
-mod unread;
-mod usage;
-mod users;
-mod volume_summary;
 mod webdav;
 
 pub use admin::{AdminKeys, DrainRequest, NodeView, Readiness, Removal, RemoveRequest, RepairRequest, WorkerListing};
 pub use blob::BlobAuth;
-pub use buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo};
+pub use admin::buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo};
 pub use console::{S3Body, S3Handler};
-pub use kms::{KmsKeyAction, KmsKeyRequest};
+pub use admin::kms::{KmsKeyAction, KmsKeyRequest};
 pub use metrics::{NodeMetrics, RequestKind};
 pub use operations::{BlobOperation, FileOperation};
-pub use secrets::{
+pub use admin::secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
     StepReport, VersionListing,
 };
 pub use server::{RestConfig, serve};
-pub use usage::{QuotaInfo, UsageInfo};
-pub use users::{Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest};
+pub use admin::usage::{QuotaInfo, UsageInfo};
+pub use admin::users::{Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest};
 pub use webdav::DavMethod;

@@ -1,5 +1,7 @@
 //! The server of the REST port: routes, limits and shutdown.
 
+mod unread;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,23 +25,23 @@ use tower::ServiceExt;
 
 use crate::admin::{self, AdminKeys, AdminState, NodeView};
 use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
-use crate::buckets;
+use crate::admin::buckets;
 use crate::caller::Caller;
-use crate::comparison;
+use crate::admin::comparison;
 use crate::console::{self, S3Handler, isolate, respond_to_s3, uri_for_s3};
-use crate::datacenters;
-use crate::departures;
-use crate::drill;
-use crate::events;
+use crate::admin::datacenters;
+use crate::admin::departures;
+use crate::admin::drill;
+use crate::admin::events;
 use crate::files;
-use crate::history::{self, History};
-use crate::imports;
+use crate::admin::history::{self, History};
+use crate::admin::imports;
 use crate::metrics::{NodeMetrics, RequestKind};
 use crate::openapi;
-use crate::secrets;
-use crate::unread::end_with_unread_body;
-use crate::users;
-use crate::volume_summary;
+use crate::admin::secrets;
+use unread::end_with_unread_body;
+use crate::admin::users;
+use crate::admin::volume_summary;
 use crate::webdav;
 
 /// How long a connection may take to send the headers of a request.
@@ -204,7 +206,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         .merge(datacenters::routes())
         .merge(departures::routes())
         .merge(users::routes())
-        .merge(crate::kms::routes())
+        .merge(crate::admin::kms::routes())
         .merge(buckets::routes())
         .merge(drill::routes())
         .merge(events::routes())

@@ -8,7 +8,7 @@ use axum::response::Response;
 use axum::routing::post;
 use serde::de::DeserializeOwned;
 
-use crate::admin::{AdminState, changed, refuse};
+use super::{AdminState, changed, refuse};
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new()

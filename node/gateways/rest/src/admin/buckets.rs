@@ -24,9 +24,9 @@ use meridian_object::{
 use meridian_types::{BucketName, ReplicaCode};
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{AdminState, refuse};
-use crate::usage::{QuotaInfo, UsageInfo, known_usage};
-use crate::users::{json_outcome, parse};
+use super::{AdminState, refuse};
+use super::usage::{QuotaInfo, UsageInfo, known_usage};
+use super::users::{json_outcome, parse};
 
 /// A bucket; field names are part of the interface.
 #[derive(Debug, Clone, Serialize, Deserialize)]

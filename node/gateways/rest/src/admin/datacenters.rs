@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
 
-use crate::admin::{AdminState, changed, refuse};
+use super::{AdminState, changed, refuse};
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new().route("/admin/v1/datacenters", get(list)).route("/admin/v1/datacenters/add", post(add))

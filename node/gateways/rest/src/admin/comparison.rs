@@ -11,7 +11,7 @@ use axum::routing::get;
 use meridian_replication::{BACKLOG_PAGE_MAX, BacklogQuery, CompareRequest};
 use serde::Deserialize;
 
-use crate::admin::{AdminState, refuse, refuse_replication};
+use super::{AdminState, refuse, refuse_replication};
 
 /// The routes of this module.
 pub(crate) fn routes() -> Router<AdminState> {

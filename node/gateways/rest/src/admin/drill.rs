@@ -19,7 +19,7 @@ use meridian_replication::ReplicationError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{AdminState, refuse};
+use super::{AdminState, refuse};
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new()

@@ -18,7 +18,7 @@ use meridian_replication::{LinkStatus, Replication};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::admin::AdminState;
+use super::AdminState;
 
 /// The maximum number of links: enough for 20 datacenters. A link is the replication from one datacenter to another.
 const LINKS_MAX: usize = 380;

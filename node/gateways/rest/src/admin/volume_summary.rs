@@ -13,7 +13,7 @@ use axum::{Json, Router};
 use meridian_replication::{CopyListing, VolumeListing};
 use serde::Serialize;
 
-use crate::admin::AdminState;
+use super::AdminState;
 
 /// Maximum number of volumes that are listed.
 const LISTED_MAX: usize = 50;

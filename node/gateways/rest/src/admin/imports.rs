@@ -16,8 +16,8 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use meridian_import::{ChangeRequest, StartRequest};
 
-use crate::admin::AdminState;
-use crate::users::{json_outcome, parse};
+use super::AdminState;
+use super::users::{json_outcome, parse};
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new().route("/admin/v1/imports", get(list).post(start)).route("/admin/v1/imports/{import}", post(change))

@@ -18,9 +18,9 @@ use axum::{Json, Router};
 use meridian_object::{BucketRow, EventRule, event_rules};
 use meridian_types::BucketName;
 
-use crate::admin::{AdminState, refuse};
-use crate::buckets::no_bucket;
-use crate::users::{json_outcome, parse};
+use super::{AdminState, refuse};
+use super::buckets::no_bucket;
+use super::users::{json_outcome, parse};
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new()

@@ -14,7 +14,7 @@ use axum::{Extension, Json};
 use meridian_sigv4::SecretKey;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{AdminState, refuse};
+use super::{AdminState, refuse};
 
 /// A secret that all nodes share. Nodes store the index of the variant, so add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

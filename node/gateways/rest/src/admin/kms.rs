@@ -12,8 +12,8 @@ use axum::response::Response;
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::AdminState;
-use crate::users::{change_outcome, json_outcome, parse};
+use super::AdminState;
+use super::users::{change_outcome, json_outcome, parse};
 
 /// A request to change a KMS key.
 #[derive(Debug, Clone, Serialize, Deserialize)]

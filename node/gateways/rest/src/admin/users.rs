@@ -35,8 +35,8 @@ use meridian_policy::{DocumentKind, Policy};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{AdminState, refuse};
-use crate::usage::{QuotaInfo, UsageInfo, known_usage};
+use super::{AdminState, refuse};
+use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
 /// A user; field names are part of the interface.
 #[derive(Debug, Clone, Serialize, Deserialize)]
