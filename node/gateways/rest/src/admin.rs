@@ -29,6 +29,7 @@ use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
+use meridian_http_api::{Caller, TooMany, refuse};
 use meridian_http_listener::{Places, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
 use meridian_object::{ObjectError, Objects};
@@ -41,7 +42,6 @@ use meridian_types::{BucketName, ObjectKey};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::caller::{Caller, TooMany};
 use history::History;
 use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
 use users::json_outcome;
@@ -436,8 +436,4 @@ async fn verified(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<(St
     let secret = state.keys.secret_of(claim.access_key()).await.ok_or(VerifyError::Mismatch)?;
     state.verifier.verify(parts, &claim, &secret, Some(&PayloadHash::of(body)), state.view.now_unix_ms())?;
     Ok((claim.access_key().to_owned(), secret))
-}
-
-pub(crate) fn refuse(status: StatusCode, message: &str) -> Response {
-    (status, Json(json!({ "error": message }))).into_response()
 }

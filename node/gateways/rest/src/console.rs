@@ -12,26 +12,14 @@
 //! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
 //! console's origin (`isolate`).
 
-use std::sync::Arc;
-
 use axum::Router;
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::extract::Path;
-use axum::http::{self, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
+use axum::http::{HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use futures::future::BoxFuture;
-use http_body_util::combinators::UnsyncBoxBody;
+use meridian_http_api::{S3Handler, refuse};
 use meridian_http_listener::{Peer, RequestBody};
-
-use crate::admin::refuse;
-
-/// The body of a response of the S3 gateway.
-pub type S3Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
-
-/// Passes an S3 request that arrived on the REST port to the S3 gateway. Returns `None` while the node starts.
-pub type S3Handler =
-    Arc<dyn Fn(Request<RequestBody>, Peer) -> BoxFuture<'static, Option<http::Response<S3Body>>> + Send + Sync>;
 
 /// The S3 gateway is served below this path.
 const S3_PREFIX: &str = "/ui/s3";

@@ -25,7 +25,7 @@
 //! GET  /ui                             the web console: see `console`
 //! /dir, /vol, /col, /cluster, /FID     the blob API: see `blob`
 //! /buckets/B/PATH                      the file API: see `files`                          signed
-//! /dav/BUCKET/PATH                      WebDAV: see `webdav`                              Basic
+//! /dav/BUCKET/PATH                      WebDAV: see `meridian-webdav`                     Basic
 //! ```
 //!
 //! The gateway makes no decisions. It reports figures from `meridian-replication`, `meridian-partitions` and
@@ -34,28 +34,25 @@
 
 mod admin;
 mod blob;
-mod caller;
-mod conditions;
 mod console;
 mod files;
 mod metrics;
 mod openapi;
 mod operations;
 mod server;
-mod webdav;
 
-pub use admin::{AdminKeys, DrainRequest, NodeView, Readiness, Removal, RemoveRequest, RepairRequest, WorkerListing};
-pub use blob::BlobAuth;
 pub use admin::buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo};
-pub use console::{S3Body, S3Handler};
 pub use admin::kms::{KmsKeyAction, KmsKeyRequest};
-pub use metrics::{NodeMetrics, RequestKind};
-pub use operations::{BlobOperation, FileOperation};
 pub use admin::secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
     StepReport, VersionListing,
 };
-pub use server::{RestConfig, serve};
 pub use admin::usage::{QuotaInfo, UsageInfo};
 pub use admin::users::{Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest};
-pub use webdav::DavMethod;
+pub use admin::{AdminKeys, DrainRequest, NodeView, Readiness, Removal, RemoveRequest, RepairRequest, WorkerListing};
+pub use blob::BlobAuth;
+pub use meridian_http_api::{S3Body, S3Handler};
+pub use meridian_webdav::DavMethod;
+pub use metrics::{NodeMetrics, RequestKind};
+pub use operations::{BlobOperation, FileOperation};
+pub use server::{RestConfig, serve};

@@ -39,7 +39,6 @@ mod tests {
         let documented: BTreeSet<String> = document["paths"].as_object().unwrap().keys().cloned().collect();
         let mut routes = BTreeSet::new();
         routes_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut routes);
-        routes.retain(|route| !route.starts_with("/dav")); // OpenAPI can't describe the WebDAV methods
         assert_eq!(documented, routes);
     }
 

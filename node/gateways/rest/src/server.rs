@@ -13,6 +13,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use meridian_http_api::{Caller, S3Handler, refuse};
 use meridian_http_listener::{
     AccessLog, ClientTls, KeyLimits, Listener, ListenerCounts, ListenerLimits, Peer, Places, RequestBody, RequestIds,
 };
@@ -23,26 +24,16 @@ use meridian_sigv4::Verifier;
 use tokio::net::TcpListener;
 use tower::ServiceExt;
 
-use crate::admin::{self, AdminKeys, AdminState, NodeView};
-use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
-use crate::admin::buckets;
-use crate::caller::Caller;
-use crate::admin::comparison;
-use crate::console::{self, S3Handler, isolate, respond_to_s3, uri_for_s3};
-use crate::admin::datacenters;
-use crate::admin::departures;
-use crate::admin::drill;
-use crate::admin::events;
-use crate::files;
 use crate::admin::history::{self, History};
-use crate::admin::imports;
+use crate::admin::{
+    self, AdminKeys, AdminState, NodeView, buckets, comparison, datacenters, departures, drill, events, imports,
+    secrets, users, volume_summary,
+};
+use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
+use crate::console::{self, isolate, respond_to_s3, uri_for_s3};
 use crate::metrics::{NodeMetrics, RequestKind};
-use crate::openapi;
-use crate::admin::secrets;
+use crate::{files, openapi};
 use unread::end_with_unread_body;
-use crate::admin::users;
-use crate::admin::volume_summary;
-use crate::webdav;
 
 /// How long a connection may take to send the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -225,10 +216,10 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         .merge(console::routes())
         .merge(blob::routes(blobs.clone()))
         .merge(files::routes(blobs.clone()))
-        .merge(webdav::routes(&config.s3, &config.objects, config.webdav))
-        .fallback(|| async { admin::refuse(StatusCode::NOT_FOUND, "there is no such path") })
+        .merge(meridian_webdav::routes(&config.s3, &config.objects, config.webdav))
+        .fallback(|| async { refuse(StatusCode::NOT_FOUND, "there is no such path") })
         .method_not_allowed_fallback(|| async {
-            admin::refuse(StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")
+            refuse(StatusCode::METHOD_NOT_ALLOWED, "this path does not allow that method")
         })
         .layer(from_fn_with_state(Arc::clone(&config.metrics), count))
 }

@@ -17,6 +17,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, put};
+use meridian_http_api::refuse;
 use meridian_object::{
     ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, SettingChange,
     UsageReport,
@@ -24,7 +25,7 @@ use meridian_object::{
 use meridian_types::{BucketName, ReplicaCode};
 use serde::{Deserialize, Serialize};
 
-use super::{AdminState, refuse};
+use super::AdminState;
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 use super::users::{json_outcome, parse};
 

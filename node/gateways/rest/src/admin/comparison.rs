@@ -8,10 +8,11 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use meridian_http_api::refuse;
 use meridian_replication::{BACKLOG_PAGE_MAX, BacklogQuery, CompareRequest};
 use serde::Deserialize;
 
-use super::{AdminState, refuse, refuse_replication};
+use super::{AdminState, refuse_replication};
 
 /// The routes of this module.
 pub(crate) fn routes() -> Router<AdminState> {

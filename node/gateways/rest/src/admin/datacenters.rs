@@ -6,8 +6,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::{get, post};
+use meridian_http_api::refuse;
 
-use super::{AdminState, changed, refuse};
+use super::{AdminState, changed};
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new().route("/admin/v1/datacenters", get(list)).route("/admin/v1/datacenters/add", post(add))

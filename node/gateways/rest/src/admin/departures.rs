@@ -6,9 +6,10 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::post;
+use meridian_http_api::refuse;
 use serde::de::DeserializeOwned;
 
-use super::{AdminState, changed, refuse};
+use super::{AdminState, changed};
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new()

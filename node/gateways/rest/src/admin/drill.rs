@@ -15,11 +15,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use meridian_http_api::refuse;
 use meridian_replication::ReplicationError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{AdminState, refuse};
+use super::AdminState;
 
 pub(crate) fn routes() -> Router<AdminState> {
     Router::new()

@@ -15,10 +15,11 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get};
 use axum::{Json, Router};
+use meridian_http_api::refuse;
 use meridian_object::{BucketRow, EventRule, event_rules};
 use meridian_types::BucketName;
 
-use super::{AdminState, refuse};
+use super::AdminState;
 use super::buckets::no_bucket;
 use super::users::{json_outcome, parse};
 

@@ -11,10 +11,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use meridian_http_api::refuse;
 use meridian_sigv4::SecretKey;
 use serde::{Deserialize, Serialize};
 
-use super::{AdminState, refuse};
+use super::AdminState;
 
 /// A secret that all nodes share. Nodes store the index of the variant, so add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -27,6 +27,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
+use meridian_http_api::refuse;
 use meridian_object::{
     GroupChange, GroupRow, NewKey, NewUser, ObjectError, Objects, PlainKey, Quota, Usage, UserChange, UserRefusal,
     UserRow, present,
@@ -35,7 +36,7 @@ use meridian_policy::{DocumentKind, Policy};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{AdminState, refuse};
+use super::AdminState;
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
 /// A user; field names are part of the interface.

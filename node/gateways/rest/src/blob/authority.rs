@@ -13,12 +13,12 @@
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
+use meridian_http_api::{Caller, TooMany};
 use meridian_object::{BlobAddress, BlobError};
 use meridian_sigv4::{Claim, PayloadClaim, PayloadHash, VerifyError};
 
 use super::BlobState;
 use super::responses::{argument, refuse};
-use crate::caller::{Caller, TooMany};
 
 /// `rest.blob_auth` of `node.toml`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,15 +9,14 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
+use meridian_http_api::{http_date, preconditions, range, type_of};
 use meridian_object::{BlobBody, BlobError, BlobInfo, ObjectError, OpenBlob};
 
 use super::BlobState;
 use super::address::NamedBlob;
-use super::media::type_of;
 use super::picture::{PictureError, Wanted};
 use super::responses::{argument, refuse, refuse_blob};
 use super::write::no_such_path;
-use crate::conditions::{http_date, preconditions, range};
 
 /// The maximum number of headers in a response. This capacity is reserved in advance, so that the header map is
 /// allocated only once.

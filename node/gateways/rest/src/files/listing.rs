@@ -6,13 +6,13 @@
 
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
+use meridian_http_api::http_date;
 use meridian_object::{ListRequest, ListedObject, ObjectError, Objects};
 use serde::Serialize;
 
 use super::path::Directory;
 use super::responses::invalid;
 use crate::blob::{argument, json_response};
-use crate::conditions::http_date;
 
 /// Default and maximum number of entries on a page.
 const LIMIT_DEFAULT: usize = 100;

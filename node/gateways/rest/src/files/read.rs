@@ -4,11 +4,11 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
+use meridian_http_api::{allows_range, http_date, preconditions, range, type_of};
 use meridian_object::{EtagMatch, GetRequest, ObjectError, ObjectInfo, Objects};
 
 use super::path::FileName;
-use crate::blob::{refuse, type_of};
-use crate::conditions::{allows_range, http_date, preconditions, range};
+use crate::blob::refuse;
 
 /// Prefix of the header names of user metadata, as in S3.
 const METADATA_PREFIX: &str = "x-amz-meta-";

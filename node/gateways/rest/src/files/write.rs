@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use futures::{StreamExt, TryStreamExt};
 use meridian_files::media_type;
+use meridian_http_api::preconditions;
 use meridian_object::{
     Attributes, BodyFinish, ByteStream, Condition, GetRequest, ObjectError, Objects, Preconditions, PutRequest,
     RequestedEncryption,
@@ -24,7 +25,6 @@ use serde_json::json;
 use super::path::{Directory, FileName, FilePath};
 use super::responses::{invalid, refused};
 use crate::blob::{Authority, Upload, UploadRefused, argument, json_response, ttl};
-use crate::conditions::preconditions;
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
 

@@ -13,23 +13,25 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use xmltree::{Element, XMLNode};
 
-use super::failure::Failure;
-
 /// The namespace of the elements that the protocol defines.
-pub(super) const PROTOCOL: &str = "DAV:";
-pub(super) const MULTISTATUS_START: &str = "<?xml version=\"1.0\" encoding=\"utf-8\"?><D:multistatus xmlns:D=\"DAV:\">";
-pub(super) const MULTISTATUS_END: &str = "</D:multistatus>";
+pub(crate) const PROTOCOL: &str = "DAV:";
+pub(crate) const MULTISTATUS_START: &str = "<?xml version=\"1.0\" encoding=\"utf-8\"?><D:multistatus xmlns:D=\"DAV:\">";
+pub(crate) const MULTISTATUS_END: &str = "</D:multistatus>";
 /// The maximum size of a document, in bytes.
-pub(super) const SIZE_MAX: usize = 64 << 10;
+pub(crate) const SIZE_MAX: usize = 64 << 10;
 const DEPTH_MAX: usize = 32;
 const TAGS_MAX: usize = 2048;
 /// The maximum size of the namespace declarations in scope, summed over all elements, in bytes.
 const DECLARED_BYTES_MAX: usize = 256 << 10;
 
+/// Why a document is not accepted.
+#[derive(Debug)]
+pub(crate) struct Refused(pub String);
+
 /// # Errors
-/// 400 if the document is malformed or exceeds a limit.
-pub(super) fn parse(document: &[u8]) -> Result<Element, Failure> {
-    let refused = |reason: &str| Failure::bad_request(format!("the XML document is refused: {reason}"));
+/// If the document is malformed or exceeds a limit.
+pub(crate) fn parse(document: &[u8]) -> Result<Element, Refused> {
+    let refused = |reason: &str| Refused(reason.to_owned());
     // UTF-16 would hide the tags from `measure`. Its tags contain zero bytes.
     let text = std::str::from_utf8(document).ok().filter(|text| !text.contains('\0'));
     measure(text.ok_or_else(|| refused("it is not UTF-8"))?).map_err(refused)?;
@@ -85,21 +87,21 @@ fn tag_length(tag: &str) -> Option<usize> {
     })
 }
 
-pub(super) fn children(element: &Element) -> impl Iterator<Item = &Element> {
+pub(crate) fn children(element: &Element) -> impl Iterator<Item = &Element> {
     element.children.iter().filter_map(XMLNode::as_element)
 }
 
 /// Whether this is the protocol's element `name`.
-pub(super) fn is(element: &Element, name: &str) -> bool {
+pub(crate) fn is(element: &Element, name: &str) -> bool {
     element.name == name && element.namespace.as_deref() == Some(PROTOCOL)
 }
 
-pub(super) fn child<'a>(element: &'a Element, name: &str) -> Option<&'a Element> {
+pub(crate) fn child<'a>(element: &'a Element, name: &str) -> Option<&'a Element> {
     children(element).find(|child| is(child, name))
 }
 
 /// An element with its content, as text that declares its own namespaces.
-pub(super) fn text_of(element: &Element) -> String {
+pub(crate) fn text_of(element: &Element) -> String {
     let mut text = String::new();
     write_element(&mut text, element, None);
     text
@@ -129,7 +131,7 @@ fn write_element(text: &mut String, element: &Element, inherited: Option<&str>) 
 
 /// The name of a property: its namespace, which may be empty, and its local name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name(pub String, pub String);
+pub(crate) struct Name(pub String, pub String);
 
 impl Name {
     pub fn of(element: &Element) -> Self {
@@ -143,7 +145,7 @@ impl Name {
 }
 
 /// Appends properties that have the same status. Appends nothing if there are none.
-pub(super) fn write_propstat(text: &mut String, properties: &str, status: StatusCode) {
+pub(crate) fn write_propstat(text: &mut String, properties: &str, status: StatusCode) {
     if !properties.is_empty() {
         let _ = write!(
             text,
@@ -152,11 +154,11 @@ pub(super) fn write_propstat(text: &mut String, properties: &str, status: Status
     }
 }
 
-pub(super) fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-pub(super) fn response(status: StatusCode, document: impl Into<Body>) -> Response {
+pub(crate) fn response(status: StatusCode, document: impl Into<Body>) -> Response {
     let body: Body = document.into();
     (status, [("content-type", "application/xml; charset=utf-8"), ("cache-control", "no-cache")], body).into_response()
 }

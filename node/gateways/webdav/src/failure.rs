@@ -8,12 +8,13 @@ use std::fmt::{Display, Write};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use meridian_files::FileError;
+use meridian_http_api::refuse;
 
-use super::{METHODS, xml};
-use crate::admin::refuse;
+use crate::method::METHODS;
+use crate::xml;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(crate) struct Failure {
     pub status: StatusCode,
     pub message: String,
 }
@@ -98,6 +99,12 @@ impl Failure {
             xml::MULTISTATUS_END
         );
         xml::response(StatusCode::MULTI_STATUS, text)
+    }
+}
+
+impl From<xml::Refused> for Failure {
+    fn from(xml::Refused(reason): xml::Refused) -> Self {
+        Self::bad_request(format!("the XML document is refused: {reason}"))
     }
 }
 

@@ -15,13 +15,13 @@ use meridian_object::Objects;
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, Scope};
 use tokio::time::Instant;
 
-use super::failure::Failure;
-use super::locks::Locks;
-use super::target::Target;
-use super::transport::{GatewayClock, InMemory, whole};
+use crate::failure::Failure;
+use crate::locks::Locks;
+use crate::target::Target;
+use crate::transport::{GatewayClock, InMemory, whole};
 
 /// Files written through WebDAV appear as owned by root when the bucket is mounted.
-pub(super) const OWNER: Owner = Owner { uid: 0, gid: 0, umask: 0o022 };
+pub(crate) const OWNER: Owner = Owner { uid: 0, gid: 0, umask: 0o022 };
 /// How long an internal S3 request is retried. The time is short because WebDAV clients have short deadlines.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -32,7 +32,7 @@ const NO_ETAG: &str = "\"no-such-version\"";
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Session {
+pub(crate) struct Session {
     pub client: Client,
     pub locks: Locks,
     transport: Arc<InMemory>,
@@ -42,14 +42,14 @@ pub(super) struct Session {
 
 /// An S3 request without its body.
 #[derive(Debug, Clone)]
-pub(super) struct Call {
+pub(crate) struct Call {
     method: Method,
     path: String,
     headers: Vec<(String, String)>,
 }
 
 /// Where and why the work on the keys of a folder stopped.
-pub(super) struct Stopped {
+pub(crate) struct Stopped {
     pub key: String,
     pub failure: Failure,
     /// Whether the work succeeded for any key.
@@ -204,7 +204,7 @@ impl Session {
 }
 
 /// Calls `work` for each key below a folder, and stops at the first failure. One page of keys is in memory at a time.
-pub(super) async fn each_key<F>(tree: &FileTree, folder: &str, work: impl Fn(String) -> F) -> Result<(), Stopped>
+pub(crate) async fn each_key<F>(tree: &FileTree, folder: &str, work: impl Fn(String) -> F) -> Result<(), Stopped>
 where
     F: Future<Output = Result<(), Failure>>,
 {
@@ -229,31 +229,36 @@ where
     }
 }
 
+pub(crate) async fn delete_below(tree: &FileTree, folder: &str) -> Result<(), Stopped> {
+    each_key(tree, folder, |key| async move { tree.client().delete(tree.bucket(), &key).await.map_err(Failure::from) })
+        .await
+}
+
 impl From<Stopped> for Failure {
     fn from(Stopped { key, failure, .. }: Stopped) -> Self {
         Self::new(failure.status, format!("{key}: {}", failure.message))
     }
 }
 
-pub(super) fn object_path(bucket: &str, key: &str) -> String {
+pub(crate) fn object_path(bucket: &str, key: &str) -> String {
     format!("/{bucket}/{}", percent_encoded(key, "/"))
 }
 
-pub(super) fn is_folder(found: &Found) -> bool {
+pub(crate) fn is_folder(found: &Found) -> bool {
     found.attributes.kind == FileKind::Directory
 }
 
 /// A folder that has no attributes of its own.
-pub(super) fn plain_folder() -> Found {
+pub(crate) fn plain_folder() -> Found {
     Found { attributes: FileAttributes::of(&[], true, OWNER, 0), size: 0, etag: String::new() }
 }
 
-pub(super) fn modified_unix_ms(found: &Found) -> u64 {
+pub(crate) fn modified_unix_ms(found: &Found) -> u64 {
     u64::try_from(found.attributes.modified_ns / 1_000_000).unwrap_or_default()
 }
 
 /// The text of an element in a response of the S3 gateway, whose elements have no attributes.
-pub(super) fn element(document: &[u8], name: &str) -> Option<String> {
+pub(crate) fn element(document: &[u8], name: &str) -> Option<String> {
     let (_, rest) = std::str::from_utf8(document).ok()?.split_once(&format!("<{name}>"))?;
     let (text, _) = rest.split_once(&format!("</{name}>"))?;
     Some(text.replace("&quot;", "\"").replace("&apos;", "'"))

@@ -1,10 +1,10 @@
-//! Media types by file extension, for blobs that were stored without a media type.
+//! Media types by file extension, for blobs and files that were stored without a media type.
 
 /// The media type of unknown extensions.
 const UNKNOWN: &str = "application/octet-stream";
 
 /// The media type of a file name, or of an extension with its dot.
-pub(crate) fn type_of(name: &str) -> &'static str {
+pub fn type_of(name: &str) -> &'static str {
     meridian_files::media_type(name).unwrap_or(UNKNOWN)
 }
 

@@ -8,13 +8,13 @@ use dav_server::davpath::DavPath;
 use meridian_files::percent_encoded;
 use meridian_types::BucketName;
 
-use super::failure::Failure;
+use crate::failure::Failure;
 
 const PREFIX: &str = "/dav";
 
 /// `BUCKET/NAME`, `BUCKET`, or the empty string for the list of buckets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Target(String);
+pub(crate) struct Target(String);
 
 impl Target {
     /// Parses the percent-encoded path of a URL.

@@ -17,13 +17,12 @@ use bytes::Bytes;
 use meridian_files::{FileError, FileTree};
 use serde::{Deserialize, Serialize};
 
-use super::conditions;
-use super::failure::Failure;
-use super::folders::delete_below;
-use super::locks::Change;
-use super::session::{Call, Session, each_key, is_folder, object_path};
-use super::target::Target;
-use super::xml::{self, Name};
+use crate::conditions;
+use crate::failure::Failure;
+use crate::locks::Change;
+use crate::session::{Call, Session, delete_below, each_key, is_folder, object_path};
+use crate::target::Target;
+use crate::xml::{self, Name};
 
 /// The maximum size of the stored properties of one file, in bytes.
 const SIZE_MAX: usize = 64 << 10;
@@ -43,15 +42,15 @@ struct Property {
 }
 
 /// Properties, each as an XML element.
-pub(super) type Values = BTreeMap<Name, String>;
+pub(crate) type Values = BTreeMap<Name, String>;
 
 /// The properties of the files of one bucket.
-pub(super) struct Properties {
+pub(crate) struct Properties {
     session: Session,
     tree: FileTree,
 }
 
-pub(super) async fn patch(session: &Session, target: &Target, parts: &Parts, body: &[u8]) -> Result<Response, Failure> {
+pub(crate) async fn patch(session: &Session, target: &Target, parts: &Parts, body: &[u8]) -> Result<Response, Failure> {
     let changes = changes_of(body)?;
     let found = session.find(target).await?.ok_or_else(Failure::not_found)?;
     let checked = conditions::check(session, target, Some(&found), parts).await?;

@@ -15,16 +15,16 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use meridian_files::{Entry, Found};
+use meridian_http_api::{http_date, type_of};
 
-use super::failure::Failure;
-use super::locks::Lock;
-use super::properties::{Properties, Values};
-use super::session::{Session, is_folder, modified_unix_ms, plain_folder};
-use super::target::Target;
-use super::xml::{self, Name};
-use super::{Depth, conditions};
-use crate::blob::type_of;
-use crate::conditions::http_date;
+use crate::conditions;
+use crate::failure::Failure;
+use crate::headers::Depth;
+use crate::locks::Lock;
+use crate::properties::{Properties, Values};
+use crate::session::{Session, is_folder, modified_unix_ms, plain_folder};
+use crate::target::Target;
+use crate::xml::{self, Name};
 
 /// A piece of the response ends with the entry that makes it longer than this, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -53,7 +53,7 @@ struct Listing {
     is_finished: bool,
 }
 
-pub(super) async fn find(session: &Session, target: &Target, parts: &Parts, body: &[u8]) -> Result<Response, Failure> {
+pub(crate) async fn find(session: &Session, target: &Target, parts: &Parts, body: &[u8]) -> Result<Response, Failure> {
     let (wanted, depth) = (Wanted::of(body)?, Depth::of(parts, Depth::One)?);
     let found = session.find(target).await?.ok_or_else(Failure::not_found)?;
     conditions::check(session, target, Some(&found), parts).await?;

@@ -13,19 +13,18 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use meridian_env::Clock;
 use meridian_files::Transport;
+use meridian_http_api::{S3Body, S3Handler};
 use meridian_http_listener::{Peer, RequestBody};
 use meridian_object::Objects;
 use meridian_types::Timestamp;
 use tokio::io::AsyncWriteExt;
-
-use crate::console::{S3Body, S3Handler};
 
 /// The bytes that can be in flight in each direction, and the size of the buffers at both ends.
 const CONNECTION_BYTES: usize = 128 << 10;
 /// The maximum size of a response that is read into memory, in bytes. The largest is a page of a listing.
 const WHOLE_BYTES_MAX: usize = 16 << 20;
 
-pub(super) struct InMemory {
+pub(crate) struct InMemory {
     pub s3: S3Handler,
     /// The client of the WebDAV request, for policies and logs.
     pub peer: Peer,
@@ -33,7 +32,7 @@ pub(super) struct InMemory {
 
 /// The clock of this node. Requests are signed with it, because the S3 gateway verifies signatures against the same
 /// clock.
-pub(super) struct GatewayClock(pub Objects);
+pub(crate) struct GatewayClock(pub Objects);
 
 impl Clock for GatewayClock {
     fn wall(&self) -> Timestamp {
@@ -88,7 +87,7 @@ impl InMemory {
 }
 
 /// Reads the body of a response into memory.
-pub(super) async fn whole(response: Response<Incoming>) -> Result<Response<Bytes>, String> {
+pub(crate) async fn whole(response: Response<Incoming>) -> Result<Response<Bytes>, String> {
     let (head, body) = response.into_parts();
     let body = Limited::new(body, WHOLE_BYTES_MAX).collect().await.map_err(inside)?;
     Ok(Response::from_parts(head, body.to_bytes()))

@@ -1,36 +1,4 @@
-//! WebDAV: buckets as folders for Windows, macOS, Nextcloud and rclone.
-//!
-//! ```text
-//! /dav/                 the buckets of the user
-//! /dav/BUCKET/PATH      files and folders                       Basic: access key and secret key, as user and password
-//! ```
-//!
-//! Each request becomes S3 requests that are signed with the user's keys and handled by the S3 gateway of this node
-//! (see `session`). Users and policies therefore apply exactly as in S3. Nothing that one user has read is
-//! kept for another user.
-//!
-//! ```text
-//! content      GET, HEAD, PUT          listing      PROPFIND       locks        LOCK, UNLOCK
-//! folders      MKCOL, DELETE           properties   PROPPATCH      conditions   If, If-Match and the like
-//! transfer     COPY, MOVE              xml          bounded parsing
-//! ```
-//!
-//! Invariants: a secret key is only accepted over a connection that is safe from eavesdropping; no request body is read
-//! before the keys are verified; a request that is refused has changed nothing, and a request that was carried out in
-//! part gets status 207 (`refused-changes-nothing`, docs/design/files.md).
-
-mod conditions;
-mod content;
-mod failure;
-mod folders;
-mod listing;
-mod locks;
-mod properties;
-mod session;
-mod target;
-mod transfer;
-mod transport;
-mod xml;
+//! The routes of WebDAV: signs a user in, applies the limits, and passes the request to its method.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,22 +14,21 @@ use axum::routing::any;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt;
+use meridian_http_api::{Caller, S3Handler, TooMany, refuse};
 use meridian_http_listener::{KeyLimits, KeyPermit, Peer};
 use meridian_object::Objects;
 use meridian_sigv4::{Credentials, SecretKey};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::admin::refuse;
-use crate::caller::{Caller, TooMany};
-use crate::console::S3Handler;
-use failure::Failure;
-use locks::Locks;
-use session::Session;
-use target::Target;
-use transport::InMemory;
+use crate::failure::Failure;
+use crate::locks::Locks;
+use crate::method::{DavMethod, METHODS};
+use crate::session::Session;
+use crate::target::Target;
+use crate::transport::InMemory;
+use crate::{content, folders, listing, locking, properties, transfer, xml};
 
-const METHODS: &str = "OPTIONS, GET, HEAD, PUT, DELETE, MKCOL, COPY, MOVE, PROPFIND, PROPPATCH, LOCK, UNLOCK";
 /// The maximum number of running requests, for one access key and in total.
 const REQUESTS_OF_KEY_MAX: usize = 128;
 const REQUESTS_MAX: usize = 4096;
@@ -71,45 +38,6 @@ const BUFFERS_MAX: usize = 32;
 /// How long a successful check of a key pair is cached. Every S3 request checks the keys again.
 const KNOWN_FOR: Duration = Duration::from_secs(60);
 const KNOWN_MAX: usize = 4096;
-
-/// The methods that WebDAV serves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DavMethod {
-    Options,
-    Get,
-    Head,
-    Put,
-    Delete,
-    Mkcol,
-    Copy,
-    Move,
-    Propfind,
-    Proppatch,
-    Lock,
-    Unlock,
-}
-
-impl DavMethod {
-    /// In the order of their names in the header `Allow`.
-    pub const ALL: [Self; 12] = [
-        Self::Options,
-        Self::Get,
-        Self::Head,
-        Self::Put,
-        Self::Delete,
-        Self::Mkcol,
-        Self::Copy,
-        Self::Move,
-        Self::Propfind,
-        Self::Proppatch,
-        Self::Lock,
-        Self::Unlock,
-    ];
-
-    fn of(name: &str) -> Option<Self> {
-        METHODS.split(", ").zip(Self::ALL).find_map(|(known, method)| (known == name).then_some(method))
-    }
-}
 
 /// An access key and the digest of its secret key.
 type KeyPair = (String, String);
@@ -126,8 +54,8 @@ struct DavState {
     known: Arc<Mutex<BTreeMap<KeyPair, (String, Instant)>>>,
 }
 
-/// `is_on` is `rest.webdav` of `node.toml`.
-pub(crate) fn routes(s3: &S3Handler, objects: &Objects, is_on: bool) -> Router {
+/// The routes below `/dav`. `is_on` is `rest.webdav` of `node.toml`.
+pub fn routes(s3: &S3Handler, objects: &Objects, is_on: bool) -> Router {
     let state = DavState {
         is_on,
         s3: Arc::clone(s3),
@@ -188,12 +116,12 @@ async fn run(
         DavMethod::Put => Box::pin(content::put(&session, &target, &parts, content, buffers)).await,
         DavMethod::Propfind => Box::pin(listing::find(&session, &target, &parts, &document)).await,
         DavMethod::Proppatch => Box::pin(properties::patch(&session, &target, &parts, &document)).await,
-        DavMethod::Lock => Box::pin(locks::lock(&session, &target, &parts, &document)).await,
+        DavMethod::Lock => Box::pin(locking::lock(&session, &target, &parts, &document)).await,
         _ if !document.is_empty() => Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "this method takes no body")),
         DavMethod::Options => Ok([("dav", "1, 2, 3"), ("ms-author-via", "DAV"), ("allow", METHODS)].into_response()),
         DavMethod::Get | DavMethod::Head => Box::pin(content::get(&session, &target, &parts)).await,
         DavMethod::Mkcol => Box::pin(folders::make(&session, &target, &parts)).await,
-        DavMethod::Unlock => locks::unlock(&session, &target, &parts),
+        DavMethod::Unlock => locking::unlock(&session, &target, &parts),
         // These methods have several steps. They run in a task, so that they don't stop between two steps when the
         // client disconnects.
         DavMethod::Delete | DavMethod::Copy | DavMethod::Move => {
@@ -258,46 +186,9 @@ fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
     is_key.then(|| (access_key.to_owned(), secret_key.to_owned()))
 }
 
-/// The value of a header, if it is present.
-///
-/// # Errors
-/// 400 if the value is not text. Such a header is not ignored, because it may have been meant to restrict the request.
-fn header_text<'a>(parts: &'a Parts, name: &str) -> Result<Option<&'a str>, Failure> {
-    let text = parts.headers.get(name).map(|value| value.to_str().map(str::trim)).transpose();
-    text.map_err(|_| Failure::bad_request(format!("the header {name} is not ASCII text")))
-}
-
-/// How far below a folder a request reaches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Depth {
-    Zero,
-    One,
-    Infinity,
-}
-
-impl Depth {
-    fn of(parts: &Parts, default: Self) -> Result<Self, Failure> {
-        match header_text(parts, "depth")? {
-            None => Ok(default),
-            Some("0") => Ok(Self::Zero),
-            Some("1") => Ok(Self::One),
-            Some(text) if text.eq_ignore_ascii_case("infinity") => Ok(Self::Infinity),
-            Some(_) => Err(Failure::bad_request("Depth must be 0, 1 or infinity")),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn each_method_is_found_by_its_name() {
-        for method in DavMethod::ALL {
-            assert_eq!(DavMethod::of(&format!("{method:?}").to_uppercase()), Some(method));
-        }
-        assert_eq!(DavMethod::of("PATCH"), None);
-    }
 
     #[test]
     fn basic_authentication_carries_the_access_key_and_the_secret_key() {

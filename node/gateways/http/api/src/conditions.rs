@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 use axum::http::header::{self, HeaderName};
 use meridian_object::{EtagMatch, Preconditions, RangeSpec};
 
-pub(crate) fn preconditions(headers: &HeaderMap) -> Preconditions {
+pub fn preconditions(headers: &HeaderMap) -> Preconditions {
     let etags = |name: HeaderName| etag_match(headers.get_all(name).iter().filter_map(|value| value.to_str().ok()));
     let time = |name| headers.get(name).and_then(|value| unix_ms(value.to_str().ok()?));
     Preconditions {
@@ -19,7 +19,7 @@ pub(crate) fn preconditions(headers: &HeaderMap) -> Preconditions {
 }
 
 /// Parses a single range. For several ranges the response is the whole body, which the RFC allows.
-pub(crate) fn range(headers: &HeaderMap) -> Option<RangeSpec> {
+pub fn range(headers: &HeaderMap) -> Option<RangeSpec> {
     let text = headers.get(header::RANGE)?.to_str().ok()?;
     let (unit, spec) = text.split_once('=')?;
     let (first, last) = spec.trim().split_once('-').filter(|_| unit.trim().eq_ignore_ascii_case("bytes"))?;
@@ -36,13 +36,13 @@ pub(crate) fn range(headers: &HeaderMap) -> Option<RangeSpec> {
 
 /// Whether a range may be sent: the request has no `If-Range`, or it names this version by a strong ETag or by its
 /// exact date. Otherwise the client has the beginning of another version, and must get the whole body.
-pub(crate) fn allows_range(headers: &HeaderMap, etag: &str, last_modified_unix_ms: u64) -> bool {
+pub fn allows_range(headers: &HeaderMap, etag: &str, last_modified_unix_ms: u64) -> bool {
     let Some(value) = headers.get(header::IF_RANGE) else { return true };
     let text = value.to_str().unwrap_or_default().trim();
     text == format!("\"{etag}\"") || unix_ms(text).is_some_and(|date| date / 1000 == last_modified_unix_ms / 1000)
 }
 
-pub(crate) fn http_date(unix_ms: u64) -> String {
+pub fn http_date(unix_ms: u64) -> String {
     // Clamp the time, because an HTTP date can't represent years after 9999.
     let seconds = (unix_ms / 1000).min(253_402_300_799);
     httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds))

@@ -9,14 +9,15 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use meridian_files::{FileAttributes, FileError, FileKind, FileTree};
 
-use super::failure::Failure;
-use super::locks::Change;
-use super::properties::Properties;
-use super::session::{Call, OWNER, Session, Stopped, each_key, is_folder};
-use super::target::Target;
-use super::{Depth, conditions};
+use crate::conditions;
+use crate::failure::Failure;
+use crate::headers::Depth;
+use crate::locks::Change;
+use crate::properties::Properties;
+use crate::session::{Call, OWNER, Session, Stopped, delete_below, each_key, is_folder};
+use crate::target::Target;
 
-pub(super) async fn make(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
+pub(crate) async fn make(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
     let exists = || Failure::not_allowed("a file or folder with this name exists");
     if session.find(target).await?.is_some() {
         return Err(exists());
@@ -33,7 +34,7 @@ pub(super) async fn make(session: &Session, target: &Target, parts: &Parts) -> R
     }
 }
 
-pub(super) async fn delete(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
+pub(crate) async fn delete(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
     target.check_changeable()?;
     let found = session.find(target).await?.ok_or_else(Failure::not_found)?;
     let checked = conditions::check(session, target, Some(&found), parts).await?;
@@ -61,18 +62,13 @@ pub(super) async fn delete(session: &Session, target: &Target, parts: &Parts) ->
 }
 
 /// Called when a name no longer exists: ends its locks, and keeps its folder from disappearing with its last file.
-pub(super) async fn note_removal(session: &Session, target: &Target) {
+pub(crate) async fn note_removal(session: &Session, target: &Target) {
     session.locks.remove_below(target);
     // The request has succeeded, also for a user who may not create the folder's marker or has no quota left for it.
     session.tree(target).keep_parent(target.name()).await;
 }
 
 /// Checks that the user may delete every key below a folder.
-pub(super) async fn rehearse_delete(session: &Session, tree: &FileTree, folder: &str) -> Result<(), Stopped> {
+pub(crate) async fn rehearse_delete(session: &Session, tree: &FileTree, folder: &str) -> Result<(), Stopped> {
     each_key(tree, folder, |key| session.rehearse(Call::new(Method::DELETE, tree.bucket(), &key), "if-match")).await
-}
-
-pub(super) async fn delete_below(tree: &FileTree, folder: &str) -> Result<(), Stopped> {
-    each_key(tree, folder, |key| async move { tree.client().delete(tree.bucket(), &key).await.map_err(Failure::from) })
-        .await
 }

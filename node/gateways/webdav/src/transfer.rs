@@ -22,13 +22,14 @@ use bytes::Bytes;
 use meridian_files::{FileError, FileTree, Found};
 use sha2::{Digest, Sha256};
 
-use super::failure::Failure;
-use super::folders::{delete_below, note_removal, rehearse_delete};
-use super::locks::Change;
-use super::properties::Properties;
-use super::session::{Call, Session, each_key, element, is_folder, object_path};
-use super::target::Target;
-use super::{Depth, conditions, header_text};
+use crate::conditions;
+use crate::failure::Failure;
+use crate::folders::{note_removal, rehearse_delete};
+use crate::headers::{Depth, header_text};
+use crate::locks::Change;
+use crate::properties::Properties;
+use crate::session::{Call, Session, delete_below, each_key, element, is_folder, object_path};
+use crate::target::Target;
 
 /// The headers with which S3 both reports and requests the encryption of an object.
 const ENCRYPTION_HEADERS: [&str; 2] = ["x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"];
@@ -63,7 +64,7 @@ impl From<Failure> for Halt {
     }
 }
 
-pub(super) async fn run(session: &Session, from: &Target, parts: &Parts) -> Result<Response, Failure> {
+pub(crate) async fn run(session: &Session, from: &Target, parts: &Parts) -> Result<Response, Failure> {
     let destination =
         header_text(parts, "destination")?.ok_or_else(|| Failure::bad_request("Destination is missing"))?;
     let to = &Target::of_url(destination)?;

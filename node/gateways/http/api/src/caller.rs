@@ -13,7 +13,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use meridian_http_listener::{AccessNote, Connection, KeyLimits, KeyPermit};
 
-use crate::admin::refuse;
+use crate::refusal::refuse;
 
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
 /// `Retry-After` of a `TooMany` response, in seconds.
@@ -21,7 +21,7 @@ const SLOW_DOWN_S: u32 = 1;
 
 /// The access key of one request, once it is known.
 #[derive(Clone)]
-pub(crate) struct Caller(Arc<Known>);
+pub struct Caller(Arc<Known>);
 
 struct Known {
     limits: Arc<KeyLimits>,
@@ -31,7 +31,7 @@ struct Known {
 /// Too many requests are running, either for this access key or in total.
 #[derive(Debug, thiserror::Error)]
 #[error("too many requests are running, for this access key or in total; slow down and retry")]
-pub(crate) struct TooMany;
+pub struct TooMany;
 
 impl TooMany {
     pub fn response(&self) -> Response {

@@ -8,13 +8,13 @@
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use meridian_files::Found;
+use meridian_http_api::preconditions;
 use meridian_object::{EtagMatch, ObjectError};
 
-use super::failure::Failure;
-use super::header_text;
-use super::session::{Session, modified_unix_ms};
-use super::target::Target;
-use crate::conditions::preconditions;
+use crate::failure::Failure;
+use crate::headers::header_text;
+use crate::session::{Session, modified_unix_ms};
+use crate::target::Target;
 
 /// The maximum number of tests in an `If` header.
 const TESTS_MAX: usize = 256;
@@ -23,7 +23,7 @@ const LOOKUPS_MAX: usize = 8;
 
 /// The result of conditions that hold.
 #[derive(Debug, Default)]
-pub(super) struct Checked {
+pub(crate) struct Checked {
     /// The lock tokens that the request has submitted.
     pub tokens: Vec<String>,
     /// Whether the conditions depend on the version of the request's target.
@@ -51,7 +51,7 @@ enum Test<'a> {
 ///
 /// # Errors
 /// 412; 304 for GET and HEAD; 400 for an invalid `If` header.
-pub(super) async fn check(
+pub(crate) async fn check(
     session: &Session,
     target: &Target,
     found: Option<&Found>,

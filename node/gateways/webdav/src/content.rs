@@ -27,23 +27,23 @@ use futures::channel::mpsc;
 use futures::future::{Either, select};
 use http_body_util::BodyExt;
 use meridian_files::{FileAttributes, FileKind, percent_encoded};
+use meridian_http_api::{allows_range, http_date, type_of};
 use meridian_http_listener::KeyLimits;
 use meridian_types::limits::{OBJECT_SIZE_MAX, PART_NUMBER_MAX};
 
-use super::failure::Failure;
-use super::locks::Change;
-use super::session::{Call, OWNER, Session, element, is_folder, modified_unix_ms};
-use super::target::Target;
-use super::{conditions, header_text, xml};
-use crate::blob::type_of;
-use crate::conditions::{allows_range, http_date};
+use crate::failure::Failure;
+use crate::headers::header_text;
+use crate::locks::Change;
+use crate::session::{Call, OWNER, Session, element, is_folder, modified_unix_ms};
+use crate::target::Target;
+use crate::{conditions, xml};
 
 /// The sizes of the table above, in bytes.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 const STREAMED_PART_BYTES: u64 = 64 << 20;
 const BUFFERED_PART_BYTES: usize = 8 << 20;
 
-pub(super) async fn get(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
+pub(crate) async fn get(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
     let found = session.find(target).await?.ok_or_else(Failure::not_found)?;
     if is_folder(&found) {
         let refusal = || Failure::not_allowed("this is a folder; list it with PROPFIND");
@@ -85,7 +85,7 @@ pub(super) async fn get(session: &Session, target: &Target, parts: &Parts) -> Re
 }
 
 /// `buffers` limits the uploads that buffer a part, and names the user's account.
-pub(super) async fn put(
+pub(crate) async fn put(
     session: &Session,
     target: &Target,
     parts: &Parts,
@@ -139,7 +139,7 @@ pub(super) async fn put(
 }
 
 /// Adds the headers that describe a new version of a file.
-pub(super) fn described(call: Call, attributes: &FileAttributes, media_type: Option<&str>) -> Result<Call, Failure> {
+pub(crate) fn described(call: Call, attributes: &FileAttributes, media_type: Option<&str>) -> Result<Call, Failure> {
     let add = |call: Call, (name, value): (String, String)| call.header(&format!("x-amz-meta-{name}"), value);
     let call = match media_type {
         Some(media_type) => call.header("content-type", media_type),

@@ -1,53 +1,42 @@
-//! LOCK and UNLOCK. The locks are in the memory of this node.
+//! The locks of WebDAV, which are in the memory of this node. A lock belongs to the access key that acquired it.
 //!
-//! Only a user who may write a file can lock it. A lock belongs to the access key that acquired it.
-//!
-//! Invariants: a lock expires at most `TIME_MAX` after it was acquired or refreshed; the number and the size of the
-//! locks are limited.
+//! Invariant: the number of locks is limited.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
-use meridian_files::{FileAttributes, FileKind};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::failure::Failure;
-use super::session::{Call, OWNER, Session};
-use super::target::Target;
-use super::{Depth, conditions, content, header_text, xml};
+use crate::failure::Failure;
+use crate::target::Target;
+use crate::xml;
 
-const TIME_MAX: Duration = Duration::from_secs(3600);
 /// The maximum number of locks: in total, of one access key, and of shared locks that overlap.
 const LOCKS_MAX: usize = 10_000;
 const LOCKS_OF_KEY_MAX: usize = 1000;
 const OVERLAPPING_MAX: usize = 64;
-/// The maximum size of the text with which a client describes the owner of a lock, in bytes.
-const OWNER_BYTES_MAX: usize = 1024;
 
 /// The locks of all users; clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Locks(Arc<Mutex<Vec<Arc<Lock>>>>);
+pub(crate) struct Locks(Arc<Mutex<Vec<Arc<Lock>>>>);
 
 #[derive(Debug, Clone)]
-pub(super) struct Lock {
-    token: String,
-    target: Target,
-    access_key: String,
+pub(crate) struct Lock {
+    pub token: String,
+    pub target: Target,
+    pub access_key: String,
     /// The element `owner`, or nothing.
-    owner: String,
-    is_shared: bool,
-    is_deep: bool,
-    end: Instant,
+    pub owner: String,
+    pub is_shared: bool,
+    pub is_deep: bool,
+    pub end: Instant,
 }
 
 /// What a request changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(crate) enum Change {
     /// The bytes or the properties of a file or folder that exists.
     Content,
     /// Whether the name exists. This also changes the parent folder, and everything below the name.
@@ -74,7 +63,7 @@ impl Lock {
         )
     }
 
-    fn response(&self, status: StatusCode) -> Response {
+    pub fn response(&self, status: StatusCode) -> Response {
         let start = "<?xml version=\"1.0\" encoding=\"utf-8\"?><D:prop xmlns:D=\"DAV:\"><D:lockdiscovery>";
         let response = xml::response(status, format!("{start}{}</D:lockdiscovery></D:prop>", self.text()));
         ([("lock-token", format!("<{}>", self.token))], response).into_response()
@@ -120,7 +109,7 @@ impl Locks {
         self.valid().retain(|lock| !target.contains(&lock.target));
     }
 
-    fn acquire(&self, new: &Lock) -> Result<(), Failure> {
+    pub fn acquire(&self, new: &Lock) -> Result<(), Failure> {
         let mut locks = self.valid();
         let overlapping: Vec<_> =
             locks.iter().filter(|lock| lock.covers(&new.target) || new.covers(&lock.target)).collect();
@@ -135,7 +124,7 @@ impl Locks {
         Ok(())
     }
 
-    fn refresh(&self, target: &Target, access_key: &str, tokens: &[String], end: Instant) -> Option<Arc<Lock>> {
+    pub fn refresh(&self, target: &Target, access_key: &str, tokens: &[String], end: Instant) -> Option<Arc<Lock>> {
         let mut locks = self.valid();
         let is_named =
             |lock: &Lock| lock.covers(target) && lock.access_key == access_key && tokens.contains(&lock.token);
@@ -144,7 +133,7 @@ impl Locks {
         Some(Arc::clone(lock))
     }
 
-    fn release(&self, target: &Target, access_key: &str, token: &str) -> Result<(), Failure> {
+    pub fn release(&self, target: &Target, access_key: &str, token: &str) -> Result<(), Failure> {
         let mut locks = self.valid();
         let index = locks.iter().position(|lock| lock.token == token && lock.covers(target));
         let index = index.ok_or_else(|| Failure::new(StatusCode::CONFLICT, "the token names no lock of this path"))?;
@@ -160,70 +149,10 @@ fn locked() -> Failure {
     Failure::new(StatusCode::LOCKED, "another client holds a lock; wait until it is released or expires")
 }
 
-/// Acquires a lock, or refreshes one if the request has no body. A missing file is created empty.
-pub(super) async fn lock(session: &Session, target: &Target, parts: &Parts, body: &[u8]) -> Result<Response, Failure> {
-    target.check_changeable()?;
-    let found = session.find(target).await?;
-    let checked = conditions::check(session, target, found.as_ref(), parts).await?;
-    let wanted = header_text(parts, "timeout")?.and_then(|text| text.split(',').next()?.strip_prefix("Second-"));
-    let time = wanted.and_then(|seconds| seconds.trim().parse().ok()).map_or(TIME_MAX, Duration::from_secs);
-    let (end, access_key) = (Instant::now() + time.min(TIME_MAX), session.access_key());
-    // A refresh is checked too, so that a user who has lost the right to write can't keep a lock.
-    session.check_write(target.bucket(), target.name()).await?;
-    if body.is_empty() {
-        let refreshed = session.locks.refresh(target, access_key, &checked.tokens, end);
-        return Ok(refreshed.ok_or_else(Failure::precondition)?.response(StatusCode::OK));
-    }
-    let (is_shared, owner) = lock_info(body)?;
-    let is_deep = match Depth::of(parts, Depth::Infinity)? {
-        Depth::One => return Err(Failure::bad_request("the Depth of a lock must be 0 or infinity")),
-        depth => depth == Depth::Infinity,
-    };
-    let token = format!("urn:meridian:lock:{}", hex::encode(meridian_env::entropy::upload_bytes()));
-    let lock =
-        Lock { token, target: target.clone(), access_key: access_key.to_owned(), owner, is_shared, is_deep, end };
-    if found.is_some() {
-        session.locks.acquire(&lock)?;
-        return Ok(lock.response(StatusCode::OK));
-    }
-    session.check_parent(target).await?;
-    session.locks.check(target, Change::Name, access_key, &checked.tokens)?;
-    let attributes = FileAttributes::new(FileKind::File, 0o644, OWNER, session.client.now_ns());
-    let create = Call::new(Method::PUT, target.bucket(), target.name()).replacing(None);
-    let create = content::described(create, &attributes, Some(crate::blob::type_of(target.name())))?;
-    session.locks.acquire(&lock)?;
-    match session.call(&create, Bytes::new()).await {
-        Ok(_) => Ok(lock.response(StatusCode::CREATED)),
-        Err(failure) => {
-            let _ = session.locks.release(target, access_key, &lock.token); // it may have expired
-            Err(failure)
-        }
-    }
-}
-
-/// Whether the requested lock is shared, and the description of its owner.
-fn lock_info(body: &[u8]) -> Result<(bool, String), Failure> {
-    let info = xml::parse(body)?;
-    let has = |name: &str, value: &str| xml::child(&info, name).and_then(|found| xml::child(found, value)).is_some();
-    let is_shared = has("lockscope", "shared");
-    if !xml::is(&info, "lockinfo") || !has("locktype", "write") || is_shared == has("lockscope", "exclusive") {
-        return Err(Failure::bad_request("the body must be a lockinfo for a shared or exclusive write lock"));
-    }
-    let owner = xml::child(&info, "owner").map(xml::text_of).unwrap_or_default();
-    if owner.len() > OWNER_BYTES_MAX {
-        return Err(Failure::bad_request("the owner of a lock may have at most 1 KiB"));
-    }
-    Ok((is_shared, owner))
-}
-
-pub(super) fn unlock(session: &Session, target: &Target, parts: &Parts) -> Result<Response, Failure> {
-    let token = header_text(parts, "lock-token")?.ok_or_else(|| Failure::bad_request("Lock-Token is missing"))?;
-    session.locks.release(target, session.access_key(), token.trim_matches(['<', '>']))?;
-    Ok(StatusCode::NO_CONTENT.into_response())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn target(path: &str) -> Target {

@@ -1,0 +1,14 @@
+//! What the APIs of the REST port share, which are those of `meridian-rest` and `meridian-webdav`: the form of an error
+//! response, conditional headers, the limit on the requests of one caller, and the way to the S3 gateway.
+
+mod caller;
+mod conditions;
+mod media;
+mod refusal;
+mod s3_handler;
+
+pub use caller::{Caller, TooMany};
+pub use conditions::{allows_range, http_date, preconditions, range};
+pub use media::type_of;
+pub use refusal::{ErrorBody, refuse};
+pub use s3_handler::{S3Body, S3Handler};
