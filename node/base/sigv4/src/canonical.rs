@@ -5,14 +5,13 @@
 //! path is encoded twice.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
-
-use http::{HeaderMap, HeaderValue, Method, Uri};
 
 use aws_lc_rs::{digest, hmac};
+use http::{HeaderMap, HeaderValue, Method, Uri};
 
 use crate::date::AmzDate;
 use crate::key::{Scope, SigningKey};
+use crate::percent::{form_decoded, form_decoded_bytes, percent_decoded_bytes, percent_encoded};
 
 pub(crate) const S3: &str = "s3";
 
@@ -112,9 +111,9 @@ fn canonical_path<'a>(path: &'a str, service: &str) -> Option<Cow<'a, str>> {
         if path.bytes().all(|byte| byte == b'/' || is_unreserved(byte)) {
             return Some(Cow::Borrowed(path));
         }
-        return Some(Cow::Owned(encode(&decode(path)?, true)));
+        return Some(Cow::Owned(percent_encoded(&percent_decoded_bytes(path)?, true)));
     }
-    Some(Cow::Owned(encode(normalise(path).as_bytes(), true)))
+    Some(Cow::Owned(percent_encoded(normalise(path).as_bytes(), true)))
 }
 
 fn is_unreserved(byte: u8) -> bool {
@@ -148,7 +147,10 @@ fn canonical_query(query: &str) -> Option<String> {
         if name == crate::SIGNATURE_PARAMETER {
             continue;
         }
-        pairs.push((encode(&decode_query(name)?, false), encode(&decode_query(value)?, false)));
+        pairs.push((
+            percent_encoded(&form_decoded_bytes(name)?, false),
+            percent_encoded(&form_decoded_bytes(value)?, false),
+        ));
     }
     pairs.sort();
     let joined: Vec<String> = pairs.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -159,48 +161,7 @@ fn canonical_query(query: &str) -> Option<String> {
 pub(crate) fn parameter(uri: &Uri, wanted: &str) -> Option<String> {
     let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
     let value = pairs.into_iter().find(|(name, _)| *name == wanted)?.1;
-    decode_parameter(value)
-}
-
-/// Decodes the name or the value of a query parameter.
-pub(crate) fn decode_parameter(text: &str) -> Option<String> {
-    String::from_utf8(decode_query(text)?).ok()
-}
-
-/// Decodes `+` as a space, like every query parser. If `+` were signed as a plus, an attacker could swap `+` and `%2B`
-/// and change the value without breaking the signature.
-fn decode_query(text: &str) -> Option<Vec<u8>> {
-    if text.contains('+') { decode(&text.replace('+', " ")) } else { decode(text) }
-}
-
-fn decode(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        if *first != b'%' {
-            bytes.push(*first);
-            rest = tail;
-            continue;
-        }
-        let [high, low, tail @ ..] = tail else { return None };
-        let digit = |byte: &u8| (*byte as char).to_digit(16);
-        bytes.push((digit(high)? * 16 + digit(low)?) as u8);
-        rest = tail;
-    }
-    Some(bytes)
-}
-
-/// Percent-encodes all characters except the unreserved ones. With `keep_slash`, `/` is left unchanged too.
-fn encode(bytes: &[u8], keep_slash: bool) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for byte in bytes {
-        match byte {
-            byte if is_unreserved(*byte) => text.push(*byte as char),
-            b'/' if keep_slash => text.push('/'),
-            byte => write!(text, "%{byte:02X}").expect("writing to a string can't fail"),
-        }
-    }
-    text
+    form_decoded(value)
 }
 
 #[cfg(test)]
@@ -251,7 +212,7 @@ mod tests {
     proptest! {
         #[test]
         fn encoding_round_trips(bytes: Vec<u8>, keep_slash: bool) {
-            prop_assert_eq!(decode(&encode(&bytes, keep_slash)).unwrap(), bytes);
+            prop_assert_eq!(percent_decoded_bytes(&percent_encoded(&bytes, keep_slash)).unwrap(), bytes);
         }
 
         #[test]

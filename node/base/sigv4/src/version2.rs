@@ -19,9 +19,10 @@ use http::header::AUTHORIZATION;
 use http::request::Parts;
 use subtle::ConstantTimeEq;
 
-use crate::canonical::{decode_parameter, parameter, text_of, trimmed};
+use crate::canonical::{parameter, text_of, trimmed};
 use crate::date::AmzDate;
 use crate::key::SecretKey;
+use crate::percent::form_decoded;
 use crate::verify::{VerifyError, check_skew, http_date, single};
 
 const SCHEME: &str = "AWS ";
@@ -193,7 +194,7 @@ fn signed_head(parts: &Parts, date: &str, is_url: bool) -> Option<String> {
     let mut parameters = Vec::new();
     for pair in parts.uri.query().filter(|_| is_url).unwrap_or_default().split('&') {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        parameters.push((decode_parameter(name)?.to_ascii_lowercase(), decode_parameter(value)?));
+        parameters.push((form_decoded(name)?.to_ascii_lowercase(), form_decoded(value)?));
     }
     let value_of = |wanted: &str| {
         let sent = parts.headers.get_all(wanted).iter().map(|value| trimmed(&text_of(value)).to_owned());
@@ -221,7 +222,7 @@ fn resource(path: &str, query: Option<&str>, host_bucket: Option<&str>) -> Optio
     for (place, pair) in signed.into_iter().enumerate() {
         text.push(if place == 0 { '?' } else { '&' });
         match pair.split_once('=') {
-            Some((name, value)) => text.extend([name, "=", &decode_parameter(value)?]),
+            Some((name, value)) => text.extend([name, "=", &form_decoded(value)?]),
             None => text.push_str(pair),
         }
     }

@@ -5,6 +5,8 @@
 
 use std::fmt::Write;
 
+pub(crate) use meridian_sigv4::{form_decoded, percent_decoded};
+
 /// Encodes everything but letters, digits, `-._~` and the characters in `kept`.
 pub fn percent_encoded(text: &str, kept: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
@@ -18,28 +20,6 @@ pub fn percent_encoded(text: &str, kept: &str) -> String {
         }
     }
     encoded
-}
-
-/// Decodes percent-encoded text in which `+` stands for a space, as in S3 listings. Returns `None` if the encoding is
-/// invalid or the result is not UTF-8.
-pub(crate) fn form_decoded(text: &str) -> Option<String> {
-    percent_decoded(&text.replace('+', " "))
-}
-
-pub(crate) fn percent_decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, behind)) = rest.split_first() {
-        rest = behind;
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let (digits, behind) = rest.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
-        rest = behind;
-    }
-    String::from_utf8(bytes).ok()
 }
 
 /// The contents of all elements with this name, still escaped.

@@ -34,7 +34,6 @@ use meridian_sigv4::Verifier;
 
 use crate::admin::{AdminKeys, SIGV4_SERVICE};
 use crate::operations::BlobOperation;
-pub(crate) use address::percent_decoded;
 pub use authority::BlobAuth;
 pub(crate) use authority::{Authority, NotAllowed};
 pub(crate) use frequent::FrequentCall;

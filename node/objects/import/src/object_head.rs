@@ -11,6 +11,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use meridian_object::{Attributes, Checksum, ChecksumAlgorithm, DefaultMethod, Retention, RetentionMode};
+use meridian_sigv4::percent_decoded;
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
 /// The name of a user metadata field. An import sets this field when it writes an object back, that is, when it copies
@@ -159,33 +160,13 @@ fn decode_words(value: &str) -> String {
         if !charset.eq_ignore_ascii_case("utf-8") || word.contains('?') {
             return None;
         }
-        let bytes = match encoding {
-            "B" | "b" => BASE64.decode(word).ok()?,
-            "Q" | "q" => percent_decoded(&word.replace('%', "=25").replace('_', " ").replace('=', "%"), false)?,
-            _ => return None,
-        };
-        String::from_utf8(bytes).ok()
+        match encoding {
+            "B" | "b" => String::from_utf8(BASE64.decode(word).ok()?).ok(),
+            "Q" | "q" => percent_decoded(&word.replace('%', "=25").replace('_', " ").replace('=', "%")),
+            _ => None,
+        }
     };
     decoded().unwrap_or_else(|| value.to_owned())
-}
-
-/// Decodes percent-encoding. With `has_plus`, `+` is decoded as a space.
-pub fn percent_decoded(text: &str, has_plus: bool) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, behind)) = rest.split_first() {
-        rest = behind;
-        match byte {
-            b'%' => {
-                let (digits, behind) = rest.split_at_checked(2)?;
-                bytes.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
-                rest = behind;
-            }
-            b'+' if has_plus => bytes.push(b' '),
-            _ => bytes.push(byte),
-        }
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]
@@ -234,7 +215,5 @@ mod tests {
         assert!(!head(&[("x-amz-server-side-encryption", "aws:kms")]).has_md5);
         let composite = head(&[("x-amz-checksum-sha256", "AAAA-3")]).checksum.unwrap();
         assert_eq!((composite.value.len(), composite.composite), (3, true));
-        assert_eq!(percent_decoded("a%2", false), None);
-        assert_eq!(percent_decoded("a+%2B", true).unwrap(), b"a +");
     }
 }

@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use self::addressing::{Address, LiteralForms};
 use crate::bandwidth::Bandwidth;
 use crate::link::ImportLink;
-use crate::object_head::{ObjectHead, percent_decoded, unix_ms, unquoted};
+use crate::object_head::{ObjectHead, unix_ms, unquoted};
 use crate::reconcile::SourceVersion;
 use crate::xml::{Element, XmlError};
 
@@ -611,7 +611,7 @@ fn decoded(text: &str, is_encoded: bool) -> Result<String, SourceError> {
     if !is_encoded {
         return Ok(text.to_owned());
     }
-    let decoded = percent_decoded(text, true).and_then(|bytes| String::from_utf8(bytes).ok());
+    let decoded = meridian_sigv4::form_decoded(text);
     decoded.ok_or_else(|| SourceError::Invalid(format!("{text:?} is not a URL-encoded key")))
 }
 

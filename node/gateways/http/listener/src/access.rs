@@ -18,6 +18,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -234,27 +235,8 @@ pub fn redacted(query: &str) -> String {
 
 fn is_secret(name: &str) -> bool {
     // Decode the name first, so that percent-encoding can't hide a secret from this check.
-    let name = decoded(name).to_ascii_lowercase();
+    let name = percent_decode_str(name).decode_utf8_lossy().to_ascii_lowercase();
     !NO_SECRETS.contains(&name.as_str()) && SECRET_NAMES.iter().any(|secret| name.contains(secret))
-}
-
-fn decoded(name: &str) -> String {
-    let bytes = name.as_bytes();
-    let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
-    while at < bytes.len() {
-        let digits = bytes.get(at + 1..at + 3).and_then(|pair| std::str::from_utf8(pair).ok());
-        match digits.filter(|_| bytes[at] == b'%').and_then(|pair| u8::from_str_radix(pair, 16).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                at += 3;
-            }
-            None => {
-                out.push(bytes[at]);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
 }
 
 #[cfg(test)]

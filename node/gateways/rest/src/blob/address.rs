@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 
 use meridian_object::BlobAddress;
+use meridian_sigv4::percent_decoded;
 use meridian_types::Fid;
 
 /// The blob that a path names.
@@ -57,25 +58,6 @@ impl NamedBlob {
     pub(super) fn file_name(&self) -> Option<&str> {
         self.name.as_deref().filter(|name| !name.starts_with('.'))
     }
-}
-
-/// Decodes percent-encoded text. Returns `None` if an escape is malformed or the result is not UTF-8.
-pub(crate) fn percent_decoded(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((byte, behind)) = rest.split_first() {
-        rest = behind;
-        if *byte == b'%' {
-            let (digits, behind) = rest.split_first_chunk::<2>()?;
-            let mut decoded = [0];
-            hex::decode_to_slice(digits, &mut decoded).ok()?;
-            bytes.extend(decoded);
-            rest = behind;
-        } else {
-            bytes.push(*byte);
-        }
-    }
-    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]

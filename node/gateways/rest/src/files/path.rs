@@ -2,9 +2,8 @@
 //!
 //! Invariants: the key is the text after the bucket, unchanged: `..`, `//` and `.` have no special meaning.
 
+use meridian_sigv4::percent_decoded;
 use meridian_types::{BucketName, ObjectKey};
-
-use crate::blob::percent_decoded;
 
 /// An object.
 #[derive(Debug, Clone, PartialEq, Eq)]

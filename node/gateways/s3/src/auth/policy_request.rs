@@ -14,7 +14,7 @@ use http::header::{REFERER, USER_AGENT};
 use http::{HeaderMap, Uri};
 use meridian_http_listener::TlsVersion;
 use meridian_policy::Context;
-use meridian_sigv4::{AmzDate, DATE_HEADER};
+use meridian_sigv4::{AmzDate, DATE_HEADER, form_decoded, percent_decoded};
 use s3s::dto;
 
 use crate::auth::extra_rules::BUCKET_CREATION;
@@ -24,7 +24,6 @@ use crate::protocol::operation::{Operation, query_value};
 use crate::protocol::principal::Principal;
 use crate::protocol::signature_fields::{scheme_of, session_token};
 use crate::protocol::sse::{CUSTOMER_KEY, SOURCE_KEY};
-use crate::protocol::wire_values::url_decode;
 
 /// When a session's token was issued; policies use it to reject older sessions.
 pub(crate) const TOKEN_ISSUE_TIME: &str = "aws:TokenIssueTime";
@@ -209,21 +208,21 @@ impl<'a> PolicyRequest<'a> {
         let header = self.headers.get("x-amz-tagging").and_then(|value| value.to_str().ok()).unwrap_or_default();
         let pairs = header.split('&').filter(|pair| !pair.is_empty());
         let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        pairs.filter_map(|(name, value)| Some((url_decode(name)?, url_decode(value)?))).collect()
+        pairs.filter_map(|(name, value)| Some((form_decoded(name)?, form_decoded(value)?))).collect()
     }
 }
 
 /// Normalizes a copy source to `BUCKET/KEY` in the same way as s3s. A leading slash is removed, even if it is encoded,
 /// and a plus sign is not decoded as a space.
 fn copy_source(header: &str) -> String {
-    let source = url_decode(&header.replace('+', "%2B")).unwrap_or_else(|| header.to_owned());
+    let source = percent_decoded(header).unwrap_or_else(|| header.to_owned());
     source.strip_prefix('/').map(str::to_owned).unwrap_or(source)
 }
 
 /// The tag keys that an UntagResource request removes. Each is in its own `tagKeys` parameter.
 pub(crate) fn removed_names(uri: &Uri) -> Vec<String> {
     let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
-    pairs.filter(|(name, _)| *name == "tagKeys").filter_map(|(_, value)| url_decode(value)).collect()
+    pairs.filter(|(name, _)| *name == "tagKeys").filter_map(|(_, value)| form_decoded(value)).collect()
 }
 
 #[cfg(test)]

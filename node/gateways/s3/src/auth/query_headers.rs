@@ -6,11 +6,11 @@
 
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
+use meridian_sigv4::form_decoded;
 use s3s::S3Result;
 
 use crate::protocol::checksums::SDK_ALGORITHM;
 use crate::protocol::errors::invalid_argument;
-use crate::protocol::wire_values::url_decode;
 
 /// Parameters of the signature itself.
 const SIGNING: [&str; 7] = [
@@ -50,11 +50,11 @@ pub(crate) fn take_query_headers(parts: &mut Parts, is_signed: impl Fn(&str) -> 
     let mut taken: Vec<(HeaderName, HeaderValue)> = Vec::new();
     for pair in parts.uri.query().unwrap_or_default().split('&') {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let Some(name) = url_decode(name).map(|name| name.to_ascii_lowercase()).filter(|name| is_header(name)) else {
+        let Some(name) = form_decoded(name).map(|name| name.to_ascii_lowercase()).filter(|name| is_header(name)) else {
             continue;
         };
         let odd = || invalid_argument(&name, "is not a valid header value");
-        let value = url_decode(value).and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
+        let value = form_decoded(value).and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         let (value, header) = (value.ok_or_else(odd)?, HeaderName::try_from(&name).map_err(|_| odd())?);
         let counts = !parts.headers.contains_key(&header) || !is_signed(&name);
         if counts && !taken.iter().any(|(known, _)| *known == header) {

@@ -9,11 +9,10 @@
 use http::StatusCode;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
-use meridian_sigv4::{ALGORITHM, DATE_HEADER, PAYLOAD_HEADER, PayloadHash};
+use meridian_sigv4::{ALGORITHM, DATE_HEADER, PAYLOAD_HEADER, PayloadHash, form_decoded};
 use s3s::{S3ErrorCode, S3Result};
 
 use crate::protocol::errors::{error, error_with_status, invalid_value};
-use crate::protocol::wire_values::url_decode;
 
 pub(crate) const SERVICE: &str = "s3";
 const TERMINAL: &str = "aws4_request";
@@ -52,7 +51,7 @@ pub(crate) fn check_scope(parts: &Parts) -> S3Result<()> {
              X-Amz-Date, X-Amz-SignedHeaders, and X-Amz-Expires parameters.",
         );
     }
-    let credential = value("X-Amz-Credential").and_then(url_decode).unwrap_or_default();
+    let credential = value("X-Amz-Credential").and_then(form_decoded).unwrap_or_default();
     match wrong_scope(&credential, value("X-Amz-Date")) {
         Some(wrong) => refused(&format!("Error parsing the X-Amz-Credential parameter; {wrong}")),
         None => Ok(()),

@@ -17,7 +17,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use meridian_http_listener::KeyLimits;
 use meridian_object::{BucketRow, DocumentKind};
-use meridian_sigv4::{Claim, PayloadHash, Verifier};
+use meridian_sigv4::{Claim, PayloadHash, Verifier, form_decoded};
 use s3s::{Body, S3ErrorCode, S3Result, dto};
 
 use crate::auth::credentials::CredentialsProvider;
@@ -32,7 +32,6 @@ use crate::protocol::errors::{access_denied, error, key_is_busy, malformed_xml, 
 use crate::protocol::object_errors::object_error;
 use crate::protocol::operation::Operation;
 use crate::protocol::signature_fields::session_token;
-use crate::protocol::wire_values::url_decode;
 use crate::protocol::xml::Document;
 
 const PATH: &str = "/v20180820/tags/";
@@ -52,7 +51,7 @@ pub(crate) struct ControlTags {
 /// If this is an S3 Control request for tags, returns the name of its bucket. Returns `None` for any other request.
 pub(crate) fn tagged_bucket(parts: &Parts) -> Option<String> {
     let arn = parts.uri.path().strip_prefix(PATH).filter(|_| parts.headers.contains_key(ACCOUNT_HEADER))?;
-    let arn = url_decode(arn)?;
+    let arn = form_decoded(arn)?;
     let resource = arn.strip_prefix("arn:aws:s3:")?.splitn(3, ':').nth(2)?;
     Some(resource.strip_prefix("bucket/").unwrap_or(resource).to_owned())
 }

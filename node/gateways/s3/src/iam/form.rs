@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use meridian_policy::Context;
+use meridian_sigv4::form_decoded;
 
 use super::response::IamError;
-use crate::protocol::wire_values::url_decode;
 
 /// Maximum number of fields in a form: enough for 50 tags of two fields each, and all other parameters.
 const FIELDS_MAX: usize = 256;
@@ -30,7 +30,7 @@ impl Form {
         let mut fields = BTreeMap::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let (name, value) = (url_decode(name).ok_or_else(malformed)?, url_decode(value).ok_or_else(malformed)?);
+            let (name, value) = (form_decoded(name).ok_or_else(malformed)?, form_decoded(value).ok_or_else(malformed)?);
             if fields.insert(name, value).is_some() || fields.len() > FIELDS_MAX {
                 return Err(malformed());
             }

@@ -155,11 +155,7 @@ pub(super) fn time(unix_ms: u64) -> String {
 
 /// Percent-encodes a policy document, as IAM does in its responses.
 pub(super) fn encoded_document(text: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    meridian_sigv4::percent_encoded(text.as_bytes(), false)
 }
 
 fn escape(text: &str) -> String {

@@ -7,13 +7,14 @@ use std::collections::HashMap;
 use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use meridian_object::Attributes;
+use meridian_sigv4::form_decoded;
 use s3s::S3Result;
 use s3s::dto::{Tag, Timestamp, TimestampFormat};
 
 use crate::object::locks::{legal_hold, retention_of_headers};
 use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, error_with_status, invalid_value};
-use crate::protocol::wire_values::{format_timestamp, header_text, single, url_decode};
+use crate::protocol::wire_values::{format_timestamp, header_text, single};
 
 /// The content type that S3 reports for an object that was stored without one.
 pub(crate) const CONTENT_TYPE_DEFAULT: &str = "binary/octet-stream";
@@ -121,7 +122,7 @@ fn parse_tagging(header: &str) -> S3Result<Vec<(String, String)>> {
     let mut tags: Vec<(String, String)> = Vec::new();
     for pair in header.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (name, value) = url_decode(name).zip(url_decode(value)).ok_or_else(malformed)?;
+        let (name, value) = form_decoded(name).zip(form_decoded(value)).ok_or_else(malformed)?;
         if name.is_empty() || tags.iter().any(|(other, _)| *other == name) {
             return Err(malformed());
         }

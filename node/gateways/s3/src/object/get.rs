@@ -10,6 +10,7 @@ use http::{HeaderMap, HeaderValue, Uri};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use meridian_object::{ByteStream, Checksum, CustomerKey, GetOutcome, GetRequest, ObjectError, ObjectInfo};
+use meridian_sigv4::form_decoded;
 use s3s::dto;
 use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
@@ -27,7 +28,7 @@ use crate::protocol::errors::{error, invalid_request};
 use crate::protocol::sse;
 use crate::protocol::subresources::refuse_subresources;
 use crate::protocol::version_ids::{version_id, version_text};
-use crate::protocol::wire_values::{etag, http_date, object_key, part_number, timestamp, url_decode};
+use crate::protocol::wire_values::{etag, http_date, object_key, part_number, timestamp};
 
 /// The query parameters with which a read may override headers of its response.
 const OVERRIDES: [&str; 6] = [
@@ -61,10 +62,10 @@ fn check_read(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> S3Resu
                  documentation for a complete list of overridable response headers."
             );
             let refused = with_details(error(S3ErrorCode::InvalidArgument, text), [("ArgumentName", name)]);
-            return Err(with_details(refused, [("ArgumentValue", &url_decode(value).unwrap_or_default())]));
+            return Err(with_details(refused, [("ArgumentValue", &form_decoded(value).unwrap_or_default())]));
         }
         // s3s would respond 500 to a value that is not valid in a header.
-        if url_decode(value).is_none_or(|value| HeaderValue::from_bytes(value.as_bytes()).is_err()) {
+        if form_decoded(value).is_none_or(|value| HeaderValue::from_bytes(value.as_bytes()).is_err()) {
             return Err(invalid_request(format!("invalid overridden header: {name}")));
         }
     }

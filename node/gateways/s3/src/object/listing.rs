@@ -8,6 +8,7 @@
 
 use http::{Extensions, Uri};
 use meridian_object::{BucketRow, ChecksumAlgorithm, ListPage, ListRequest, ListedObject, ObjectInfo};
+use meridian_sigv4::form_decoded;
 use s3s::dto;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
@@ -17,7 +18,7 @@ use crate::auth::row_access::ownership;
 use crate::object::attributes::STANDARD;
 use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, invalid_value};
-use crate::protocol::wire_values::{PAGE_MAX, etag, event_time, open_token, page_size, token, url_decode, url_encode};
+use crate::protocol::wire_values::{PAGE_MAX, etag, event_time, open_token, page_size, token, url_encode};
 use crate::protocol::xml::Document;
 
 /// The request header that selects a listing with the POSIX attributes of each object.
@@ -177,7 +178,7 @@ fn refuse_parameters_of_v2(uri: &Uri) -> S3Result<()> {
         };
         let text = format!("{shown} only supported in REST.GET.BUCKET with list-type=2");
         let refused = with_details(error(S3ErrorCode::InvalidArgument, text), [("ArgumentName", name)]);
-        return Err(with_details(refused, [("ArgumentValue", &url_decode(value).unwrap_or_default())]));
+        return Err(with_details(refused, [("ArgumentValue", &form_decoded(value).unwrap_or_default())]));
     }
     Ok(())
 }

@@ -13,10 +13,10 @@
 
 use http::header::ALLOW;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use meridian_sigv4::form_decoded;
 use s3s::{S3Error, S3Result};
 
 use crate::protocol::errors::{error_with_status, invalid_request, method_not_allowed, not_implemented};
-use crate::protocol::wire_values::url_decode;
 
 macro_rules! operations {
     ($($name:ident)*) => {
@@ -299,13 +299,13 @@ pub(crate) fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> + Cl
 /// The first value of a query parameter, decoded.
 pub(crate) fn query_value(uri: &Uri, wanted: &str) -> Option<String> {
     let mut pairs = parameters(uri.query().unwrap_or_default());
-    pairs.find(|(name, _)| *name == wanted).and_then(|(_, value)| url_decode(value))
+    pairs.find(|(name, _)| *name == wanted).and_then(|(_, value)| form_decoded(value))
 }
 
 /// Whether a parameter occurs exactly once, with this value.
 fn is(query: &str, wanted: &str, value: &str) -> bool {
     let mut values = parameters(query).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
-    values.next().and_then(url_decode).is_some_and(|it| it == value) && values.next().is_none()
+    values.next().and_then(form_decoded).is_some_and(|it| it == value) && values.next().is_none()
 }
 
 /// Refuses sub-resources of `NOT_OFFERED`.

@@ -5,9 +5,7 @@
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Uri};
-use meridian_sigv4::ALGORITHM;
-
-use crate::protocol::wire_values::url_decode;
+use meridian_sigv4::{ALGORITHM, form_decoded};
 
 /// The name of Signature Version 2 in policies, and the prefix of its `Authorization` header.
 pub(crate) const SCHEME_V2: &str = "AWS";
@@ -35,7 +33,7 @@ pub(crate) fn session_token(headers: &HeaderMap, uri: &Uri) -> Option<String> {
     let from_query = || {
         let pairs = uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
         let mut values = pairs.filter(|(name, _)| name.eq_ignore_ascii_case(TOKEN_HEADER)).map(|(_, value)| value);
-        values.next().and_then(url_decode)
+        values.next().and_then(form_decoded)
     };
     header.or_else(from_query).filter(|token| !token.is_empty())
 }

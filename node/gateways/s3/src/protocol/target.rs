@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use http::header::HOST;
 use http::{HeaderMap, Uri};
+use meridian_sigv4::percent_decoded;
 use meridian_types::NameError;
 use meridian_types::limits::OBJECT_KEY_LENGTH_MAX;
 use s3s::path::check_bucket_name;
@@ -14,7 +15,6 @@ use s3s::{S3ErrorCode, S3Result};
 
 use crate::protocol::errors::{error, name_error};
 use crate::protocol::operation::Resource;
-use crate::protocol::wire_values::url_decode;
 
 /// The domains of this gateway, lower case, without ports.
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ impl Domains {
 impl Target {
     pub fn of(domains: &Domains, headers: &HeaderMap, uri: &Uri) -> Self {
         let decoded = match uri.path().contains('%') {
-            true => url_decode(&uri.path().replace('+', "%2B")).map(Cow::Owned),
+            true => percent_decoded(uri.path()).map(Cow::Owned),
             false => Some(Cow::Borrowed(uri.path())),
         };
         let is_unreadable = decoded.is_none();

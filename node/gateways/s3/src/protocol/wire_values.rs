@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use meridian_sigv4::{percent_decoded, percent_encoded};
 use meridian_types::limits::LIST_PAGE_MAX;
 use meridian_types::{BucketName, ObjectKey, UploadId};
 use s3s::dto::{ETag, Timestamp, TimestampFormat};
@@ -107,14 +108,7 @@ pub(crate) fn open_token(token: &str) -> S3Result<String> {
 
 /// Percent-encodes a text. Unreserved characters and the slash are left unchanged.
 pub(crate) fn url_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' | b'/' => encoded.push(byte as char),
-            byte => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    percent_encoded(text.as_bytes(), true)
 }
 
 /// The source key of a RenameObject, from the header `x-amz-rename-source`. The value is `KEY` or `BUCKET/KEY`, with or
@@ -125,36 +119,12 @@ pub(crate) fn url_encode(text: &str) -> String {
 pub(crate) fn rename_source(headers: &http::HeaderMap, bucket: &BucketName) -> S3Result<ObjectKey> {
     const NAME: &str = "x-amz-rename-source";
     let value = single(headers, &http::HeaderName::from_static(NAME))?.map(header_text);
-    let source = value.and_then(|value| url_decode(&value.replace('+', "%2B"))).unwrap_or_default();
+    let source = value.and_then(|value| percent_decoded(&value)).unwrap_or_default();
     let path = source.strip_prefix('/').unwrap_or(&source);
     match path.strip_prefix(bucket.as_str()).and_then(|rest| rest.strip_prefix('/')).unwrap_or(path) {
         "" => Err(crate::protocol::errors::invalid_argument(NAME, "must be the URL-encoded key of the object")),
         key => object_key(key),
     }
-}
-
-pub(crate) fn url_decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, tail @ ..] = rest {
-        rest = match (first, tail) {
-            (b'%', [high, low, tail @ ..]) => {
-                let digit = |byte: &u8| (*byte as char).to_digit(16);
-                bytes.push((digit(high)? * 16 + digit(low)?) as u8);
-                tail
-            }
-            (b'%', _) => return None,
-            (b'+', tail) => {
-                bytes.push(b' ');
-                tail
-            }
-            (byte, tail) => {
-                bytes.push(*byte);
-                tail
-            }
-        };
-    }
-    String::from_utf8(bytes).ok()
 }
 
 /// The value of a header that may appear once. A header with an empty value counts as absent.

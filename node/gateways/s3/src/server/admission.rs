@@ -16,7 +16,7 @@ use http_body::Body as _;
 use meridian_http_listener::RequestBody;
 use meridian_sigv4::{
     ALGORITHM, AmzDate, ChunkVerifier, Chunked, Claim, DATE_HEADER, PAYLOAD_HEADER, PayloadHash, SIGNATURE_PARAMETER,
-    SIGNATURE_PARAMETER_V2,
+    SIGNATURE_PARAMETER_V2, form_decoded, is_percent_encoded,
 };
 use meridian_upload_bodies::ChunkFrames;
 use s3s::stream::DynByteStream;
@@ -33,7 +33,6 @@ use crate::protocol::errors::{
 };
 use crate::protocol::operation::{Operation, Resource, parameters, refuse_not_offered};
 use crate::protocol::signature_fields::{SCHEME_V2, scheme_of};
-use crate::protocol::wire_values::url_decode;
 use crate::protocol::xml_body::{UnreadDocument, XmlBudget, XmlPermit, check_digests, check_payload_hash};
 use crate::server::config::GatewayLimits;
 
@@ -273,13 +272,6 @@ fn is_chunked(parts: &Parts) -> bool {
     parts.headers.get(PAYLOAD_HEADER).is_some_and(|value| value.as_bytes().starts_with(b"STREAMING-"))
 }
 
-/// Whether every percent sign in the path is followed by two hex digits.
-fn is_percent_encoded(path: &str) -> bool {
-    let is_hex =
-        |digits: Option<&str>| digits.is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    path.match_indices('%').all(|(at, _)| is_hex(path.get(at + 1..at + 3)))
-}
-
 /// Whether the name of a query parameter percent-encodes a character that needs no encoding, such as a letter. s3s
 /// would decode such a name, while the checks in this crate would miss it. A client could then hide `versionId` or
 /// `X-Amz-SignedHeaders` from these checks.
@@ -367,7 +359,7 @@ fn check_signature_form(parts: &Parts, signature_v2: bool) -> S3Result<()> {
         }
         None if presigned => {
             let value = |wanted: &str| query_pairs(parts).find(|(name, _)| *name == wanted).map(|(_, value)| value);
-            let decoded = |wanted: &str| value(wanted).and_then(url_decode);
+            let decoded = |wanted: &str| value(wanted).and_then(form_decoded);
             if value("X-Amz-Credential").is_some() && !decoded("X-Amz-Credential").is_some_and(|it| is_credential(&it))
             {
                 return Err(query_error(&format!("Error parsing the X-Amz-Credential parameter; {CREDENTIAL_FORM}")));
