@@ -34,7 +34,7 @@ use meridian_types::limits::{OBJECT_SIZE_MAX, PART_NUMBER_MAX};
 use crate::failure::Failure;
 use crate::headers::header_text;
 use crate::locks::Change;
-use crate::session::{Call, OWNER, Session, element, is_folder, modified_unix_ms};
+use crate::session::{Call, OWNER, Session, is_folder, modified_unix_ms};
 use crate::target::Target;
 use crate::{conditions, xml};
 
@@ -272,7 +272,7 @@ impl Upload<'_> {
         let call = |method: Method| Call::new(method, target.bucket(), target.name());
         let busy = || Failure::unavailable("too many uploads without Content-Length are running");
         let _buffer = length.is_none().then(|| buffers.acquire(account, false).ok_or_else(busy)).transpose()?;
-        let id = element(session.call(begin, Bytes::new()).await?.body(), "UploadId");
+        let id = xml::element(session.call(begin, Bytes::new()).await?.body(), "UploadId");
         let id = id.ok_or_else(|| Failure::unavailable("the upload got no id"))?;
         let query = format!("uploadId={}", percent_encoded(&id, ""));
         let mut unfinished = Unfinished(Some((session.clone(), call(Method::DELETE).query(&query))));
@@ -304,7 +304,7 @@ impl Upload<'_> {
         document.push_str("</CompleteMultipartUpload>");
         let completed = session.call(&complete.query(&query), document.into()).await?;
         unfinished.0 = None;
-        Ok(element(completed.body(), "ETag").unwrap_or_default())
+        Ok(xml::element(completed.body(), "ETag").unwrap_or_default())
     }
 }
 

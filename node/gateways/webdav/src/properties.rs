@@ -121,7 +121,7 @@ impl Properties {
         };
         let stored: Vec<Property> = serde_json::from_slice(response.body()).unwrap_or_default();
         let elements = stored.into_iter().filter_map(|property| xml::parse(property.xml?.as_bytes()).ok());
-        let elements = elements.filter(|element| element.namespace.as_deref() != Some(xml::PROTOCOL));
+        let elements = elements.filter(|element| Name::of(element).0 != xml::PROTOCOL);
         // The text of an element repeats its namespaces, and so can be far longer than what an S3 client has stored.
         let mut size = 0;
         let values = elements.map(|element| (Name::of(&element), xml::text_of(&element))).take_while(|(_, text)| {

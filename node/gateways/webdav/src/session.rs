@@ -19,6 +19,7 @@ use crate::failure::Failure;
 use crate::locks::Locks;
 use crate::target::Target;
 use crate::transport::{GatewayClock, InMemory, whole};
+use crate::xml::element;
 
 /// Files written through WebDAV appear as owned by root when the bucket is mounted.
 pub(crate) const OWNER: Owner = Owner { uid: 0, gid: 0, umask: 0o022 };
@@ -255,13 +256,6 @@ pub(crate) fn plain_folder() -> Found {
 
 pub(crate) fn modified_unix_ms(found: &Found) -> u64 {
     u64::try_from(found.attributes.modified_ns / 1_000_000).unwrap_or_default()
-}
-
-/// The text of an element in a response of the S3 gateway, whose elements have no attributes.
-pub(crate) fn element(document: &[u8], name: &str) -> Option<String> {
-    let (_, rest) = std::str::from_utf8(document).ok()?.split_once(&format!("<{name}>"))?;
-    let (text, _) = rest.split_once(&format!("</{name}>"))?;
-    Some(text.replace("&quot;", "\"").replace("&apos;", "'"))
 }
 
 fn failure_of(response: &Response<Bytes>) -> Failure {

@@ -4,9 +4,9 @@
 //! can be put into an S3 request without escaping.
 
 use axum::http::Uri;
-use dav_server::davpath::DavPath;
 use meridian_files::percent_encoded;
 use meridian_types::BucketName;
+use percent_encoding::percent_decode_str;
 
 use crate::failure::Failure;
 
@@ -20,8 +20,7 @@ impl Target {
     /// Parses the percent-encoded path of a URL.
     pub fn of(encoded: &str) -> Result<Self, Failure> {
         let invalid = || Failure::bad_request("the path is not a percent-encoded UTF-8 path below /dav/");
-        let decoded = DavPath::new(encoded).map_err(|_| invalid())?;
-        let path = std::str::from_utf8(decoded.as_bytes()).map_err(|_| invalid())?;
+        let path = normalized(encoded).ok_or_else(invalid)?;
         let below = path.strip_prefix(PREFIX).filter(|below| below.is_empty() || below.starts_with('/'));
         let target = Self(below.ok_or_else(invalid)?.trim_matches('/').to_owned());
         if target.is_root() || target.bucket().parse::<BucketName>().is_ok() {
@@ -85,6 +84,25 @@ impl Target {
     }
 }
 
+/// Decodes an absolute path, drops its empty segments, and resolves `.` and `..`. A `%` that begins no escape stands
+/// for itself. `None` if the path leads above its root, or a segment hides a slash or a zero byte.
+fn normalized(encoded: &str) -> Option<String> {
+    if !encoded.bytes().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'?' | b'#')) {
+        return None;
+    }
+    let mut segments = Vec::new();
+    for segment in encoded.strip_prefix('/')?.split('/') {
+        let segment: Vec<u8> = percent_decode_str(segment).collect();
+        match segment.as_slice() {
+            b"" | b"." => {}
+            b".." => drop(segments.pop()?),
+            name if name.contains(&b'/') || name.contains(&0) => return None,
+            _ => segments.push(segment),
+        }
+    }
+    Some(format!("/{}", String::from_utf8(segments.join(&b'/')).ok()?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,6 +116,14 @@ mod tests {
             assert!(Target::of(path).is_err(), "{path}");
         }
         assert!(Target::of_url("http://host/dav/box/a#b").is_err());
+    }
+
+    #[test]
+    fn a_path_is_normalized_after_it_is_decoded() {
+        assert_eq!(normalized("/a//b/./c/%2E%2e/%25%20+%zz/").as_deref(), Some("/a/b/% +%zz"));
+        for path in ["", "a", "/..", "/a/../..", "/é", "/a\tb", "/a#b", "/a%2f/.."] {
+            assert_eq!(normalized(path), None, "{path}");
+        }
     }
 
     #[test]

@@ -28,8 +28,9 @@ use crate::folders::{note_removal, rehearse_delete};
 use crate::headers::{Depth, header_text};
 use crate::locks::Change;
 use crate::properties::Properties;
-use crate::session::{Call, Session, delete_below, each_key, element, is_folder, object_path};
+use crate::session::{Call, Session, delete_below, each_key, is_folder, object_path};
 use crate::target::Target;
+use crate::xml::element;
 
 /// The headers with which S3 both reports and requests the encryption of an object.
 const ENCRYPTION_HEADERS: [&str; 2] = ["x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"];

@@ -1,17 +1,23 @@
 //! The XML documents of WebDAV.
 //!
-//! `xmltree` builds, and drops, a tree by recursion. It also expands entities, and copies all namespace declarations
-//! that are in scope into each element. So a small document could overflow the stack or fill the memory. `parse`
-//! therefore measures a document first, without recursion (`client-chooses-no-size`).
+//! A tree is written, and dropped, by recursion, and each element has its own copy of its namespace. So a small
+//! document could overflow the stack or fill the memory. `parse` therefore limits the depth and the namespaces of a
+//! document, and refuses entities (`client-chooses-no-size`). Unlike `quick-xml`, it also checks names and characters,
+//! because they are written into the responses to other clients.
 //!
 //! Invariant: every document, whether it comes from a request or from a stored object, is parsed by `parse`.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use xmltree::{Element, XMLNode};
+use quick_xml::escape::unescape;
+use quick_xml::events::{BytesStart, Event};
+use quick_xml::name::{NamespaceResolver, PrefixDeclaration, QName, ResolveResult};
+use quick_xml::{NsReader, Reader};
 
 /// The namespace of the elements that the protocol defines.
 pub(crate) const PROTOCOL: &str = "DAV:";
@@ -24,76 +30,168 @@ const TAGS_MAX: usize = 2048;
 /// The maximum size of the namespace declarations in scope, summed over all elements, in bytes.
 const DECLARED_BYTES_MAX: usize = 256 << 10;
 
+/// The namespaces of the prefixes `xml` and `xmlns`, which a document must not declare as its default.
+const RESERVED: [&str; 2] = ["http://www.w3.org/XML/1998/namespace", "http://www.w3.org/2000/xmlns/"];
+
+/// An element without its prefixes, comments, and the white space between its children.
+#[derive(Debug)]
+pub(crate) struct Element {
+    name: Name,
+    attributes: BTreeMap<String, String>,
+    children: Vec<Node>,
+}
+
+#[derive(Debug)]
+enum Node {
+    Element(Element),
+    Text(String),
+}
+
 /// Why a document is not accepted.
 #[derive(Debug)]
 pub(crate) struct Refused(pub String);
 
+type Reason = Box<dyn std::error::Error>;
+
+fn refused<T>(reason: &str) -> Result<T, Reason> {
+    Err(reason.into())
+}
+
 /// # Errors
 /// If the document is malformed or exceeds a limit.
 pub(crate) fn parse(document: &[u8]) -> Result<Element, Refused> {
-    let refused = |reason: &str| Refused(reason.to_owned());
-    // UTF-16 would hide the tags from `measure`. Its tags contain zero bytes.
-    let text = std::str::from_utf8(document).ok().filter(|text| !text.contains('\0'));
-    measure(text.ok_or_else(|| refused("it is not UTF-8"))?).map_err(refused)?;
-    let nodes = Element::parse_all(document).map_err(|error| refused(&error.to_string()))?;
-    let root = nodes.into_iter().find_map(|node| if let XMLNode::Element(root) = node { Some(root) } else { None });
-    root.ok_or_else(|| refused("it has no element"))
+    read(document).map_err(|reason| Refused(reason.to_string()))
 }
 
-fn measure(text: &str) -> Result<(), &'static str> {
-    const UNFINISHED: &str = "a tag is not finished";
-    if text.len() > SIZE_MAX || text.matches('<').count() > TAGS_MAX {
-        return Err("it has more than 64 KiB or 2048 tags");
+fn read(document: &[u8]) -> Result<Element, Reason> {
+    let Ok(document) = std::str::from_utf8(document) else { return refused("it is not UTF-8") };
+    if document.len() > SIZE_MAX || document.matches('<').count() > TAGS_MAX {
+        return refused("it has more than 64 KiB or 2048 tags");
     }
-    // For each open element, an upper bound for the bytes of the declarations in its scope.
-    let (mut open, mut declared_bytes, mut rest) = (Vec::<usize>::new(), 0, text);
-    while let Some((_, tag)) = rest.split_once('<') {
-        let unparsed = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
-        if let Some((start, end)) = unparsed.into_iter().find(|(start, _)| tag.starts_with(start)) {
-            rest = tag[start.len()..].split_once(end).ok_or(UNFINISHED)?.1;
-            continue;
+    let mut reader = NsReader::from_str(checked(document)?);
+    // Each open element, with an upper bound for the bytes of the declarations in its scope.
+    let mut open = Vec::<(Element, usize)>::new();
+    // `run` is the text since the last markup.
+    let (mut root, mut run, mut declared_bytes) = (None, String::new(), 0);
+    loop {
+        let event = reader.read_event()?;
+        if !matches!(event, Event::Text(_) | Event::GeneralRef(_)) {
+            let text = unescaped(&std::mem::take(&mut run))?;
+            if !text.trim_ascii().is_empty() {
+                add_text(&mut open, text)?;
+            }
         }
-        if tag.starts_with('!') {
-            return Err("it has a document type declaration");
-        }
-        let (tag, behind) = tag.split_at(tag_length(tag).ok_or(UNFINISHED)?);
-        rest = behind;
-        if tag.starts_with('/') {
-            open.pop();
-            continue;
-        }
-        let in_scope = open.last().copied().unwrap_or_default() + if tag.contains("xmlns") { tag.len() } else { 0 };
-        declared_bytes += in_scope;
-        if !tag.ends_with('/') {
-            open.push(in_scope);
-        }
-        if open.len() > DEPTH_MAX || declared_bytes > DECLARED_BYTES_MAX {
-            return Err("it is nested more than 32 levels deep, or declares too many namespaces");
+        let closed = match &event {
+            Event::Start(tag) | Event::Empty(tag) => {
+                let declared = if std::str::from_utf8(tag)?.contains("xmlns") { tag.len() } else { 0 };
+                let in_scope = open.last().map_or(0, |(_, in_scope)| *in_scope) + declared;
+                declared_bytes += in_scope;
+                let is_empty = matches!(event, Event::Empty(_));
+                if (!is_empty && open.len() >= DEPTH_MAX) || declared_bytes > DECLARED_BYTES_MAX {
+                    return refused("it is nested more than 32 levels deep, or declares too many namespaces");
+                }
+                open.push((element_of(tag, reader.resolver())?, in_scope));
+                if is_empty { open.pop() } else { None }
+            }
+            Event::End(_) => open.pop(),
+            Event::Text(text) => {
+                run.push_str(&text.decode()?);
+                None
+            }
+            Event::GeneralRef(name) => {
+                let _ = write!(run, "&{};", name.decode()?);
+                None
+            }
+            Event::CData(text) => add_text(&mut open, text.decode()?.into_owned()).map(|()| None)?,
+            Event::Comment(_) | Event::Decl(_) | Event::PI(_) => None,
+            Event::DocType(_) => return refused("it has a document type declaration"),
+            Event::Eof if !open.is_empty() => return refused("an element is not closed"),
+            Event::Eof => return root.map_or_else(|| refused("it has no element"), Ok),
+        };
+        match (closed, open.last_mut()) {
+            (Some((element, _)), Some((parent, _))) => parent.children.push(Node::Element(element)),
+            (Some((element, _)), None) => root = root.or(Some(element)),
+            (None, _) => {}
         }
     }
+}
+
+fn add_text(open: &mut [(Element, usize)], text: String) -> Result<(), Reason> {
+    let Some((parent, _)) = open.last_mut() else { return refused("it has text outside its element") };
+    parent.children.push(Node::Text(text));
     Ok(())
 }
 
-/// The number of bytes before the `>` that ends a tag. The value of an attribute may contain that character too.
-fn tag_length(tag: &str) -> Option<usize> {
-    let mut quote = None;
-    tag.bytes().position(|byte| {
-        match (quote, byte) {
-            (None, b'"' | b'\'') => quote = Some(byte),
-            (Some(opening), _) if opening == byte => quote = None,
+fn element_of(tag: &BytesStart, resolver: &NamespaceResolver) -> Result<Element, Reason> {
+    let mut attributes = BTreeMap::new();
+    for attribute in tag.attributes() {
+        let attribute = attribute?;
+        let value = unescaped(std::str::from_utf8(&attribute.value)?)?;
+        match attribute.key.as_namespace_binding() {
+            None => drop(attributes.insert(name_of(attribute.key, resolver)?.1, value)),
+            Some(PrefixDeclaration::Default) if !RESERVED.contains(&value.as_str()) => {}
+            Some(PrefixDeclaration::Named(_)) if !value.is_empty() => {}
+            Some(_) => return refused("a namespace declaration is invalid"),
+        }
+    }
+    Ok(Element { name: name_of(tag.name(), resolver)?, attributes, children: Vec::new() })
+}
+
+fn name_of(name: QName, resolver: &NamespaceResolver) -> Result<Name, Reason> {
+    // XML 1.0 §2.3, without the colon.
+    let may_begin = |letter: char| {
+        matches!(u32::from(letter), 0x41..=0x5A | 0x5F | 0x61..=0x7A | 0xC0..=0xD6 | 0xD8..=0xF6 | 0xF8..=0x2FF
+            | 0x370..=0x37D | 0x37F..=0x1FFF | 0x200C..=0x200D | 0x2070..=0x218F | 0x2C00..=0x2FEF | 0x3001..=0xD7FF
+            | 0xF900..=0xFDCF | 0xFDF0..=0xFFFD | 0x10000..=0xEFFFF)
+    };
+    let may_follow = |letter: char| {
+        may_begin(letter) || matches!(letter, '-' | '.' | '0'..='9' | '·' | '\u{300}'..='\u{36F}' | '‿' | '⁀')
+    };
+    let (namespace, local) = resolver.resolve_element(name);
+    let local = std::str::from_utf8(local.into_inner())?;
+    if !local.starts_with(may_begin) || !local.chars().all(may_follow) {
+        return refused("a name is invalid");
+    }
+    match namespace {
+        ResolveResult::Bound(namespace) => Ok(Name(unescaped(std::str::from_utf8(namespace.0)?)?, local.to_owned())),
+        ResolveResult::Unbound => Ok(Name(String::new(), local.to_owned())),
+        ResolveResult::Unknown(_) => refused("a prefix is not declared"),
+    }
+}
+
+fn unescaped(text: &str) -> Result<String, Reason> {
+    checked(&unescape(text)?).map(str::to_owned)
+}
+
+/// Refuses the characters that XML 1.0 can't represent. The tags of UTF-16 contain one of them, the zero byte.
+fn checked(text: &str) -> Result<&str, Reason> {
+    let is_allowed = |letter: char| matches!(letter, '\t' | '\n' | '\r' | ' '..='\u{FFFD}' | '\u{10000}'..);
+    if text.chars().all(is_allowed) { Ok(text) } else { refused("it is not UTF-8, or has a control character") }
+}
+
+/// The content of the first element with this name in a response of the S3 gateway. `parse` would be too strict for
+/// such a response, because an error may name a key with control characters.
+pub(crate) fn element(document: &[u8], name: &str) -> Option<String> {
+    let mut reader = Reader::from_str(std::str::from_utf8(document).ok()?);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) if tag.name().as_ref() == name.as_bytes() => {
+                let text = reader.read_text(tag.name()).ok()?.decode().ok()?;
+                return Some(unescape(&text).map_or_else(|_| text.to_string(), Cow::into_owned));
+            }
+            Event::Eof => return None,
             _ => {}
         }
-        quote.is_none() && byte == b'>'
-    })
+    }
 }
 
 pub(crate) fn children(element: &Element) -> impl Iterator<Item = &Element> {
-    element.children.iter().filter_map(XMLNode::as_element)
+    element.children.iter().filter_map(|node| if let Node::Element(child) = node { Some(child) } else { None })
 }
 
 /// Whether this is the protocol's element `name`.
 pub(crate) fn is(element: &Element, name: &str) -> bool {
-    element.name == name && element.namespace.as_deref() == Some(PROTOCOL)
+    element.name.1 == name && element.name.0 == PROTOCOL
 }
 
 pub(crate) fn child<'a>(element: &'a Element, name: &str) -> Option<&'a Element> {
@@ -109,8 +207,8 @@ pub(crate) fn text_of(element: &Element) -> String {
 
 /// The recursion is limited by `DEPTH_MAX`.
 fn write_element(text: &mut String, element: &Element, inherited: Option<&str>) {
-    let namespace = element.namespace.as_deref().unwrap_or_default();
-    let _ = write!(text, "<{}", element.name);
+    let Name(namespace, name) = &element.name;
+    let _ = write!(text, "<{name}");
     if inherited != Some(namespace) {
         let _ = write!(text, " xmlns=\"{}\"", escaped(namespace));
     }
@@ -121,12 +219,11 @@ fn write_element(text: &mut String, element: &Element, inherited: Option<&str>) 
     text.push('>');
     for node in &element.children {
         match node {
-            XMLNode::Element(child) => write_element(text, child, Some(namespace)),
-            XMLNode::Text(content) | XMLNode::CData(content) => text.push_str(&escaped(content)),
-            XMLNode::Comment(_) | XMLNode::ProcessingInstruction(..) => {}
+            Node::Element(child) => write_element(text, child, Some(namespace)),
+            Node::Text(content) => text.push_str(&escaped(content)),
         }
     }
-    let _ = write!(text, "</{}>", element.name);
+    let _ = write!(text, "</{name}>");
 }
 
 /// The name of a property: its namespace, which may be empty, and its local name.
@@ -135,7 +232,7 @@ pub(crate) struct Name(pub String, pub String);
 
 impl Name {
     pub fn of(element: &Element) -> Self {
-        Self(element.namespace.clone().unwrap_or_default(), element.name.clone())
+        element.name.clone()
     }
 
     /// An empty element with this name.
@@ -184,6 +281,29 @@ mod tests {
         for document in [&b"<!DOCTYPE a [<!ENTITY e '<a/>'>]><a>&e;</a>"[..], &wide, declared.as_bytes(), b"", b"<"] {
             assert!(parse(document).is_err());
         }
+    }
+
+    #[test]
+    fn malformed_documents_are_refused() {
+        let names = ["<a\"b/>", "<a&b/>", "<1/>", "<a:b:c xmlns:a='n'/>", "<a b<='c'/>", "<p:a/>", "<a p:b='c'/>"];
+        let texts = ["<a>&e;</a>", "<a>&</a>", "<a>&#1;</a>", "<a>\u{1}</a>", "<a b='&#0;'/>", "x<a/>"];
+        let structures = ["<a>", "<a></b>", "</a>", "<a b='1' b='2'/>", "<a b/>", "<a xmlns:p=''/>"];
+        for document in [&names[..], &texts, &structures].concat() {
+            assert!(parse(document.as_bytes()).is_err(), "{document}");
+        }
+    }
+
+    #[test]
+    fn white_space_is_kept_only_beside_other_text() {
+        let element = parse("\u{feff}<a xmlns='&lt;'> <b> x &amp; &#65536; </b>\n<![CDATA[<]]></a>\n".as_bytes());
+        assert_eq!(text_of(&element.unwrap()), "<a xmlns=\"&lt;\"><b> x &amp; \u{10000} </b>&lt;</a>");
+    }
+
+    #[test]
+    fn an_error_of_the_s3_gateway_is_found_whatever_it_names() {
+        let error = b"<?xml version=\"1.0\"?>\n  <Error><Key>&#x1;&#x0;</Key><Code>&quot;a&quot;</Code></Error>";
+        assert!(element(error, "Error").is_some());
+        assert_eq!((element(error, "Code").as_deref(), element(error, "Message")), (Some("\"a\""), None));
     }
 
     #[test]
