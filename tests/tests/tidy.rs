@@ -295,7 +295,7 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
         let is_pure = PURE_CRATES.iter().any(|krate| place.starts_with(&format!("{krate}/")));
         let is_simulation = place.starts_with("chaos/");
         // `repair_rows.rs` counts as pure, because it is part of the control group's state machine.
-        let is_pure = is_pure || place == "node/data/control/src/repair_rows.rs";
+        let is_pure = is_pure || place == "node/data/control/src/state/repair_rows.rs";
         let is_pure = is_pure || place.starts_with("node/data/replicas/src/protocol/");
         for (number, line) in text.lines().enumerate() {
             if line.contains("Plant for ") {

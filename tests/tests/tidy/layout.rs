@@ -36,7 +36,7 @@ const PLAIN_DERIVES: [&str; 3] = ["Serialize", "Deserialize", "Args"];
 /// ... or if its name has one of these endings (settings).
 const PLAIN_ENDINGS: [&str; 2] = ["Config", "Limits"];
 /// The pure cores that are not crates of their own.
-const PURE_MODULES: [&str; 1] = ["node/data/replicas/src/protocol"];
+const PURE_MODULES: [&str; 2] = ["node/data/control/src/state", "node/data/replicas/src/protocol"];
 
 /// Like `demand_none`, but accepts the problems that begin with a line of `known.txt`.
 fn demand_no_new(what: &str, mut problems: Vec<String>) {

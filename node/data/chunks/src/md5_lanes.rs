@@ -11,7 +11,6 @@
 //! equal those of `Md5` (tested against that implementation). At most `QUEUE_MAX` pieces wait for the thread, and at
 //! most `UNHASHED_SIZE_MAX` bytes of one body are buffered for it.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::OnceLock;
 
 use bytes::{Buf, Bytes};
@@ -222,8 +221,7 @@ fn run(mut messages: mpsc::Receiver<Message>) {
                 None => break,
             }
         }
-        // A panic affects only the current bodies, not later ones.
-        lanes = std::panic::catch_unwind(AssertUnwindSafe(|| step(engine, lanes))).unwrap_or_default();
+        lanes = step(engine, lanes);
         hurries &= !lanes.is_empty();
     }
 }

@@ -1,24 +1,85 @@
-//! The needle keys that this node may issue. A needle is a blob in a volume, and its key is a unique number. The node
-//! leases ranges of keys, and holds up to two of them: one in use and one in reserve.
+//! The needle keys that this node may issue. The node leases ranges of keys, and holds up to two of them: one in use
+//! and one in reserve.
 //!
-//! This module performs no I/O. It receives leases, and reports when to request the next one. Invariants: a key is
-//! issued at most once; a range is kept in memory only, so a restarted node leases a new range and never continues an
-//! old one (ids-issued-once).
+//! Invariants: a key is issued at most once; a range is kept in memory only, so a restarted node leases a new range and
+//! never continues an old one (ids-issued-once).
 
 use std::ops::Range;
+use std::sync::Arc;
 
+use meridian_boxed::boxed;
 use meridian_types::NeedleKey;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::proposing::Proposing;
+use crate::state::command::{Command, KEYS_IN_LEASE_MAX, Response};
+use crate::state::error::{ControlError, unexpected_response};
+
+/// Issues the needle keys of this node.
+pub(crate) struct NeedleKeys {
+    proposing: Arc<Proposing>,
+    leases: Mutex<KeyLeases>,
+    /// Serializes key leases, so that only one range is leased even if many writers wait for keys.
+    leasing: tokio::sync::Mutex<()>,
+    /// Notified when the next range should be leased.
+    wake: Arc<Notify>,
+}
+
+impl NeedleKeys {
+    pub(crate) fn new(proposing: Arc<Proposing>, wake: Arc<Notify>) -> Self {
+        Self { proposing, leases: Mutex::default(), leasing: tokio::sync::Mutex::default(), wake }
+    }
+
+    pub(crate) fn wants_more(&self) -> bool {
+        self.leases.lock().wants_more()
+    }
+
+    pub(crate) async fn next_keys(&self, count: u64) -> Result<NeedleKey, ControlError> {
+        if let Some(key) = self.take_keys(count) {
+            return Ok(key);
+        }
+        let _leasing = self.leasing.lock().await;
+        loop {
+            if let Some(key) = self.take_keys(count) {
+                return Ok(key);
+            }
+            self.lease_keys().await?;
+        }
+    }
+
+    fn take_keys(&self, count: u64) -> Option<NeedleKey> {
+        let mut keys = self.leases.lock();
+        let key = if count == 1 { keys.next() } else { keys.take(count) }?;
+        if keys.wants_more() {
+            self.wake.notify_one();
+        }
+        Some(key)
+    }
+
+    #[boxed]
+    pub(crate) async fn lease_keys(&self) -> Result<(), ControlError> {
+        let command = Command::LeaseKeys { node: self.proposing.node(), count: KEYS_IN_LEASE_MAX };
+        match self.proposing.propose(command).await? {
+            Response::Keys { first, count } => {
+                self.leases.lock().add(first, count);
+                Ok(())
+            }
+            other => Err(unexpected_response(other)),
+        }
+    }
+}
 
 /// Leased key ranges.
 #[derive(Debug, Default)]
-pub(crate) struct KeyLeases {
+struct KeyLeases {
     current: Range<u64>,
     reserve: Option<Range<u64>>,
 }
 
 impl KeyLeases {
     /// The next key, or `None` when both ranges are used up.
-    pub(crate) fn next(&mut self) -> Option<NeedleKey> {
+    fn next(&mut self) -> Option<NeedleKey> {
         if self.current.is_empty() {
             self.current = self.reserve.take()?;
         }
@@ -28,7 +89,7 @@ impl KeyLeases {
 
     /// The first of `count` consecutive keys, or `None` when neither range has that many. If only the reserve has
     /// enough keys, the rest of the range in use is discarded.
-    pub(crate) fn take(&mut self, count: u64) -> Option<NeedleKey> {
+    fn take(&mut self, count: u64) -> Option<NeedleKey> {
         let has_room = |range: &Range<u64>| range.end - range.start >= count;
         if !has_room(&self.current) {
             self.current = self.reserve.take_if(|reserve| has_room(reserve))?;
@@ -39,13 +100,13 @@ impl KeyLeases {
     }
 
     /// Whether a range should be leased now, ahead of need.
-    pub(crate) fn wants_more(&self) -> bool {
+    fn wants_more(&self) -> bool {
         self.reserve.is_none()
     }
 
     /// Adds a leased range. If there already is a range in use and a reserve, the new range is dropped, and its keys
     /// are never issued.
-    pub(crate) fn add(&mut self, first: NeedleKey, count: u64) {
+    fn add(&mut self, first: NeedleKey, count: u64) {
         let range = first.0..first.0.saturating_add(count);
         if self.current.is_empty() {
             self.current = range;

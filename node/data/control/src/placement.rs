@@ -7,6 +7,9 @@
 //! Invariants: a node gets no new volume if it is missing from gossip, is draining, recently failed an append, or has a
 //! nearly full disk; the local node always counts as live.
 
+pub(crate) mod datacenters;
+pub(crate) mod liveness;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +21,11 @@ use meridian_volume::DISK_RESERVE_BYTES;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
-use crate::datacenters::KnownDatacenters;
-use crate::expiring_volumes::VolumeClass;
-use crate::registry::Registry;
-use crate::{Liveness, VolumeRecord, VolumeState};
+use self::datacenters::KnownDatacenters;
+use self::liveness::Liveness;
+use crate::state::expiring_volumes::VolumeClass;
+use crate::state::records::{VolumeRecord, VolumeState};
+use crate::state::registry::Registry;
 
 /// How long a node is avoided after it failed to append to a volume or to create a volume file. If the node is down,
 /// gossip detects that within this time.
@@ -37,9 +41,9 @@ const REPLICAS_COUNTED_MAX: u64 = 1 << 20;
 
 /// This node's view of the datacenter for placement.
 pub(crate) struct PlacementView {
-    pub(crate) datacenter: (DatacenterId, DatacenterName),
-    pub(crate) node: NodeId,
-    pub(crate) liveness: Liveness,
+    datacenter: (DatacenterId, DatacenterName),
+    node: NodeId,
+    liveness: Liveness,
     /// Knows which nodes did not respond recently.
     replicas: Replicas,
     suspects: Mutex<BTreeMap<NodeId, Instant>>,
@@ -57,6 +61,19 @@ impl PlacementView {
         let known = KnownDatacenters { all: members.clone(), members, ..KnownDatacenters::default() };
         let datacenters = RwLock::new(Arc::new(known));
         Self { datacenter, node, liveness, replicas, suspects: Mutex::default(), datacenters }
+    }
+
+    pub(crate) fn datacenter(&self) -> DatacenterId {
+        self.datacenter.0
+    }
+
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+
+    /// Like `Liveness::is_live`, but this node is always live.
+    pub(crate) fn is_live(&self, node: NodeId) -> bool {
+        node == self.node || self.liveness.is_live(node)
     }
 
     pub(crate) fn datacenters(&self) -> Arc<KnownDatacenters> {

@@ -1,4 +1,4 @@
-//! Proposes commands from this node to the control group, the raft group that manages the datacenter.
+//! Proposes commands from this node to the control group, and caches what this node has applied.
 //!
 //! This module finds the leader, converts errors to `ControlError`, and issues the stamps that some commands carry.
 //!
@@ -11,20 +11,29 @@
 //!   timestamp (closed-before-watermark).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use meridian_boxed::boxed;
 use meridian_env::HybridClock;
 use meridian_raft::{
-    ForwardError, ForwardHandler, Group, Leadership, ProposeError, Route, decode_forwarded, encode_forwarded,
+    ForwardError, ForwardHandler, Group, GroupMembers, Leadership, ProposeError, RaftHost, Route, decode_forwarded,
+    encode_forwarded,
 };
-use meridian_types::{NodeId, Timestamp};
+use meridian_store::GroupId;
+use meridian_types::{DatacenterId, NodeId, Timestamp};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::registry::RegistryCache;
-use crate::{Command, ControlError, Refusal, Response, VolumeRecord};
+use crate::state::changes::{Changes, NotingMachine};
+use crate::state::command::{Command, Refusal, Response};
+use crate::state::error::{ControlError, unexpected_response};
+use crate::state::machine::ControlMachine;
+use crate::state::records::{RowError, VolumeRecord};
+use crate::state::registry::{Registry, refresh};
 
 /// Maximum number of attempts to get a stamp above the registry's closed timestamp. After each refusal, this node
 /// advances its clock past that timestamp, so the next attempt fails only if the closed timestamp has advanced again.
@@ -36,19 +45,75 @@ const ATTEMPT_DEADLINE: Duration = Duration::from_millis(1500);
 /// The pause before the next search for the leader.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// This node's access to the control group: its commands, and what it has applied.
 pub(crate) struct Proposing {
-    pub(crate) group: Group,
-    pub(crate) route: Route,
-    pub(crate) clock: Arc<HybridClock>,
-    pub(crate) cache: RegistryCache,
-    pub(crate) leadership: watch::Receiver<Leadership>,
-    pub(crate) node: NodeId,
-    pub(crate) wait: Duration,
+    group: Group,
+    route: Route,
+    clock: Arc<HybridClock>,
+    cache: RegistryCache,
+    leadership: watch::Receiver<Leadership>,
+    node: NodeId,
+    wait: Duration,
+    /// Handles commands that other nodes forward. `RaftHost` does not own the handler, so this field keeps it alive.
+    _commands: Arc<dyn ForwardHandler>,
 }
 
 impl Proposing {
+    /// Starts this node's member of the raft group. `wait` is the longest that a command waits for its outcome.
+    pub(crate) async fn start(
+        (datacenter, node): (DatacenterId, NodeId),
+        members: &GroupMembers,
+        host: &Arc<RaftHost>,
+        clock: Arc<HybridClock>,
+        wait: Duration,
+    ) -> Result<Self, ControlError> {
+        let changes = Arc::new(Changes::default());
+        let machine = ControlMachine { datacenter };
+        let machine = Arc::new(NotingMachine::new(machine, Arc::clone(&changes)));
+        let started = host.start_group(GroupId::CONTROL, machine, members.clone()).await;
+        let group = started.map_err(|error| ControlError::Unavailable { reason: format!("start: {error}") })?;
+        let damaged = |error: RowError| ControlError::Damaged { reason: error.to_string() };
+        let cache = RegistryCache::new(group.clone(), changes).map_err(damaged)?;
+        let leadership = group.leadership();
+        let commands: Arc<dyn ForwardHandler> = Arc::new(CommandsOfOthers { group: group.clone(), wait });
+        host.handle_forwarded(GroupId::CONTROL, &commands);
+        let route = host.route(GroupId::CONTROL, members.clone(), Some(group.clone()));
+        Ok(Self { group, route, clock, cache, leadership, node, wait, _commands: commands })
+    }
+
+    pub(crate) fn group(&self) -> &Group {
+        &self.group
+    }
+
+    pub(crate) fn clock(&self) -> &HybridClock {
+        &self.clock
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub(crate) fn leadership(&self) -> Leadership {
+        *self.leadership.borrow()
+    }
+
+    /// What this node has applied.
+    pub(crate) fn registry(&self) -> Arc<Registry> {
+        self.cache.get()
+    }
+
+    /// Commits a command. A `StalePlan` refusal is not an error, because the next round plans again.
+    pub(crate) async fn commit_repair(&self, command: Command) -> Result<(), ControlError> {
+        match self.propose(command).await? {
+            Response::RepairCommitted | Response::MirrorsAssigned => Ok(()),
+            Response::Refused(Refusal::StalePlan) => Ok(()),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
     /// Sends a command to the leader, and retries until the deadline if an election is in progress. A refusal is
     /// returned as `Ok(Response::Refused)`, and the caller must handle it.
+    #[boxed]
     pub(crate) async fn propose(&self, command: Command) -> Result<Response, ControlError> {
         let (bytes, until) = (command.encode(), Instant::now() + self.wait);
         let mut is_unknown = false;
@@ -143,6 +208,7 @@ impl Proposing {
         Err(ControlError::Clock { reason: format!("no stamp above {above} after {STAMP_ATTEMPTS_MAX} attempts") })
     }
 
+    #[boxed]
     pub(crate) async fn stamp(&self) -> Result<Timestamp, ControlError> {
         match tokio::time::timeout(self.wait, self.clock.next_waiting()).await {
             Ok(Ok(stamp)) => Ok(stamp),
@@ -170,20 +236,11 @@ impl Proposing {
     }
 }
 
-/// Converts a response that the caller did not expect into an error.
-pub(crate) fn unexpected_response(response: Response) -> ControlError {
-    match response {
-        Response::Refused(Refusal::IdsExhausted) => ControlError::IdsExhausted,
-        Response::Refused(refusal) => ControlError::Refused(refusal),
-        other => ControlError::Damaged { reason: format!("the response to a command was {other:?}") },
-    }
-}
-
 /// Handles commands that other nodes forward to the leader. The reply is the same as for a local command. If this node
 /// no longer leads, it reports that and does not forward the command again.
-pub(crate) struct CommandsOfOthers {
-    pub(crate) group: Group,
-    pub(crate) wait: Duration,
+struct CommandsOfOthers {
+    group: Group,
+    wait: Duration,
 }
 
 #[async_trait]
@@ -193,5 +250,49 @@ impl ForwardHandler for CommandsOfOthers {
         let reply = tokio::time::timeout(self.wait, self.group.propose(body)).await;
         let reply = reply.unwrap_or(Err(ProposeError::Unknown));
         Ok(encode_forwarded(&reply.map(|bytes| bytes.to_vec())))
+    }
+}
+
+/// The point at which a cached value was read: the applied index, and the number of replies to this node's commands so
+/// far.
+type Moment = (u64, u64);
+
+struct RegistryCache {
+    group: Group,
+    changes: Arc<Changes>,
+    applied: watch::Receiver<u64>,
+    responded: AtomicU64,
+    cached: Mutex<(Moment, Arc<Registry>)>,
+}
+
+impl RegistryCache {
+    /// # Errors
+    /// `RowError` when the rows can't be read.
+    fn new(group: Group, changes: Arc<Changes>) -> Result<Self, RowError> {
+        let applied = group.applied();
+        let moment = (*applied.borrow(), 0);
+        let registry = Arc::new(Registry::load(&group.view())?);
+        let (responded, cached) = (AtomicU64::new(0), Mutex::new((moment, registry)));
+        Ok(Self { group, changes, applied, responded, cached })
+    }
+
+    /// Call this when this node receives the reply to a command, so that the next `get` shows the command's effect.
+    fn invalidate(&self) {
+        self.responded.fetch_add(1, Ordering::AcqRel);
+    }
+
+    fn get(&self) -> Arc<Registry> {
+        // The `Moment` is read before the view, so the value may be newer than its `Moment`, but never older.
+        let moment = (*self.applied.borrow(), self.responded.load(Ordering::Acquire));
+        let mut cached = self.cached.lock();
+        if cached.0 != moment {
+            match refresh(&mut cached.1, &self.changes, &self.group.view()) {
+                Ok(()) => cached.0 = moment,
+                // The group will stop when it next applies a command that reads the damaged row. Until then, the last
+                // good value is used.
+                Err(error) => tracing::error!(%error, "the control group's rows can't be read"),
+            }
+        }
+        cached.1.clone()
     }
 }

@@ -1,37 +1,41 @@
 //! One round of repair planning: the leader of the control group collects the state of nodes and volumes, passes it to
 //! `plan_repair`, and commits the planned steps.
 //!
-//! Each node carries out the steps that are assigned to it (`local_repair`). Committed steps are stored as rows, so a
+//! Each node carries out the steps that are assigned to it (`local`). Committed steps are stored as rows, so a
 //! new leader continues the repairs of the previous leader.
 //!
 //! Invariants: only a leader confirmed by a quorum plans repairs; a step is committed before it is carried out; a step
 //! that is not committed is planned again in the next round, from the state at that time.
 
+pub(crate) mod local;
+pub(crate) mod missing_nodes;
+pub(crate) mod round;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_topology::{
     MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
     RunningCopy, Standing, plan_repair,
 };
-use meridian_types::{FeatureLevel, NodeId, Timestamp, VolumeId};
+use meridian_types::{NodeId, Timestamp, VolumeId};
 use tokio::time::Instant;
 
-use crate::cluster_map::NodeState;
-use crate::command::{Command, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
-use crate::membership::MAP_LEVEL;
-use crate::placement_view::PLACEMENT_FREE_BYTES_MIN;
-use crate::proposing::unexpected_response;
-use crate::registry::Registry;
-use crate::repair_rows::CopyRecord;
-use crate::shell::Inner;
-use crate::{ControlError, VolumeRecord, VolumeState};
+use self::missing_nodes::MissingNodes;
+use crate::placement::{PLACEMENT_FREE_BYTES_MIN, PlacementView};
+use crate::proposing::Proposing;
+use crate::space::Space;
+use crate::state::cluster_map::NodeState;
+use crate::state::command::{Command, MAP_LEVEL, MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL};
+use crate::state::error::ControlError;
+use crate::state::records::{VolumeRecord, VolumeState};
+use crate::state::registry::Registry;
+use crate::state::repair_rows::CopyRecord;
+use crate::writable::Writable;
 
 /// The limits on concurrent copies in one datacenter and to one node.
 const BUDGET: RepairBudget = RepairBudget { copies_max: 16, copies_per_node_max: 4 };
-
-/// From this feature level on, all nodes understand the commands and rows that repair uses.
-pub(crate) const REPAIR_LEVEL: FeatureLevel = FeatureLevel(1);
 
 /// How long all nodes must have been live before data is moved to balance the nodes. The delay lets a returning node
 /// first get back the work that other nodes took over.
@@ -58,9 +62,38 @@ impl Default for MissingLimits {
     }
 }
 
-impl Inner {
-    pub(crate) async fn repair(&self) -> Result<(), ControlError> {
-        let registry = self.proposing.cache.get();
+/// Plans the repairs of the datacenter while this node leads the control group.
+pub(crate) struct RepairPlanner {
+    limits: MissingLimits,
+    proposing: Arc<Proposing>,
+    place: Arc<PlacementView>,
+    writable: Arc<Writable>,
+    space: Arc<Space>,
+    /// How long each node has been missing from gossip.
+    missing: MissingNodes,
+}
+
+impl RepairPlanner {
+    pub(crate) fn new(
+        limits: MissingLimits,
+        proposing: Arc<Proposing>,
+        place: Arc<PlacementView>,
+        writable: Arc<Writable>,
+        space: Arc<Space>,
+    ) -> Self {
+        Self { limits, proposing, place, writable, space, missing: MissingNodes::default() }
+    }
+
+    /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
+    /// knows how long a node has been silent.
+    pub(crate) fn listen(&mut self) {
+        let registry = self.proposing.registry();
+        let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.proposing.node());
+        self.missing.listen(others, self.place.liveness(), Instant::now());
+    }
+
+    pub(crate) async fn repair(&mut self) -> Result<(), ControlError> {
+        let registry = self.proposing.registry();
         let state = self.observe(&registry);
         // Below `REPAIR_LEVEL`, only seals and mirror moves are committed: an older node may not know the other
         // commands.
@@ -77,7 +110,7 @@ impl Inner {
             let is_growing = |volume: &VolumeId| !registry.sealed_mirrors.contains_key(volume);
             let mut held = registry.mirrors.iter().filter(|(volume, holder)| *holder == node && is_growing(volume));
             if is_understood && is_silent && !held.any(|(volume, _)| volume.datacenter() == *source) {
-                moved.entry((*node, self.proposing.node)).or_default();
+                moved.entry((*node, self.proposing.node())).or_default();
             }
         }
         let mut dropped: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
@@ -95,7 +128,7 @@ impl Inner {
                 RepairStep::Drop { volume, node } => dropped.entry(node).or_default().push(volume),
                 RepairStep::Copy { volume, replaces, to, primary } => {
                     tracing::warn!(%volume, %replaces, %to, "a replica is copied to another node");
-                    let began = self.proposing.clock.wall();
+                    let began = self.proposing.clock().wall();
                     copies.extend(begin_copy(&registry, (volume, began), (replaces, to, primary)));
                 }
             }
@@ -109,7 +142,7 @@ impl Inner {
             self.commit_each(volumes, |volumes| Command::DropFiles { node, volumes }).await?;
         }
         for command in copies {
-            self.commit_repair(command).await?;
+            self.proposing.commit_repair(command).await?;
         }
         self.drop_expired(&registry).await
     }
@@ -123,34 +156,42 @@ impl Inner {
     ) -> Result<(), ControlError> {
         let (first, rest) = volumes.split_at(volumes.len().min(MIRRORS_IN_COMMAND_MAX));
         for volumes in std::iter::once(first).chain(rest.chunks(MIRRORS_IN_COMMAND_MAX)) {
-            self.commit_repair(command(volumes.to_vec())).await?;
+            self.proposing.commit_repair(command(volumes.to_vec())).await?;
         }
         Ok(())
     }
 
-    /// Commits a command. A `StalePlan` refusal is not an error, because the next round plans again.
-    pub(crate) async fn commit_repair(&self, command: Command) -> Result<(), ControlError> {
-        match self.proposing.propose(command).await? {
-            Response::RepairCommitted | Response::MirrorsAssigned => Ok(()),
-            Response::Refused(Refusal::StalePlan) => Ok(()),
-            other => Err(unexpected_response(other)),
+    /// Drops the volumes that have expired.
+    async fn drop_expired(&self, registry: &Registry) -> Result<(), ControlError> {
+        if registry.expiries.is_empty() || registry.repair.paused || !self.space.is_level_in_force() {
+            return Ok(());
         }
+        let at = self.proposing.stamp().await?;
+        let is_sealed =
+            |volume: VolumeId| registry.volume(volume).is_some_and(|record| record.state == VolumeState::Sealed);
+        let over = registry.expiries.values().filter(|expiry| expiry.is_over(at) && is_sealed(expiry.volume));
+        let volumes: Vec<VolumeId> = over.map(|expiry| expiry.volume).take(MIRRORS_IN_COMMAND_MAX).collect();
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        tracing::info!(volumes = volumes.len(), "all blobs in these volumes have expired");
+        self.proposing.commit_repair(Command::DropExpired { volumes, at }).await
     }
 
-    fn observe(&self, registry: &Registry) -> RepairState {
+    fn observe(&mut self, registry: &Registry) -> RepairState {
         let mut present = registry.nodes.iter().filter(|node| !registry.lost_nodes.contains(&node.id));
-        let is_complete = present.all(|node| self.is_live(node.id));
+        let is_complete = present.all(|node| self.place.is_live(node.id));
         // The mirrors matter only if replicas have to be replaced, and listing them takes time.
-        let is_calm = registry.nodes.iter().all(|node| self.is_live(node.id) && !node.draining);
-        let elsewhere = self.writable.known.get().filter(|_| !is_calm).map(|known| known.reported_mirrors());
-        let (mut missing, now) = (self.writable.missing.lock(), Instant::now());
-        let map = registry.maps.get(&self.config.datacenter);
+        let is_calm = registry.nodes.iter().all(|node| self.place.is_live(node.id) && !node.draining);
+        let elsewhere = if is_calm { None } else { self.writable.reported_mirrors() };
+        let (missing, now) = (&mut self.missing, Instant::now());
+        let map = registry.maps.get(&self.place.datacenter());
         let is_joining = map.is_some_and(|map| map.nodes.iter().any(|node| node.state == NodeState::Joining));
         let is_complete = missing.is_complete_for(BALANCE_AFTER, is_complete, now);
         let awaits_node = missing.waits_for_less(JOINING_WAIT_MAX, is_joining, now);
-        let MissingLimits { silent_after, repair_after } = self.config.missing;
+        let MissingLimits { silent_after, repair_after } = self.limits;
         let standing = |node: NodeId| {
-            if self.is_live(node) || !missing.is_missed(node, now) {
+            if self.place.is_live(node) || !missing.is_missed(node, now) {
                 // The local node may have just started. So a node that gossip has not found yet counts as live for a
                 // while.
                 Standing::Live
@@ -164,13 +205,13 @@ impl Inner {
         };
         let nodes = registry.nodes.iter().map(|node| {
             // A node that has not reported its free space yet is assumed to have room.
-            let free_bytes = self.config.liveness.free_bytes(node.id).unwrap_or(u64::MAX);
+            let free_bytes = self.place.liveness().free_bytes(node.id).unwrap_or(u64::MAX);
             let seen = RepairNode {
                 rack: node.info.rack.clone(),
                 standing: standing(node.id),
                 lost: registry.lost_nodes.contains(&node.id),
                 draining: node.draining,
-                leaving: registry.state_of(self.config.datacenter, node.id) == Some(NodeState::Leaving),
+                leaving: registry.state_of(self.place.datacenter(), node.id) == Some(NodeState::Leaving),
                 free_bytes: free_bytes.saturating_sub(PLACEMENT_FREE_BYTES_MIN),
             };
             (node.id, seen)
@@ -200,7 +241,7 @@ impl Inner {
 
 /// The command that begins a copy. It names the replicas that the volume had when the copy was planned
 /// (`steps-name-their-plan`).
-pub(crate) fn begin_copy(
+fn begin_copy(
     registry: &Registry,
     (volume, began): (VolumeId, Timestamp),
     (replaces, to, primary): (NodeId, NodeId, NodeId),
@@ -210,7 +251,7 @@ pub(crate) fn begin_copy(
     Some(Command::BeginCopy(CopyRecord { volume, epoch, replicas, replaces, to, primary, began }))
 }
 
-pub(crate) fn repair_mirrors(registry: &Registry) -> impl Iterator<Item = RepairMirror> + '_ {
+fn repair_mirrors(registry: &Registry) -> impl Iterator<Item = RepairMirror> + '_ {
     registry.mirrors.iter().map(|(volume, node)| RepairMirror {
         volume: *volume,
         node: *node,
@@ -233,7 +274,7 @@ fn has_caught_up(registry: &Registry, volume: VolumeId, node: NodeId) -> bool {
 
 /// Converts a volume's record for the repair planner. Returns `None` for a dropped (deleted) volume, which has no
 /// copies.
-pub(crate) fn repair_volume(record: &VolumeRecord) -> Option<RepairVolume> {
+fn repair_volume(record: &VolumeRecord) -> Option<RepairVolume> {
     Some(RepairVolume {
         volume: record.id,
         code: record.code,

@@ -10,18 +10,19 @@
 //! frees no space while repair is paused. It throttles itself in favour of clients (see `pause_after`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use meridian_types::{FeatureLevel, VolumeId};
 use meridian_volume::{VolumeError, VolumeSet, VolumeStatus};
-use tokio::sync::watch;
+use meridian_workers::Health;
 use tokio::time::Instant;
 
-use crate::command::{Command, MIRRORS_IN_COMMAND_MAX};
-use crate::shell::{Inner, stopped};
-use crate::{ControlError, VolumeState};
+use crate::proposing::Proposing;
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX};
+use crate::state::error::ControlError;
+use crate::state::records::VolumeState;
 
 /// The feature level (version of the data formats) that allows holes in volume files and the dropping of volumes. No
 /// space is freed until all nodes of all datacenters support this level.
@@ -47,9 +48,10 @@ const SEAL_DELETED_BYTES_MIN: u64 = 32 << 20;
 /// The deleted bytes must also exceed 1/`SEAL_SHARE` of the volume.
 const SEAL_SHARE: u64 = 4;
 
-/// What the worker has done, for status and metrics.
-#[derive(Debug, Default)]
-pub(crate) struct SpaceWork {
+/// The worker, and what it has done.
+pub(crate) struct Space {
+    proposing: Arc<Proposing>,
+    volumes: Arc<VolumeSet>,
     /// Bytes freed since the node started.
     freed_bytes: AtomicU64,
     /// The file system can't free a part of a file.
@@ -58,7 +60,12 @@ pub(crate) struct SpaceWork {
     cluster_level: AtomicU16,
 }
 
-impl SpaceWork {
+impl Space {
+    pub(crate) fn new(proposing: Arc<Proposing>, volumes: Arc<VolumeSet>) -> Self {
+        let (freed_bytes, has_no_holes, cluster_level) = Default::default();
+        Self { proposing, volumes, freed_bytes, has_no_holes, cluster_level }
+    }
+
     pub(crate) fn set_cluster_level(&self, level: FeatureLevel) {
         self.cluster_level.store(level.0, Ordering::Relaxed);
     }
@@ -74,33 +81,108 @@ impl SpaceWork {
     pub(crate) fn is_level_in_force(&self) -> bool {
         FeatureLevel(self.cluster_level.load(Ordering::Relaxed)) >= SPACE_LEVEL
     }
+
+    pub(crate) async fn run(self: Arc<Self>, health: Health) {
+        let mut searched = Searched::new();
+        loop {
+            tokio::time::sleep(SEARCH_INTERVAL).await;
+            sort_indexes(&self.volumes).await;
+            if self.is_level_in_force() && !self.proposing.registry().repair.paused {
+                self.round(&mut searched).await.map_or_else(|error| health.failed(error), |()| health.succeeded());
+            }
+        }
+    }
+
+    /// Returns the last failure. A failure does not hold up the other volumes.
+    async fn round(&self, searched: &mut Searched) -> Result<(), ControlError> {
+        let states = self.volumes.states();
+        let mut result = self.report_empty(&states).await;
+        searched.retain(|volume, _| states.binary_search_by_key(volume, |state| state.header.volume).is_ok());
+        let now = Instant::now();
+        let is_due =
+            |state: &&VolumeStatus| is_due(state, searched, now) || self.volumes.wants_packing(state.header.volume);
+        let due: Vec<&VolumeStatus> = states.iter().filter(is_due).collect();
+        for state in due {
+            if self.proposing.registry().repair.paused {
+                break;
+            }
+            let volume = state.header.volume;
+            searched.insert(volume, (state.space.deleted_bytes, Instant::now()));
+            match self.free(volume).await {
+                Ok(()) => {}
+                Err(VolumeError::NoSuchVolume(_) | VolumeError::ShuttingDown) => {} // it was dropped meanwhile
+                Err(error) => {
+                    tracing::warn!(%volume, %error, "could not free the space of deleted data yet");
+                    result = Err(error.into());
+                }
+            }
+        }
+        result
+    }
+
+    async fn free(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        if !self.has_no_holes() {
+            match self.punch(volume).await {
+                Err(VolumeError::NoHoles(_)) => {
+                    self.has_no_holes.store(true, Ordering::Relaxed);
+                    tracing::warn!(
+                        "the file system can't free a part of a file: half-deleted volumes are packed instead"
+                    );
+                }
+                punched => punched?,
+            }
+        }
+        if self.volumes.wants_packing(volume) { self.pack(volume).await } else { Ok(()) }
+    }
+
+    /// Compacts the live needles of a volume. This is done when punching holes did not free enough space.
+    async fn pack(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        let occupied = || self.volumes.space(volume).unwrap_or_default().occupied_bytes;
+        let before = occupied();
+        let mut packing = self.volumes.pack(volume).await?;
+        loop {
+            let began = Instant::now();
+            let Some((next, size)) = packing.step(STEP_SIZE).await? else { break };
+            packing = next;
+            tokio::time::sleep(pause_after(size, began.elapsed())).await;
+        }
+        self.freed_bytes.fetch_add(before.saturating_sub(occupied()), Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn punch(&self, volume: VolumeId) -> Result<(), VolumeError> {
+        let mut holes = self.volumes.punch_holes(volume).await?;
+        loop {
+            let began = Instant::now();
+            let Some(size) = holes.step(STEP_SIZE).await? else { return Ok(()) };
+            self.freed_bytes.fetch_add(size, Ordering::Relaxed);
+            tokio::time::sleep(pause_after(size, began.elapsed())).await;
+        }
+    }
+
+    /// Reports the sealed volumes of this datacenter whose replica on this node has no live needles.
+    async fn report_empty(&self, states: &[VolumeStatus]) -> Result<(), ControlError> {
+        let (registry, node) = (self.proposing.registry(), self.proposing.node());
+        let is_empty = |state: &&VolumeStatus| {
+            state.sealed && !state.mirror && state.needles == 0 && state.damaged.is_empty() && state.failed.is_none()
+        };
+        let is_news = |volume: &VolumeId| {
+            let is_known = registry.empty_volumes.get(volume).is_some_and(|nodes| nodes.contains(&node));
+            let record = registry.volume(*volume).filter(|record| record.state == VolumeState::Sealed);
+            !is_known && record.is_some_and(|record| record.replicas().any(|replica| replica == node))
+        };
+        let empty = states.iter().filter(is_empty).map(|state| state.header.volume);
+        let volumes: Vec<VolumeId> = empty.filter(is_news).take(MIRRORS_IN_COMMAND_MAX).collect();
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        tracing::info!(volumes = volumes.len(), "nothing is live in these volumes any more");
+        self.proposing.commit_repair(Command::ReportEmpty { node, volumes }).await
+    }
 }
 
 /// For each volume: the number of deleted bytes at the last search, and the time of that search.
 type Searched = BTreeMap<VolumeId, (u64, Instant)>;
-
-/// Runs until `stop` is set or `inner` has been dropped.
-pub(crate) async fn run(inner: Weak<Inner>, volumes: Arc<VolumeSet>, mut stop: watch::Receiver<bool>) {
-    let mut searched = Searched::new();
-    loop {
-        tokio::select! {
-            () = stopped(&mut stop) => return,
-            () = tokio::time::sleep(SEARCH_INTERVAL) => {}
-        }
-        tokio::select! {
-            () = stopped(&mut stop) => return,
-            () = sort_indexes(&volumes) => {}
-        }
-        let Some(strong) = inner.upgrade() else { return };
-        if !strong.space.is_level_in_force() || strong.registry().repair.paused {
-            continue;
-        }
-        tokio::select! {
-            () = stopped(&mut stop) => return,
-            () = round(&strong, &volumes, &mut searched) => {}
-        }
-    }
-}
 
 /// Moves the indexes of volumes that do not grow any more from memory to the disk.
 async fn sort_indexes(volumes: &VolumeSet) {
@@ -110,29 +192,6 @@ async fn sort_indexes(volumes: &VolumeSet) {
             tracing::debug!(%volume, %error, "could not move a volume's index to disk; it stays in memory");
         }
         tokio::time::sleep(began.elapsed() * REST_FACTOR).await;
-    }
-}
-
-async fn round(inner: &Inner, volumes: &VolumeSet, searched: &mut Searched) {
-    let states = volumes.states();
-    if let Err(error) = report_empty(inner, &states).await {
-        tracing::debug!(%error, "could not report empty volumes; will retry");
-    }
-    searched.retain(|volume, _| states.binary_search_by_key(volume, |state| state.header.volume).is_ok());
-    let now = Instant::now();
-    let is_due = |state: &&VolumeStatus| is_due(state, searched, now) || volumes.wants_packing(state.header.volume);
-    let due: Vec<&VolumeStatus> = states.iter().filter(is_due).collect();
-    for state in due {
-        if inner.registry().repair.paused {
-            return;
-        }
-        let volume = state.header.volume;
-        searched.insert(volume, (state.space.deleted_bytes, Instant::now()));
-        match free(inner, volumes, volume).await {
-            Ok(()) => {}
-            Err(VolumeError::NoSuchVolume(_) | VolumeError::ShuttingDown) => {} // it was dropped meanwhile
-            Err(error) => tracing::warn!(%volume, %error, "could not free the space of deleted data yet"),
-        }
     }
 }
 
@@ -153,68 +212,10 @@ fn is_due(state: &VolumeStatus, searched: &Searched, now: Instant) -> bool {
     }
 }
 
-async fn free(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<(), VolumeError> {
-    if !inner.space.has_no_holes() {
-        match punch(inner, volumes, volume).await {
-            Err(VolumeError::NoHoles(_)) => {
-                inner.space.has_no_holes.store(true, Ordering::Relaxed);
-                tracing::warn!("the file system can't free a part of a file: half-deleted volumes are packed instead");
-            }
-            punched => punched?,
-        }
-    }
-    if volumes.wants_packing(volume) { pack(inner, volumes, volume).await } else { Ok(()) }
-}
-
-/// Compacts the live needles of a volume. This is done when punching holes did not free enough space.
-async fn pack(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<(), VolumeError> {
-    let occupied = || volumes.space(volume).unwrap_or_default().occupied_bytes;
-    let before = occupied();
-    let mut packing = volumes.pack(volume).await?;
-    loop {
-        let began = Instant::now();
-        let Some((next, size)) = packing.step(STEP_SIZE).await? else { break };
-        packing = next;
-        tokio::time::sleep(pause_after(size, began.elapsed())).await;
-    }
-    inner.space.freed_bytes.fetch_add(before.saturating_sub(occupied()), Ordering::Relaxed);
-    Ok(())
-}
-
-async fn punch(inner: &Inner, volumes: &VolumeSet, volume: VolumeId) -> Result<(), VolumeError> {
-    let mut holes = volumes.punch_holes(volume).await?;
-    loop {
-        let began = Instant::now();
-        let Some(size) = holes.step(STEP_SIZE).await? else { return Ok(()) };
-        inner.space.freed_bytes.fetch_add(size, Ordering::Relaxed);
-        tokio::time::sleep(pause_after(size, began.elapsed())).await;
-    }
-}
-
 /// The pause after a step that freed `size` bytes.
 fn pause_after(size: u64, took: Duration) -> Duration {
     let budget = Duration::from_secs_f64(size as f64 / FREED_PER_SECOND_MAX as f64);
     budget.saturating_sub(took).max(took * REST_FACTOR)
-}
-
-/// Reports the sealed volumes of this datacenter whose replica on this node has no live needles.
-async fn report_empty(inner: &Inner, states: &[VolumeStatus]) -> Result<(), ControlError> {
-    let (registry, node) = (inner.registry(), inner.config.node);
-    let is_empty = |state: &&VolumeStatus| {
-        state.sealed && !state.mirror && state.needles == 0 && state.damaged.is_empty() && state.failed.is_none()
-    };
-    let is_news = |volume: &VolumeId| {
-        let is_known = registry.empty_volumes.get(volume).is_some_and(|nodes| nodes.contains(&node));
-        let record = registry.volume(*volume).filter(|record| record.state == VolumeState::Sealed);
-        !is_known && record.is_some_and(|record| record.replicas().any(|replica| replica == node))
-    };
-    let empty = states.iter().filter(is_empty).map(|state| state.header.volume);
-    let volumes: Vec<VolumeId> = empty.filter(is_news).take(MIRRORS_IN_COMMAND_MAX).collect();
-    if volumes.is_empty() {
-        return Ok(());
-    }
-    tracing::info!(volumes = volumes.len(), "nothing is live in these volumes any more");
-    inner.commit_repair(Command::ReportEmpty { node, volumes }).await
 }
 
 /// Whether an open volume holds so much garbage that it is sealed early.

@@ -1,10 +1,9 @@
 //! The volumes that this node writes to. They are created in advance. A volume that is full or has failed is retired
 //! (taken out of use), and then sealed (closed for appends at a final length).
 //!
-//! Because volumes are created in advance, `lease_volume` can return one without a network round trip. The registry is
-//! the datacenter's list of volumes, and is stored in a raft group called the control group. This module creates the
-//! files of the volumes that were registered for this node, and seals full and failed volumes. It does not append, and
-//! it does not decide where copies go (`placement_view` and `topology` do).
+//! Because volumes are created in advance, `lease_volume` can return one without a network round trip. This module
+//! creates the files of the volumes that were registered for this node, and seals full and failed volumes. It does not
+//! append, and it does not decide where copies go (`placement` and `topology` do).
 //!
 //! This node is normally the primary of the volumes that it writes to. If a replica code can't be met with this node as
 //! the primary, another node is the primary, and appends are sent there. The leader of the control group also seals the
@@ -14,30 +13,35 @@
 //! files exist (closed-before-watermark); a file is created only for a volume that is still `Creating`, and a lost file
 //! is never created again; a retired volume never becomes writable again.
 
+pub(crate) mod committed_lengths;
+pub(crate) mod directory;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::join_all;
-use futures::stream;
+use futures::{StreamExt, stream};
+use meridian_boxed::boxed;
 use meridian_env::stop_point;
 use meridian_replicas::{PeerError, Refusal as PeerRefusal, ReplicaError, Replicas};
-use meridian_topology::Policy;
+use meridian_topology::{FileCensus, Policy};
 use meridian_types::{Epoch, NodeId, ReplicaCode, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet, VolumeStatus};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::directory::placement;
-use crate::expiring_volumes::VolumeClass;
-use crate::local_repair::replica_error;
-use crate::missing_nodes::MissingNodes;
-use crate::placement_view::PlacementView;
+use self::committed_lengths::CommittedLengths;
+use self::directory::placement;
+use crate::placement::PlacementView;
 use crate::proposing::Proposing;
-use crate::registry::Registry;
 use crate::space::is_worth_sealing;
-use crate::{Command, CommittedLengths, ControlError, VolumeRecord, VolumeState};
+use crate::state::command::Command;
+use crate::state::error::{ControlError, replica_error};
+use crate::state::expiring_volumes::VolumeClass;
+use crate::state::records::{VolumeRecord, VolumeState};
+use crate::state::registry::Registry;
 
 /// The number of open volumes for each replica code in use. The first volume receives the writes. The second takes over
 /// when the first is full or fails.
@@ -58,16 +62,16 @@ const VOLUME_WAIT_PAUSE: Duration = Duration::from_millis(50);
 const SEALS_AT_ONCE_MAX: usize = 8;
 
 pub(crate) struct Writable {
-    pub(crate) place: PlacementView,
+    place: Arc<PlacementView>,
     proposing: Arc<Proposing>,
     replicas: Replicas,
     files: Arc<VolumeSet>,
     leased: Mutex<OpenVolumes>,
-    /// How long each node has been missing from gossip.
-    pub(crate) missing: Mutex<MissingNodes>,
-    pub(crate) known: OnceLock<Arc<dyn CommittedLengths>>,
+    known: OnceLock<Arc<dyn CommittedLengths>>,
     /// Only one task creates volumes at a time, so that many waiting writers create only one volume.
     growing: tokio::sync::Mutex<()>,
+    /// Notified when volumes have to be created or sealed.
+    wake: Arc<Notify>,
 }
 
 /// The volumes of this node that are not sealed yet. A volume is never in both `open` and `retiring`.
@@ -91,17 +95,34 @@ impl OpenVolumes {
 }
 
 impl Writable {
-    pub(crate) fn new(place: PlacementView, code: ReplicaCode, proposing: Arc<Proposing>, replicas: Replicas) -> Self {
+    pub(crate) fn new(
+        place: Arc<PlacementView>,
+        code: ReplicaCode,
+        proposing: Arc<Proposing>,
+        replicas: Replicas,
+        wake: Arc<Notify>,
+    ) -> Self {
         let leased = OpenVolumes { open: BTreeMap::from([(code.into(), Vec::new())]), ..OpenVolumes::default() };
-        let (leased, missing, growing) = (Mutex::new(leased), Mutex::default(), tokio::sync::Mutex::default());
+        let (leased, growing) = (Mutex::new(leased), tokio::sync::Mutex::default());
         let files = Arc::clone(replicas.volumes());
-        Self { place, proposing, replicas, files, leased, missing, known: OnceLock::new(), growing }
+        Self { place, proposing, replicas, files, leased, known: OnceLock::new(), growing, wake }
     }
 
     pub(crate) fn attach(&self, known: Arc<dyn CommittedLengths>) {
         if self.known.set(known).is_err() {
             tracing::error!("a source of committed lengths is already attached");
         }
+    }
+
+    /// The mirrors of this datacenter's volumes that other datacenters have reported. `None` while the node starts.
+    pub(crate) fn reported_mirrors(&self) -> Option<FileCensus> {
+        self.known.get().map(|known| known.reported_mirrors())
+    }
+
+    /// Retires a volume, and has it replaced and sealed at once.
+    pub(crate) fn report_failed(&self, volume: VolumeId) {
+        self.retire(volume);
+        self.wake.notify_one();
     }
 
     /// Whether the local file of a volume must be kept although it was dropped here. While the node starts, this is not
@@ -119,7 +140,7 @@ impl Writable {
         if class.ttl_ms.is_none() && class.code.other_racks() == 0 && class.code.same_rack() == 0 {
             return open.first().copied();
         }
-        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
         let is_usable = |volume: &&VolumeId| {
             let record = registry.volume(**volume).filter(|record| record.state == VolumeState::Open);
             record.is_some_and(|record| registry.is_assigned(record.id, now) && self.place.can_append(record))
@@ -138,8 +159,9 @@ impl Writable {
     /// Creates a volume to write to, unless another task has just created one. After a temporary failure, retries until
     /// `VOLUME_WAIT_MAX` has passed since the first failure for this class. While the failures continue beyond that
     /// time, callers get the error without waiting.
-    pub(crate) async fn make_first(&self, class: impl Into<VolumeClass>) -> Result<VolumeId, ControlError> {
-        let class = self.place.possible(class.into());
+    #[boxed]
+    pub(crate) async fn make_first(&self, class: VolumeClass) -> Result<VolumeId, ControlError> {
+        let class = self.place.possible(class);
         loop {
             match self.try_make_first(class).await {
                 Err(error) if error.may_pass() && !self.place.is_full_here() && self.may_wait(class) => {
@@ -171,7 +193,7 @@ impl Writable {
     /// Takes a volume out of use at once, because it failed or is full. `seal_retired` seals it later. The caller need
     /// not name the failed node, because the links between replicas already track failed nodes
     /// (`PlacementView::is_usable`).
-    pub(crate) fn retire(&self, volume: VolumeId) {
+    fn retire(&self, volume: VolumeId) {
         let mut leased = self.leased.lock();
         for volumes in leased.open.values_mut() {
             if let Some(place) = volumes.iter().position(|other| *other == volume) {
@@ -180,14 +202,6 @@ impl Writable {
                 return;
             }
         }
-    }
-
-    /// Records which nodes are live according to gossip. Every node does this, so that a newly elected leader already
-    /// knows how long a node has been silent.
-    pub(crate) fn listen(&self) {
-        let registry = self.proposing.cache.get();
-        let others = registry.nodes.iter().map(|node| node.id).filter(|node| *node != self.place.node);
-        self.missing.lock().listen(others, &self.place.liveness, Instant::now());
     }
 
     /// Retires the volumes that the repair planner wants sealed; `seal_retired` seals them later.
@@ -206,7 +220,7 @@ impl Writable {
         if !self.place.is_full_here() {
             return;
         }
-        let (registry, own) = (self.proposing.cache.get(), self.place.node);
+        let (registry, own) = (self.proposing.registry(), self.proposing.node());
         let is_led_here = |volume: &VolumeId| registry.volume(*volume).is_some_and(|record| record.primary == own);
         let open = self.leased.lock().open.clone();
         let left = open.into_iter().filter(|(class, _)| self.place.can_do_without(&registry, class.code, own));
@@ -220,9 +234,9 @@ impl Writable {
     /// freed only after the volume is sealed.
     pub(crate) fn leave_garbage(&self) {
         let open: Vec<VolumeId> = self.leased.lock().open.values().flatten().copied().collect();
-        let registry = self.proposing.cache.get();
+        let registry = self.proposing.registry();
         let is_led_here =
-            |volume: &VolumeId| registry.volume(*volume).is_some_and(|record| record.primary == self.place.node);
+            |volume: &VolumeId| registry.volume(*volume).is_some_and(|record| record.primary == self.proposing.node());
         for volume in open.into_iter().filter(is_led_here) {
             if self.files.state(volume).is_some_and(|state| is_worth_sealing(&state)) {
                 tracing::info!(%volume, "much of an open volume is deleted; sealing it to free the space");
@@ -233,7 +247,7 @@ impl Writable {
 
     /// Retires a volume for expiring blobs once it no longer accepts new blobs.
     fn retire_expiring(&self) {
-        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
         let is_open = |volume: VolumeId| registry.volume(volume).is_some_and(|it| it.state <= VolumeState::Open);
         for expiry in registry.expiries.values().filter(|expiry| !expiry.takes(expiry.ttl_ms, now)) {
             if is_open(expiry.volume) {
@@ -244,11 +258,11 @@ impl Writable {
     }
 
     /// Retires an open volume if this node is one of its secondaries and the local file is missing. The data is then
-    /// copied from the other replicas (`local_repair`).
+    /// copied from the other replicas (`repair::local`).
     pub(crate) fn retire_missing(&self) {
-        let registry = self.proposing.cache.get();
+        let registry = self.proposing.registry();
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
-        for record in open.filter(|record| record.secondaries.contains(&self.place.node)) {
+        for record in open.filter(|record| record.secondaries.contains(&self.proposing.node())) {
             if self.files.role(record.id).is_none() && self.leased.lock().retiring.insert(record.id) {
                 tracing::error!(volume = %record.id, "the file of an open volume is gone here; sealing the volume");
             }
@@ -257,6 +271,7 @@ impl Writable {
 
     /// Seals the retired volumes, several at once, because each seal may wait for seconds for a silent replica. A
     /// volume whose length can't be determined stays *sealing* and is tried again (seal-keeps-acknowledged).
+    #[boxed]
     pub(crate) async fn seal_retired(&self) {
         self.retire_expiring();
         let retiring: Vec<_> = self.leased.lock().retiring.iter().copied().collect();
@@ -280,6 +295,7 @@ impl Writable {
     }
 
     /// Creates the missing open volumes for every code in use. A code that can't be met does not block the others.
+    #[boxed]
     pub(crate) async fn grow_all(&self) -> Result<(), ControlError> {
         self.retire_impossible();
         let used: Vec<_> = self.leased.lock().open.keys().copied().filter(|class| class.ttl_ms.is_none()).collect();
@@ -322,7 +338,7 @@ impl Writable {
     }
 
     fn usable_count(&self, class: VolumeClass) -> usize {
-        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
         let leased = self.leased.lock();
         let records = leased.open.get(&class).into_iter().flatten().filter_map(|volume| registry.volume(*volume));
         let open = records.filter(|record| record.state == VolumeState::Open && registry.is_assigned(record.id, now));
@@ -331,9 +347,9 @@ impl Writable {
 
     /// Finds an existing open volume to write to, if the code can't be met with this node as the primary.
     fn another_nodes(&self, class: VolumeClass) -> Option<VolumeRecord> {
-        let (registry, now) = (self.proposing.cache.get(), self.proposing.clock.wall());
+        let (registry, now) = (self.proposing.registry(), self.proposing.clock().wall());
         let set = self.place.select(&registry, class.code).ok()?;
-        if set.primary == self.place.node {
+        if set.primary == self.proposing.node() {
             return None;
         }
         let leased = self.leased.lock();
@@ -349,13 +365,13 @@ impl Writable {
     /// Handles each of this node's volumes in the registry according to its state. A cancelled or failed creation is
     /// finished here, so that no further volume is created in its place.
     async fn adopt(&self) -> Result<(), ControlError> {
-        let registry = self.proposing.cache.get();
+        let registry = self.proposing.registry();
         let mut unmade = None;
         for volumes in self.leased.lock().open.values_mut() {
             // Another node may have sealed one of these volumes.
             volumes.retain(|volume| registry.volume(*volume).is_some_and(|record| record.state <= VolumeState::Open));
         }
-        for record in registry.primaries_of(self.place.node) {
+        for record in registry.primaries_of(self.proposing.node()) {
             let is_leased = self.leased.lock().holds(record.id);
             match record.state {
                 VolumeState::Creating if is_leased => {}
@@ -388,7 +404,7 @@ impl Writable {
                 VolumeState::Sealing => {
                     self.leased.lock().retiring.insert(record.id);
                 }
-                VolumeState::Sealed | VolumeState::Dropped => {} // `local_repair` seals and fills it, or deletes it
+                VolumeState::Sealed | VolumeState::Dropped => {} // `repair::local` seals and fills it, or deletes it
             }
         }
         unmade.map_or(Ok(()), Err)
@@ -408,8 +424,8 @@ impl Writable {
     fn add(&self, record: &VolumeRecord) {
         // closed-before-watermark: every needle (appended blob) must get a timestamp that is later than the creation
         // time of the volume.
-        self.proposing.clock.observe(record.created);
-        let class = self.proposing.cache.get().class_of(record);
+        self.proposing.clock().observe(record.created);
+        let class = self.proposing.registry().class_of(record);
         let mut leased = self.leased.lock();
         if !leased.holds(record.id) {
             leased.open.entry(class).or_default().push(record.id);
@@ -419,7 +435,7 @@ impl Writable {
     /// Registers a new volume of a class. This node becomes its primary if possible.
     async fn register(&self, class: VolumeClass) -> Result<VolumeRecord, ControlError> {
         let code = class.code;
-        let registry = self.proposing.cache.get();
+        let registry = self.proposing.registry();
         let set =
             self.place.select(&registry, code).map_err(|missing| match self.place.could_meet(&registry, code) {
                 // The code could be met if every node were live, so a retry may succeed.
@@ -429,7 +445,7 @@ impl Writable {
                 }
                 false => missing.into(),
             })?;
-        let (owner, policy) = (self.place.datacenter.0, Policy::new(code, 0));
+        let (owner, policy) = (self.place.datacenter(), Policy::new(code, 0));
         let mirrors = policy.select_mirrors(&self.place.datacenters().members, owner, registry.state.next_volume)?;
         let command = |created| {
             let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());
@@ -445,7 +461,7 @@ impl Writable {
     async fn make(&self, record: &VolumeRecord) -> Result<(), ControlError> {
         let volume = record.id;
         // closed-before-watermark: the clock must pass the creation time before the first needle is stamped.
-        self.proposing.clock.observe(record.created);
+        self.proposing.clock().observe(record.created);
         let made = join_all(record.replicas().map(|node| self.make_on(record, node))).await;
         made.into_iter().collect::<Result<Vec<()>, ControlError>>()?;
         stop_point("volume-made").await; // all replicas have files, and no node may append yet
@@ -473,7 +489,7 @@ impl Writable {
     }
 
     async fn seal(&self, volume: VolumeId) -> Result<(), ControlError> {
-        let registry = self.proposing.cache.get();
+        let registry = self.proposing.registry();
         let record = registry.volume(volume).ok_or(ControlError::NoSuchVolume { volume })?;
         let record = match record.state {
             // The volume never accepted an append, so no other node has to confirm its length. Waiting for a node that
@@ -490,7 +506,7 @@ impl Writable {
         // epoch durable, so that it refuses appends of the old epoch. Only then does it report its length. The registry
         // decides the final length, and the replicas are sealed at that length.
         let epoch = record.epoch;
-        let is_sole = record.secondaries.is_empty() && record.primary == self.place.node;
+        let is_sole = record.secondaries.is_empty() && record.primary == self.proposing.node();
         let length = match record.sealed_length {
             Some(length) => length,
             None => {
@@ -570,7 +586,7 @@ impl Writable {
 
     /// The files on this node that belong to volumes of this datacenter. Mirrors are excluded.
     pub(crate) fn own_files(&self) -> Vec<VolumeStatus> {
-        let own = |volume: VolumeId| volume.datacenter() == self.place.datacenter.0;
+        let own = |volume: VolumeId| volume.datacenter() == self.place.datacenter();
         self.files.states().into_iter().filter(|status| !status.mirror && own(status.header.volume)).collect()
     }
 
@@ -581,7 +597,7 @@ impl Writable {
     /// registry. A later listing could cause a false alarm: another node may seal a volume at any time, and the new
     /// epoch may reach the local file before it reaches this node's copy of the registry.
     pub(crate) fn check_files(&self, files: &[VolumeStatus]) -> Result<(), ControlError> {
-        let registry = self.proposing.cache.get();
+        let registry = self.proposing.registry();
         for status in files {
             let volume = status.header.volume;
             let reason = match registry.volume(volume) {

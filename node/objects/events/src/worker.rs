@@ -16,11 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use meridian_boxed::boxed;
 use meridian_index::{BucketRow, EventMove, EventTarget, IndexError, ObjectEvent, queries};
 use meridian_object::{EventRule, event_rules};
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::{CursorVector, DeliveryProgress};
 use meridian_types::{DatacenterId, PartitionId, Sequence, Timestamp};
+use meridian_workers::{Health, Workers};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -112,10 +114,12 @@ impl Events {
         Ok(Self { inner: Arc::new(Inner { config, meta, webhooks, figures }) })
     }
 
-    /// Delivers events until this future is dropped.
-    pub async fn run(self) {
+    /// Starts the worker that delivers events.
+    pub fn start_worker(&self, workers: &Workers) {
         let (rules, led, now) = (Rules::new(), BTreeMap::new(), Instant::now());
-        Worker { inner: self.inner, rules, catalog: None, rules_read: now, rules_due: now, led }.run().await;
+        let (inner, tasks) = (Arc::clone(&self.inner), workers.clone());
+        let deliveries = Deliveries { inner, tasks, rules, catalog: None, rules_read: now, rules_due: now, led };
+        workers.run("events", |health| deliveries.run(health));
     }
 
     /// The metrics of each webhook, keyed by the webhook's name. They cover the partitions that this node leads.
@@ -127,6 +131,7 @@ impl Events {
     ///
     /// # Errors
     /// A partition can't be read now.
+    #[boxed]
     pub async fn report(&self, now: Timestamp) -> Result<Vec<RuleReport>, EventsError> {
         let inner = &self.inner;
         let rules = Arc::new(read_rules(&inner.meta).await?);
@@ -233,8 +238,10 @@ impl Inner {
     }
 }
 
-struct Worker {
+/// The worker.
+struct Deliveries {
     inner: Arc<Inner>,
+    tasks: Workers,
     rules: Rules,
     /// How far this node had applied the catalog's logs when it last read the rules. `None` means that the rules must
     /// be read again.
@@ -245,11 +252,11 @@ struct Worker {
     led: BTreeMap<PartitionId, Led>,
 }
 
-impl Worker {
-    async fn run(mut self) {
+impl Deliveries {
+    async fn run(mut self, health: Health) {
         loop {
             if (self.inner.config.is_enabled)() {
-                self.round().await;
+                self.round().await.map_or_else(|error| health.failed(error), |()| health.succeeded());
             }
             let looks = (ROUND_INTERVAL.as_millis() / LOOK_INTERVAL.as_millis()) as u32;
             for _ in 0..looks {
@@ -275,7 +282,8 @@ impl Worker {
         }
     }
 
-    async fn round(&mut self) {
+    /// Returns the last failure of the round.
+    async fn round(&mut self) -> Result<(), EventsError> {
         let meta = &self.inner.meta;
         // Determine which partitions this node leads before reading the rules. A previous leader may have stored
         // progress for a new rule; with an older list of rules, `forget` would delete that progress.
@@ -290,20 +298,18 @@ impl Worker {
         if serving.iter().any(|partition| !self.led.contains_key(partition)) {
             self.catalog = None;
         }
-        let is_read = match self.read_rules().await {
-            Ok(is_read) => is_read,
-            Err(error) => {
-                tracing::debug!(%error, "event rules can't be read now; the known ones apply");
-                false
-            }
-        };
+        // If the rules can't be read now, the known ones apply.
+        let read = self.read_rules().await;
+        let (is_read, mut result) = (matches!(read, Ok(true)), read.map(drop));
         for partition in serving {
             self.adjust(partition).await;
             if is_read && let Err(error) = self.forget(partition).await {
                 tracing::debug!(%error, %partition, "could not delete the progress of removed event rules");
                 self.catalog = None; // retry with the next read of the rules
+                result = Err(error);
             }
         }
+        result
     }
 
     /// Reads the rules if they may have changed. Returns whether the rules were read.
@@ -347,7 +353,7 @@ impl Worker {
                 figures: Arc::clone(&self.inner.figures),
                 advanced: Arc::clone(&advanced),
             };
-            let task = tokio::spawn(async move {
+            let task = self.tasks.task("event delivery", async move {
                 match delivery.run().await {
                     Ok(()) => {}
                     Err(error @ DeliveryError::Meta(_)) => {
@@ -372,7 +378,7 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
+impl Drop for Deliveries {
     fn drop(&mut self) {
         let started = self.led.values().flat_map(|led| led.started.values());
         started.for_each(|started| started.task.abort());

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use meridian_boxed::boxed;
 use meridian_object::{DocumentKind, ObjectError, SettingChange};
 use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
@@ -136,6 +137,7 @@ impl Imports {
     /// # Errors
     /// `InvalidArgument` if a bucket belongs to another import, or if the source does not respond; the errors of
     /// `set_import`.
+    #[boxed]
     pub async fn start(&self, request: &StartRequest) -> Result<(), ObjectError> {
         let invalid = |reason: String| ObjectError::InvalidArgument { argument: "import", reason };
         if request.name.is_empty() || request.buckets.is_empty() {
@@ -234,6 +236,7 @@ impl Imports {
     ///
     /// # Errors
     /// `InvalidArgument` if there is no such import; the errors of `set_import`.
+    #[boxed]
     pub async fn change(&self, name: &str, request: &ChangeRequest) -> Result<(), ObjectError> {
         let mut is_there = false;
         for row in self.objects.buckets().list_buckets().await? {
@@ -277,6 +280,7 @@ impl Imports {
     ///
     /// # Errors
     /// `Unavailable`, `Storage`.
+    #[boxed]
     pub async fn report(&self) -> Result<Vec<ImportReport>, ObjectError> {
         let mut reports: BTreeMap<String, ImportReport> = BTreeMap::new();
         let now_ms = self.objects.now_unix_ms();

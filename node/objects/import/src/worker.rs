@@ -14,7 +14,8 @@ use meridian_object::{
     BucketRow, DocumentKind, ListVersionsRequest, ObjectError, SettingChange, VersionName, Versioning,
 };
 use meridian_types::BucketName;
-use tokio::task::JoinHandle;
+use meridian_workers::{Health, Workers};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::copier::Copier;
 use crate::imports::{Imports, Linked, progress_of};
@@ -42,41 +43,36 @@ const SHOW_WAIT: Duration = Duration::from_secs(5);
 const PAGE_MAX: usize = 1000;
 const REMOVED: &str = "the import was removed";
 
-/// The task of a running import. Dropping this value aborts the task.
-struct Running(JoinHandle<()>);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 impl Imports {
-    /// Runs the imports of this datacenter whenever this node leads the catalog. Returns when `stop` completes.
-    pub async fn run(self: Arc<Self>, stop: impl Future<Output = ()>) {
-        let mut running: HashMap<BucketName, Running> = HashMap::new();
-        tokio::pin!(stop);
+    /// Runs the imports of this datacenter whenever this node leads the catalog. Each is a worker of its own.
+    pub fn start_worker(self: &Arc<Self>, workers: &Workers) {
+        workers.run("imports", |health| Arc::clone(self).run(workers.clone(), health));
+    }
+
+    async fn run(self: Arc<Self>, workers: Workers, health: Health) {
+        let mut running: HashMap<BucketName, AbortOnDropHandle<()>> = HashMap::new();
         loop {
-            tokio::select! {
-                () = &mut stop => return,
-                () = tokio::time::sleep(LOOK) => {}
-            }
+            tokio::time::sleep(LOOK).await;
             if !self.objects.buckets().leads_catalog() {
                 running.clear();
+                health.succeeded();
                 continue;
             }
             let due = match self.due().await {
                 Ok(due) => due,
                 Err(error) => {
                     tracing::warn!(%error, "imports: the buckets can't be read");
+                    health.failed(error);
                     continue;
                 }
             };
-            running.retain(|_, task| !task.0.is_finished());
+            health.succeeded();
+            running.retain(|_, task| !task.is_finished());
             for bucket in due {
                 running.entry(bucket).or_insert_with_key(|bucket| {
                     let (imports, bucket) = (Arc::clone(&self), bucket.clone());
-                    Running(tokio::spawn(async move { imports.import(bucket).await }))
+                    let name = format!("import of bucket {bucket}");
+                    AbortOnDropHandle::new(workers.run(name, |_| async move { imports.import(bucket).await }))
                 });
             }
         }

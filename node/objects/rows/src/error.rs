@@ -223,3 +223,25 @@ pub fn unexpected(operation: &'static str, outcome: &Outcome) -> ObjectError {
 pub fn index_error(error: impl std::fmt::Display) -> ObjectError {
     ObjectError::Storage(format!("read the object index: {error}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A download that fails halfway reports the text of the `ChunkError`, and one that fails at once the other text.
+    #[test]
+    fn an_error_of_chunks_keeps_its_text() {
+        for error in [
+            ChunkError::EntityTooLarge { size: 2, size_max: 1 },
+            ChunkError::IncompleteBody { expected: 2, received: 1 },
+            ChunkError::BodyTooLong { expected: 1 },
+            ChunkError::Body(StreamError::Client("gone".to_owned())),
+            ChunkError::Impossible("110 needs a second rack".to_owned()),
+            ChunkError::Busy("memory"),
+            ChunkError::unavailable("no volume"),
+            ChunkError::Storage("damage".to_owned()),
+        ] {
+            assert_eq!(error.to_string(), ObjectError::from(error).to_string());
+        }
+    }
+}

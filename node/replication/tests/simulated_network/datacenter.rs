@@ -109,7 +109,8 @@ impl Datacenter {
         let meta = Meta::start(MetaConfig::new(local.datacenter, PARTITIONS, one.clone()), host.clone(), clock.clone());
         let meta = meta.await.unwrap();
         let control = control_config(index, node, one);
-        let control = Control::start(control, host.clone(), clock.clone(), replicas.clone()).await.unwrap();
+        let workers = meridian_workers::Workers::for_tests();
+        let control = Control::start(control, host.clone(), clock.clone(), replicas.clone(), &workers).await.unwrap();
         let (meta_too, control_too, volumes_too) = (meta.clone(), control.clone(), volumes.clone());
         let replication =
             Replication::start(config(index), &identity, meta_too, control_too, volumes_too, clock.clone()).unwrap();

@@ -45,14 +45,14 @@ pub(super) fn serve(
     let objects = objects(&config, storage, consensus, replication)?;
     consensus.secrets.attach(SealedSearch::new(objects.clone(), serving.clone()));
     let imports = Imports::new(&objects);
-    serving.run_to_end("imports", |_| Arc::clone(&imports).run(serving.stopped()));
+    imports.start_worker(serving);
     let lifecycle = Arc::new(LifecycleCounts::default());
     let (rules, control) = (lifecycle::config(config.lifecycle), consensus.control.clone());
     Lifecycle::new(objects.rows().clone(), control, rules, Arc::clone(&lifecycle)).start(serving);
     objects.start_workers(serving);
     serving.run("reload the files of client ports", |_| ports.clone().follow());
     let events = events(&config, consensus)?;
-    serving.run("send events", |_| events.clone().run());
+    events.start_worker(serving);
 
     let metrics = Arc::new(NodeMetrics::new());
     let users = Arc::new(Users::new(consensus.secrets.keeper().clone(), objects.clone()));

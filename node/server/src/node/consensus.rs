@@ -152,7 +152,9 @@ impl Consensus {
         let first_map = map.first();
         let control_config =
             ControlConfig { renewal, first_map, ..control_config(config, voters, boot_counter, liveness) };
-        let control = Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone()).await?;
+        let control =
+            Control::start(control_config, Arc::clone(&host), Arc::clone(clock), replicas.clone(), &workers.all)
+                .await?;
         // Check the feature level again, because the raft entries that this node has just received may have raised the
         // level.
         feature_level::check(store, config.feature_level)?;

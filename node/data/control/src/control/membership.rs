@@ -1,5 +1,5 @@
-//! Changes of the cluster map, which lists a datacenter's nodes and the members of its raft groups. Some changes are
-//! requested by an operator. Others are made by the leader of the control group, the raft group that stores the map.
+//! The nodes and datacenters of the cluster, and changes of the cluster map. Some changes are requested by an operator.
+//! Others are made by the leader of the control group.
 //!
 //! The leader commits three kinds of change: the first map, which comes from the configuration; the planned members of
 //! the raft groups; and the removal of nodes that are no longer needed. `cluster_map` defines the effect of each change
@@ -8,19 +8,19 @@
 //! Invariants: no map is written before all nodes support the feature level `MAP_LEVEL`; only nodes that have joined
 //! and are not leaving are chosen as voters.
 
-use std::collections::BTreeSet;
-
+use meridian_boxed::boxed;
+use meridian_raft::{GroupMembers, MemberChange};
+use meridian_store::GroupId;
 use meridian_topology::{GroupNode, GroupPlan, GroupStanding, Node, Policy, Tree};
-use meridian_types::{DatacenterId, FeatureLevel, NodeId, ReplicaCode};
+use meridian_types::{DatacenterId, NodeId};
 
-use crate::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState};
-use crate::proposing::unexpected_response;
-use crate::registry::Registry;
-use crate::shell::{Control, Inner};
-use crate::{Command, ControlError, Refusal, Response, VolumeState};
-
-/// The first feature level (version of the data formats) that includes the cluster map.
-pub(crate) const MAP_LEVEL: FeatureLevel = FeatureLevel(2);
+use super::Control;
+use crate::placement::datacenters::KnownDatacenters;
+use crate::state::cluster_map::{DatacenterMap, MapNode, NodeAddresses, NodeState};
+use crate::state::command::{Command, MAP_LEVEL, Refusal, Response};
+use crate::state::error::{ControlError, unexpected_response};
+use crate::state::records::{NodeRecord, PeerRecord};
+use crate::state::registry::Registry;
 
 impl Control {
     /// Whether the control group has a leader, as far as this node knows.
@@ -30,23 +30,23 @@ impl Control {
 
     /// The locally applied maps that are newer than the `known` versions.
     pub fn newer_maps(&self, known: impl Fn(DatacenterId) -> u64) -> Vec<DatacenterMap> {
-        let registry = self.inner.registry();
+        let registry = self.inner.proposing.registry();
         registry.maps.values().filter(|map| map.version > known(map.datacenter)).cloned().collect()
     }
 
     /// The state of a node in this datacenter's cluster map; `None` without a map.
     pub fn node_state(&self, node: NodeId) -> Option<NodeState> {
-        self.inner.registry().state_of(self.inner.config.datacenter, node)
+        self.inner.proposing.registry().state_of(self.inner.config.datacenter, node)
     }
 
     /// The map of this datacenter; `None` until all its nodes support cluster maps.
     pub fn map(&self) -> Option<DatacenterMap> {
-        self.inner.registry().maps.get(&self.inner.config.datacenter).cloned()
+        self.inner.proposing.registry().maps.get(&self.inner.config.datacenter).cloned()
     }
 
     /// The version of a datacenter's map that this node has applied; 0 for none.
     pub fn map_version(&self, datacenter: DatacenterId) -> u64 {
-        self.inner.registry().maps.get(&datacenter).map_or(0, |map| map.version)
+        self.inner.proposing.registry().maps.get(&datacenter).map_or(0, |map| map.version)
     }
 
     /// Stores a map that another datacenter has sent, if that map is newer than the stored version.
@@ -54,13 +54,13 @@ impl Control {
     /// # Errors
     /// The errors of any control command. The call is safe to retry after any error.
     pub async fn learn_map(&self, map: DatacenterMap) -> Result<(), ControlError> {
-        let registry = self.inner.registry();
+        let registry = self.inner.proposing.registry();
         let known = registry.maps.get(&map.datacenter).map_or(0, |known| known.version);
         if registry.feature_level < MAP_LEVEL || known >= map.version || !self.is_in_cluster(map.datacenter) {
             // Ignoring the map is safe, because its datacenter sends it again.
             return Ok(());
         }
-        self.inner.commit_repair(Command::LearnMap(map)).await
+        self.inner.proposing.commit_repair(Command::LearnMap(map)).await
     }
 
     /// Adds a node and returns its id. The node may be started after this call.
@@ -69,7 +69,7 @@ impl Control {
     /// `NameTaken`; `Unavailable` while the datacenter has no map; and the errors of any control command.
     pub async fn add_node(&self, addresses: NodeAddresses) -> Result<NodeId, ControlError> {
         let name = addresses.info.name.clone();
-        self.inner.check_map()?;
+        self.check_map()?;
         match self.inner.proposing.propose(Command::AddNode(addresses)).await? {
             Response::NodeAdded(node) => Ok(node),
             Response::Refused(Refusal::NameTaken) => Err(ControlError::NameTaken { name }),
@@ -82,7 +82,7 @@ impl Control {
     /// # Errors
     /// `Placement` says what is missing.
     pub fn check_without(&self, node: NodeId) -> Result<(), ControlError> {
-        let registry = self.inner.registry();
+        let registry = self.inner.proposing.registry();
         let (datacenter, name) = (self.inner.config.datacenter, self.inner.config.datacenter_name.clone());
         let mut tree = Tree::default();
         tree.add_datacenter(datacenter, name);
@@ -106,7 +106,7 @@ impl Control {
     /// # Errors
     /// `NoSuchNode`, and the errors of any control command. The call is safe to retry after any error.
     pub async fn leave(&self, node: NodeId, leaves: bool) -> Result<(), ControlError> {
-        self.inner.check_map()?;
+        self.check_map()?;
         let state = if leaves { NodeState::Leaving } else { NodeState::Member };
         match self.inner.proposing.propose(Command::SetNodeState { node, state }).await? {
             Response::RepairCommitted => Ok(()),
@@ -121,63 +121,91 @@ impl Control {
     /// # Errors
     /// The same errors as `leave`.
     pub async fn withdraw(&self, node: NodeId) -> Result<(), ControlError> {
-        self.inner.check_map()?;
-        self.inner.commit_repair(Command::SetNodeState { node, state: NodeState::Removed }).await
+        self.check_map()?;
+        self.inner.proposing.commit_repair(Command::SetNodeState { node, state: NodeState::Removed }).await
     }
-}
 
-impl Inner {
+    /// Changes the control group's members to match the committed plan. Call it after `start` and after each change of
+    /// the plan. The call is idempotent. `Meta::apply_plan` does this for the other groups.
+    pub fn apply_plan(&self, plan: &GroupPlan) {
+        self.inner.proposing.group().change_members(GroupMembers::from(plan));
+    }
+
+    /// The membership change that is in progress, if this node leads the control group.
+    pub fn group_progress(&self) -> Option<MemberChange> {
+        self.inner.proposing.group().member_change()
+    }
+
+    /// Whether the control group has the members of the plan, as its leader reports.
+    #[boxed]
+    pub async fn has_reached(&self, plan: &GroupPlan) -> bool {
+        self.inner.host.has_members(GroupId::CONTROL, &GroupMembers::from(plan)).await
+    }
+
+    /// Sets whether a node is draining. A draining node gets no new volumes or mirrors, and its data is moved.
+    ///
+    /// # Errors
+    /// `NoSuchNode`, and the errors that any command can return. A retry is always safe.
+    pub async fn drain(&self, node: NodeId, draining: bool) -> Result<NodeRecord, ControlError> {
+        match self.inner.proposing.propose(Command::DrainNode { node, draining }).await? {
+            Response::Node(record) => Ok(record),
+            Response::Refused(Refusal::NoSuchNode(node)) => Err(ControlError::NoSuchNode { node }),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    pub fn nodes(&self) -> Vec<NodeRecord> {
+        self.inner.proposing.registry().nodes.clone()
+    }
+
+    /// Records a peer datacenter's boot counter. Refuses a lower counter, unless the peer has begun a new incarnation
+    /// (rollback-detected). The same counter may be registered again, because a peer sends it on every connection.
+    ///
+    /// # Errors
+    /// `PeerWentBack`: the peer must not be served.
+    pub async fn register_peer(&self, peer: PeerRecord) -> Result<PeerRecord, ControlError> {
+        let (datacenter, boot_counter) = (peer.datacenter, peer.boot_counter);
+        if self.inner.proposing.registry().peers.contains(&peer) {
+            return Ok(peer);
+        }
+        match self.inner.proposing.propose(Command::RegisterPeer(peer)).await? {
+            Response::PeerRegistered(peer) => Ok(peer),
+            Response::Refused(Refusal::PeerWentBack { registered }) => {
+                Err(ControlError::PeerWentBack { datacenter, registered, given: boot_counter })
+            }
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// The peer datacenters as they last described themselves.
+    pub fn peers(&self) -> Vec<PeerRecord> {
+        self.inner.proposing.registry().peers.clone()
+    }
+
+    /// Replaces the datacenters of the cluster.
+    pub fn set_datacenters(&self, known: KnownDatacenters) {
+        self.inner.place.set_datacenters(known);
+    }
+
+    /// Whether `datacenter` is part of the cluster. The local datacenter counts, and so does a datacenter that is
+    /// joining or leaving.
+    pub fn is_in_cluster(&self, datacenter: DatacenterId) -> bool {
+        self.inner.place.datacenters().all.contains(&datacenter)
+    }
+
     fn check_map(&self) -> Result<(), ControlError> {
-        let registry = self.registry();
-        if registry.feature_level >= MAP_LEVEL && registry.maps.contains_key(&self.config.datacenter) {
+        let registry = self.inner.proposing.registry();
+        if registry.feature_level >= MAP_LEVEL && registry.maps.contains_key(&self.inner.config.datacenter) {
             return Ok(());
         }
         let reason = "all nodes of the datacenter must be running this version; remove a lost node first";
         Err(ControlError::Unavailable { reason: reason.to_owned() })
     }
 
-    /// Commits the first cluster map, which comes from the configuration. Runs on the leader.
-    pub(crate) async fn commit_first_map(&self) -> Result<(), ControlError> {
-        let registry = self.registry();
-        match &self.config.first_map {
-            Some(first) if registry.feature_level >= MAP_LEVEL && !registry.maps.contains_key(&first.datacenter) => {
-                self.commit_repair(Command::LearnMap(first.clone())).await
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-/// What the leader of the control group has to do for the raft groups.
-#[derive(Debug)]
-pub struct GroupWork {
-    /// The version of the cluster map that `next` was planned on.
-    pub version: u64,
-    pub current: GroupPlan,
-    /// The next plan to commit; `None` if no change is needed.
-    pub next: Option<GroupPlan>,
-    /// The current plan has a lost node as a voter, so the groups may never complete that plan.
-    pub names_lost: bool,
-    /// At least one leaving or lost node can be removed once the groups have their planned members.
-    pub has_done: bool,
-}
-
-fn standing(state: NodeState) -> GroupStanding {
-    match state {
-        NodeState::Removed => GroupStanding::Lost,
-        NodeState::Member => GroupStanding::Member,
-        // A joining node follows the control group and the catalog as a raft learner, because it could not register
-        // otherwise. The catalog is the raft group that stores buckets and users.
-        NodeState::Joining => GroupStanding::Joining,
-        NodeState::Leaving => GroupStanding::Leaving,
-    }
-}
-
-impl Control {
     /// The pending work for the raft groups; `None` unless this node leads the control group. `settled` is a map
     /// version for which an earlier call planned no change. If the map still has that version, planning is skipped.
     pub fn group_work(&self, settled: u64) -> Option<GroupWork> {
-        let registry = self.inner.registry();
+        let registry = self.inner.proposing.registry();
         let map = registry.maps.get(&self.inner.config.datacenter).filter(|_| self.is_leader())?;
         let node = |node: &MapNode| GroupNode {
             node: node.id,
@@ -204,7 +232,7 @@ impl Control {
     /// The errors of any control command. After an error, the change is planned again.
     pub async fn set_groups(&self, version: u64, plan: GroupPlan) -> Result<(), ControlError> {
         tracing::info!(voters = ?plan.control, "changing the members of the raft groups");
-        self.inner.commit_repair(Command::SetGroups { version, groups: plan.into() }).await
+        self.inner.proposing.commit_repair(Command::SetGroups { version, groups: plan.into() }).await
     }
 
     /// Removes the leaving nodes that are no longer needed. Call this only when the raft groups have their planned
@@ -213,20 +241,41 @@ impl Control {
     /// # Errors
     /// The errors of any control command. The call is safe to retry after any error.
     pub async fn remove_done(&self) -> Result<(), ControlError> {
-        let registry = self.inner.registry();
+        let registry = self.inner.proposing.registry();
         let Some(map) = registry.maps.get(&self.inner.config.datacenter) else { return Ok(()) };
         for node in map.nodes.iter().filter(|node| is_done(&registry, map, node)) {
             tracing::info!(node = %node.addresses.info.name, "removing a node that is no longer needed");
-            self.inner.commit_repair(Command::SetNodeState { node: node.id, state: NodeState::Removed }).await?;
+            self.inner
+                .proposing
+                .commit_repair(Command::SetNodeState { node: node.id, state: NodeState::Removed })
+                .await?;
         }
         Ok(())
     }
 }
 
-impl Registry {
-    /// The replica codes of the volumes that have files. A dropped volume keeps only its record.
-    pub(crate) fn codes_in_use(&self) -> BTreeSet<ReplicaCode> {
-        self.volumes.iter().filter(|volume| volume.state != VolumeState::Dropped).map(|volume| volume.code).collect()
+/// What the leader of the control group has to do for the raft groups.
+#[derive(Debug)]
+pub struct GroupWork {
+    /// The version of the cluster map that `next` was planned on.
+    pub version: u64,
+    pub current: GroupPlan,
+    /// The next plan to commit; `None` if no change is needed.
+    pub next: Option<GroupPlan>,
+    /// The current plan has a lost node as a voter, so the groups may never complete that plan.
+    pub names_lost: bool,
+    /// At least one leaving or lost node can be removed once the groups have their planned members.
+    pub has_done: bool,
+}
+
+fn standing(state: NodeState) -> GroupStanding {
+    match state {
+        NodeState::Removed => GroupStanding::Lost,
+        NodeState::Member => GroupStanding::Member,
+        // A joining node follows the control group and the catalog as a raft learner, because it could not register
+        // otherwise. The catalog is the raft group that stores buckets and users.
+        NodeState::Joining => GroupStanding::Joining,
+        NodeState::Leaving => GroupStanding::Leaving,
     }
 }
 

@@ -1,5 +1,4 @@
-//! What gossip reports about the nodes of the datacenter. These reports are advisory: decisions are made only by the
-//! control group, the raft group that manages the datacenter.
+//! What gossip reports about the nodes of the datacenter. These reports are advisory: only the control group decides.
 
 use std::fmt;
 use std::sync::Arc;

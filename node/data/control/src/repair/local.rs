@@ -11,66 +11,78 @@
 //! row marks it as dropped (`rows-delete-files`). A file is never deleted while it is being copied.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_replicas::{ReplicaError, Replicas};
+use meridian_env::Backoff;
+use meridian_replicas::Replicas;
 use meridian_types::{NodeId, VolumeId};
-use tokio::sync::{Notify, watch};
+use meridian_workers::Health;
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::command::{Command, MIRRORS_IN_COMMAND_MAX};
 use crate::proposing::Proposing;
-use crate::registry::Registry;
-use crate::shell::{Inner, stopped};
-use crate::{ControlError, VolumeState};
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX};
+use crate::state::error::{ControlError, replica_error};
+use crate::state::records::VolumeState;
+use crate::state::registry::Registry;
+use crate::writable::Writable;
 
 const COPIES_AT_ONCE_MAX: usize = 4;
-/// The initial pause before a failed copy is retried. The pause doubles with each failure.
-const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The pauses before a failed copy is retried.
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// How a copy ended.
 type Ended = (VolumeId, Result<(), ControlError>);
 
-#[derive(Default)]
-struct LocalRepair {
+pub(crate) struct LocalRepair {
+    proposing: Arc<Proposing>,
+    writable: Arc<Writable>,
+    replicas: Replicas,
     copies: JoinSet<Ended>,
     running: BTreeMap<VolumeId, AbortHandle>,
-    /// For each failed copy: the time of the next attempt, and the pause to use if that attempt fails too.
-    failed: BTreeMap<VolumeId, (Instant, Duration)>,
-}
-
-/// Runs until `stop` is set or `inner` is dropped. Checks the registry whenever `wake` is notified.
-pub(crate) async fn run(inner: Weak<Inner>, replicas: Replicas, wake: Arc<Notify>, mut stop: watch::Receiver<bool>) {
-    let mut repair = LocalRepair::default();
-    loop {
-        let Some(strong) = inner.upgrade() else { return };
-        tokio::select! {
-            () = stopped(&mut stop) => return,
-            () = repair.round(&strong, &replicas) => {}
-        }
-        drop(strong);
-        tokio::select! {
-            () = stopped(&mut stop) => return,
-            () = wake.notified() => {}
-            Some(ended) = repair.copies.join_next() => repair.end(ended),
-        }
-    }
+    /// For each failed copy: the time of the next attempt, and the pauses to use if that attempt fails too.
+    failed: BTreeMap<VolumeId, (Instant, Backoff)>,
 }
 
 impl LocalRepair {
-    async fn round(&mut self, inner: &Inner, replicas: &Replicas) {
+    pub(crate) fn new(proposing: Arc<Proposing>, writable: Arc<Writable>, replicas: Replicas) -> Self {
+        Self {
+            proposing,
+            writable,
+            replicas,
+            copies: JoinSet::new(),
+            running: BTreeMap::new(),
+            failed: BTreeMap::new(),
+        }
+    }
+
+    /// Checks the registry whenever `wake` is notified or a copy ends.
+    pub(crate) async fn run(mut self, wake: Arc<Notify>, health: Health) {
+        loop {
+            self.round(&health).await;
+            tokio::select! {
+                () = wake.notified() => {}
+                Some(ended) = self.copies.join_next() => self.end(ended),
+            }
+        }
+    }
+
+    async fn round(&mut self, health: &Health) {
         while let Some(ended) = self.copies.try_join_next() {
             self.end(ended);
         }
-        let registry = inner.registry();
-        if let Err(error) = self.delete_dropped(inner, replicas, &registry).await {
-            tracing::warn!(%error, "could not delete the files of dropped volumes; will retry");
+        let registry = self.proposing.registry();
+        match self.delete_dropped(&registry).await {
+            Ok(()) => health.succeeded(),
+            Err(error) => {
+                tracing::warn!(%error, "could not delete the files of dropped volumes; will retry");
+                health.failed(error);
+            }
         }
-        let node = inner.proposing.node;
-        let is_short = |volume: VolumeId| !replicas.state(volume).is_some_and(|status| status.sealed);
+        let node = self.proposing.node();
+        let is_short = |volume: VolumeId| !self.replicas.state(volume).is_some_and(|status| status.sealed);
         let mine = registry
             .volumes
             .iter()
@@ -89,17 +101,18 @@ impl LocalRepair {
             if !waits && !self.running.contains_key(&volume) {
                 let committed = registry.copies.get(&volume).filter(|copy| copy.to == node);
                 let holders = committed.map(|copy| copy.replicas.clone());
-                let copy = copy(replicas.clone(), Arc::clone(&inner.proposing), volume, holders);
+                let copy = copy(self.replicas.clone(), Arc::clone(&self.proposing), volume, holders);
                 self.running.insert(volume, self.copies.spawn(copy));
             }
         }
     }
 
     fn end(&mut self, ended: Result<Ended, tokio::task::JoinError>) {
-        let Ok((volume, outcome)) = ended else {
-            // The task was cancelled or has panicked, so its volume is unknown. Remove all finished tasks.
-            self.running.retain(|_, copy| !copy.is_finished());
-            return;
+        let (volume, outcome) = match ended {
+            Ok(ended) => ended,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The task was cancelled, so its volume is unknown. Remove all finished tasks.
+            Err(_) => return self.running.retain(|_, copy| !copy.is_finished()),
         };
         self.running.remove(&volume);
         match outcome {
@@ -107,29 +120,25 @@ impl LocalRepair {
                 self.failed.remove(&volume);
             }
             Err(error) => {
-                let pause = self.failed.get(&volume).map_or(RETRY_PAUSE_MIN, |(_, pause)| *pause);
+                let mut backoff = self.failed.remove(&volume).map_or(RETRY_PAUSES, |(_, backoff)| backoff);
+                let pause = backoff.next_pause();
                 tracing::warn!(%volume, %error, again_in = ?pause, "a replica is not complete yet");
-                self.failed.insert(volume, (Instant::now() + pause, (pause * 2).min(RETRY_PAUSE_MAX)));
+                self.failed.insert(volume, (Instant::now() + pause, backoff));
             }
         }
     }
 
-    async fn delete_dropped(
-        &self,
-        inner: &Inner,
-        replicas: &Replicas,
-        registry: &Registry,
-    ) -> Result<(), ControlError> {
-        let node = inner.proposing.node;
+    async fn delete_dropped(&self, registry: &Registry) -> Result<(), ControlError> {
+        let node = self.proposing.node();
         let dropped = registry.replaced_files.iter().filter(|file| file.node == node && file.dropped);
-        let dropped = dropped.filter(|file| !inner.writable.must_keep(file.volume));
+        let dropped = dropped.filter(|file| !self.writable.must_keep(file.volume));
         let dropped: Vec<VolumeId> = dropped.map(|file| file.volume).take(MIRRORS_IN_COMMAND_MAX).collect();
         let mut deleted = Vec::new();
         for volume in dropped {
             match self.running.get(&volume) {
                 Some(copy) => copy.abort(), // the file is deleted in the next round
                 None => {
-                    replicas.volumes().remove(volume).await?;
+                    self.replicas.volumes().remove(volume).await?;
                     tracing::info!(%volume, "deleted the file of a volume that was dropped here");
                     deleted.push(volume);
                 }
@@ -138,7 +147,7 @@ impl LocalRepair {
         if deleted.is_empty() {
             return Ok(());
         }
-        inner.commit_repair(Command::FilesDropped { node, volumes: deleted }).await
+        self.proposing.commit_repair(Command::FilesDropped { node, volumes: deleted }).await
     }
 }
 
@@ -148,7 +157,7 @@ async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, h
     let copied = async {
         replicas.copy_here(volume).await.map_err(replica_error)?;
         if let Some(holders) = holders {
-            proposing.propose(Command::FinishCopy { volume, to: proposing.node }).await?;
+            proposing.propose(Command::FinishCopy { volume, to: proposing.node() }).await?;
             // Until a node learns of the new replica, it sends deletes only to the old replicas. So this copy may have
             // missed some deletes. Fetch them from the old replicas.
             replicas.take_deletes(volume, &holders).await;
@@ -156,11 +165,4 @@ async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, h
         Ok(())
     };
     (volume, copied.await)
-}
-
-pub(crate) fn replica_error(error: ReplicaError) -> ControlError {
-    match error {
-        ReplicaError::Volume(error) => ControlError::Volume(error),
-        error => ControlError::Replica(error),
-    }
 }

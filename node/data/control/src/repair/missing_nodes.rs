@@ -10,7 +10,7 @@ use std::time::Duration;
 use meridian_types::NodeId;
 use tokio::time::Instant;
 
-use crate::Liveness;
+use crate::placement::liveness::Liveness;
 
 /// A node that gossip has never found counts as missing after this time.
 const UNSEEN_MAX: Duration = Duration::from_secs(10);

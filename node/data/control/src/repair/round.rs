@@ -8,9 +8,12 @@ use meridian_index::kv::KvRead;
 use meridian_topology::{RepairNode, RepairState, RepairStep, ReplacedFile, RunningCopy};
 use meridian_types::{NodeId, Timestamp, VolumeId};
 
-use crate::registry::Registry;
-use crate::repair::{begin_copy, repair_mirrors, repair_volume};
-use crate::{Command, ControlError, CopyRecord, VolumeRecord};
+use super::{begin_copy, repair_mirrors, repair_volume};
+use crate::state::command::Command;
+use crate::state::error::ControlError;
+use crate::state::records::VolumeRecord;
+use crate::state::registry::Registry;
+use crate::state::repair_rows::CopyRecord;
 
 /// A snapshot of the control group's rows, taken for one round.
 #[derive(Debug, Clone)]

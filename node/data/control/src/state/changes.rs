@@ -17,8 +17,8 @@ use meridian_index::kv::{KvRead, Overlay};
 use meridian_index::{Machine, MachineError};
 use parking_lot::Mutex;
 
-use crate::ControlMachine;
-use crate::records::{MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
+use super::machine::ControlMachine;
+use super::records::{MIRRORS, Row, RowError, STATE_KEY, VOLUMES};
 
 /// The prefixes of the rows that are tracked.
 pub(crate) const NOTED: [u8; 2] = [VOLUMES, MIRRORS];

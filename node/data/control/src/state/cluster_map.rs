@@ -18,13 +18,13 @@ use meridian_topology::{Group, GroupPlan};
 use meridian_types::{DatacenterId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Refusal, Response};
-use crate::machine::{Failure, put, put_state};
-use crate::records::{
-    COPIES, ControlState, LOST_NODES, MAPS, MIRRORS, NODES, PROGRESS, Row, VOLUMES, lost_node_key, map_key, node_key,
-    progress_key, replaced_files_of,
+use super::command::{Refusal, Response};
+use super::error::ControlError;
+use super::machine::{Failure, put, put_state};
+use super::records::{
+    COPIES, ControlState, LOST_NODES, MAPS, MIRRORS, NODES, NodeInfo, PROGRESS, Row, VOLUMES, lost_node_key, map_key,
+    node_key, progress_key, replaced_files_of,
 };
-use crate::{ControlError, NodeInfo};
 
 /// The lifecycle state of a node in its datacenter. The state changes only in the order of the variants, except that
 /// `Leaving` may return to `Member`.

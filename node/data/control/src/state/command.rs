@@ -16,9 +16,10 @@ use meridian_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::cluster_map::{DatacenterMap, GroupMap, NodeAddresses, NodeState};
-use crate::rebuild::RebuildStage;
-use crate::{CopyRecord, NodeInfo, NodeRecord, NodeReport, PeerRecord, RepairSettings, VolumeRecord, VolumeState};
+use super::cluster_map::{DatacenterMap, GroupMap, NodeAddresses, NodeState};
+use super::rebuild::RebuildStage;
+use super::records::{NodeInfo, NodeRecord, NodeReport, PeerRecord, VolumeRecord, VolumeState};
+use super::repair_rows::{CopyRecord, RepairSettings};
 
 const COMMAND_VERSION: u8 = 1;
 const RESPONSE_VERSION: u8 = 1;
@@ -242,3 +243,8 @@ impl Response {
         decode_record(RecordKind::Response, RESPONSE_VERSION, bytes)
     }
 }
+
+/// From this feature level on, all nodes understand the commands and rows that repair uses.
+pub(crate) const REPAIR_LEVEL: FeatureLevel = FeatureLevel(1);
+/// The first feature level that includes the cluster map.
+pub(crate) const MAP_LEVEL: FeatureLevel = FeatureLevel(2);

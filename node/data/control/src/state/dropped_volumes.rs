@@ -17,11 +17,12 @@ use meridian_index::kv::Overlay;
 use meridian_types::{DatacenterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Refusal, Response};
-use crate::machine::{Failure, put, read_volume};
-use crate::records::{ControlState, REPLACED_FILES, Row, copy_key, empty_volume_key, expiry_key, mirror_key};
-use crate::repair_rows::{ReplacedFile, check_count, committed, replace_file};
-use crate::{VolumeRecord, VolumeState};
+use super::command::{Refusal, Response};
+use super::machine::{Failure, put, read_volume};
+use super::records::{
+    ControlState, REPLACED_FILES, Row, VolumeRecord, VolumeState, copy_key, empty_volume_key, expiry_key, mirror_key,
+};
+use super::repair_rows::{ReplacedFile, check_count, committed, replace_file};
 
 /// A sealed volume that has no live needle on some of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +105,7 @@ mod tests {
     use meridian_types::{Epoch, RequestId, Timestamp};
 
     use super::*;
-    use crate::registry::Registry;
+    use crate::state::registry::Registry;
     use crate::{Command, ControlMachine, NodeInfo};
 
     struct Group(MemoryKv);

@@ -1,7 +1,9 @@
-//! The errors that requests to the control group can return. The control group is the raft group that stores a
-//! datacenter's nodes and volumes.
+//! The errors that requests to the control group can return.
 
+use meridian_replicas::ReplicaError;
 use meridian_types::{DatacenterId, NodeId, NodeName, ReplicaCode, VolumeId};
+
+use super::command::{Refusal, Response};
 
 /// Why a request to the control group was refused or has failed.
 #[derive(Debug, thiserror::Error)]
@@ -82,5 +84,21 @@ impl ControlError {
                 | Self::Refused(_)
                 | Self::Replica(_)
         )
+    }
+}
+
+/// Converts a response that the caller did not expect into an error.
+pub(crate) fn unexpected_response(response: Response) -> ControlError {
+    match response {
+        Response::Refused(Refusal::IdsExhausted) => ControlError::IdsExhausted,
+        Response::Refused(refusal) => ControlError::Refused(refusal),
+        other => ControlError::Damaged { reason: format!("the response to a command was {other:?}") },
+    }
+}
+
+pub(crate) fn replica_error(error: ReplicaError) -> ControlError {
+    match error {
+        ReplicaError::Volume(error) => ControlError::Volume(error),
+        error => ControlError::Replica(error),
     }
 }

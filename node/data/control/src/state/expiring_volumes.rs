@@ -17,20 +17,16 @@
 
 use std::collections::BTreeSet;
 
-use futures::FutureExt;
 use meridian_index::kv::Overlay;
 use meridian_types::{ReplicaCode, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
-use crate::dropped_volumes::drop_volume;
-use crate::machine::{Failure, read_volume};
-use crate::records::{ControlState, EXPIRIES, Row, copy_key, expiry_key};
-use crate::registry::Registry;
-use crate::repair_rows::{check_count, committed};
-use crate::shell::Inner;
-use crate::space::SPACE_LEVEL;
-use crate::{Control, ControlError, VolumeRecord, VolumeState};
+use super::command::{Refusal, Response};
+use super::dropped_volumes::drop_volume;
+use super::machine::{Failure, read_volume};
+use super::records::{ControlState, EXPIRIES, Row, VolumeRecord, VolumeState, copy_key, expiry_key};
+use super::registry::Registry;
+use super::repair_rows::{check_count, committed};
 
 /// Maximum number of different TTLs in use at once. Each TTL needs an open volume on every node that assigns fids.
 pub const TTLS_MAX: usize = 100;
@@ -85,7 +81,7 @@ impl VolumeExpiry {
         ttl_ms <= self.ttl_ms && now.plus_ms(ttl_ms) <= self.expires
     }
 
-    fn is_over(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_over(&self, now: Timestamp) -> bool {
         now >= self.expires.plus_ms(DROPPED_AFTER_MS)
     }
 }
@@ -135,58 +131,14 @@ pub(crate) fn drop_expired(
     Ok(committed(view, state))
 }
 
-impl Inner {
-    /// Drops the volumes that have expired. Runs on the leader of the control group.
-    pub(crate) async fn drop_expired(&self, registry: &Registry) -> Result<(), ControlError> {
-        if registry.expiries.is_empty() || registry.repair.paused || !self.space.is_level_in_force() {
-            return Ok(());
-        }
-        let at = self.proposing.stamp().await?;
-        let is_sealed =
-            |volume: VolumeId| registry.volume(volume).is_some_and(|record| record.state == VolumeState::Sealed);
-        let over = registry.expiries.values().filter(|expiry| expiry.is_over(at) && is_sealed(expiry.volume));
-        let volumes: Vec<VolumeId> = over.map(|expiry| expiry.volume).take(MIRRORS_IN_COMMAND_MAX).collect();
-        if volumes.is_empty() {
-            return Ok(());
-        }
-        tracing::info!(volumes = volumes.len(), "all blobs in these volumes have expired");
-        self.commit_repair(Command::DropExpired { volumes, at }).await
-    }
-}
-
-impl Control {
-    /// Whether blobs with a time to live get volumes of their own. This requires that all nodes of all datacenters
-    /// support such volumes.
-    pub fn has_expiring_volumes(&self) -> bool {
-        self.feature_level() >= SPACE_LEVEL && self.inner.space.is_level_in_force()
-    }
-
-    /// A writable open volume for blobs with this time to live.
-    ///
-    /// # Errors
-    /// The errors of `lease_volume`, and `Refused` with `TooManyTtls`.
-    pub async fn lease_expiring_volume(&self, code: ReplicaCode, ttl_ms: u64) -> Result<VolumeId, ControlError> {
-        let class = VolumeClass { code, ttl_ms: Some(ttl_ms) };
-        match self.inner.writable.first(class) {
-            Some(volume) => Ok(volume),
-            None => self.inner.writable.make_first(class).boxed().await,
-        }
-    }
-
-    /// The expiry of a volume of this datacenter; `None` if the volume was dropped or its blobs do not expire.
-    pub fn volume_expiry(&self, volume: VolumeId) -> Option<VolumeExpiry> {
-        self.inner.registry().expiries.get(&volume).copied()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use meridian_index::kv::MemoryKv;
     use meridian_types::{DatacenterId, Epoch, NodeId, RequestId};
 
     use super::*;
-    use crate::registry::tests::Follower;
-    use crate::{ControlMachine, NodeInfo};
+    use crate::state::registry::tests::Follower;
+    use crate::{Command, ControlMachine, NodeInfo};
 
     const TTL_MS: u64 = 60_000;
 

@@ -22,12 +22,12 @@ use meridian_topology::Policy;
 use meridian_types::{DatacenterId, Epoch, Incarnation, NodeId, ReplicaCode, Timestamp, VolumeId};
 use meridian_volume::VolumeStatus;
 
-use crate::cluster_map::{DatacenterMap, GroupMap, NodeState, PartitionMembers};
-use crate::kept_volumes::KeptVolume;
-use crate::machine::put;
-use crate::proposing::unexpected_response;
-use crate::records::{Row, STATE_KEY, VOLUMES, map_key, node_key, volume_key};
-use crate::{Command, ControlError, ControlMachine, Response, VolumeRecord, VolumeState};
+use super::cluster_map::{DatacenterMap, GroupMap, NodeState, PartitionMembers};
+use super::command::{Command, Response};
+use super::error::{ControlError, unexpected_response};
+use super::kept_volumes::KeptVolume;
+use super::machine::{ControlMachine, put};
+use super::records::{Row, STATE_KEY, VOLUMES, VolumeRecord, VolumeState, map_key, node_key, volume_key};
 
 /// How far the version of the cluster map jumps, to exceed any version that the lost nodes sent to other datacenters.
 pub const MAP_VERSIONS_SKIPPED: u64 = 1 << 20;
@@ -190,9 +190,9 @@ mod tests {
     use meridian_types::{RequestId, VolumeId};
 
     use super::*;
-    use crate::cluster_map::{MapNode, NodeAddresses};
-    use crate::kept_volumes::tests::kept;
-    use crate::registry::Registry;
+    use crate::state::cluster_map::{MapNode, NodeAddresses};
+    use crate::state::kept_volumes::tests::kept;
+    use crate::state::registry::Registry;
     use crate::{KEYS_IN_LEASE_MAX, NodeInfo};
 
     fn own() -> DatacenterId {

@@ -12,7 +12,7 @@ use meridian_topology::Policy;
 use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, ReplicaCode, Timestamp, VolumeId};
 use meridian_volume::VOLUME_HEADER_SIZE;
 
-use crate::{VolumeRecord, VolumeState};
+use super::records::{VolumeRecord, VolumeState};
 
 /// A volume as the header of its mirror describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]

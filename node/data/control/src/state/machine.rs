@@ -21,18 +21,15 @@ use meridian_types::{
 };
 use meridian_volume::VOLUME_HEADER_SIZE;
 
-use crate::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
-use crate::mirrors::move_mirrors;
-use crate::records::{
-    ControlState, FEATURE_LEVEL_KEY, MirrorRecord, NodeProgress, Row, RowError, STATE_KEY, lost_node_key, mirror_key,
-    node_key, peer_key, progress_key, volume_key,
+use super::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
+use super::mirrors::{move_mirrors, set_mirrors};
+use super::records::{
+    ControlState, FEATURE_LEVEL_KEY, MirrorRecord, NodeProgress, NodeRecord, PeerRecord, Row, RowError, STATE_KEY,
+    VolumeRecord, VolumeState, lost_node_key, mirror_key, node_key, peer_key, progress_key, volume_key,
 };
-use crate::renewal::{RenewalFailure, renew};
-use crate::watermarks::take_report;
-use crate::{
-    NodeRecord, PeerRecord, VolumeRecord, VolumeState, cluster_map, dropped_volumes, expiring_volumes, mirror_sets,
-    rebuild, repair_rows,
-};
+use super::renewal::{RenewalFailure, renew};
+use super::watermarks::take_report;
+use super::{cluster_map, dropped_volumes, expiring_volumes, rebuild, repair_rows};
 
 /// Applies the commands of one datacenter's control group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -253,7 +250,7 @@ impl ControlMachine {
             Command::DropMirrors { node, volumes } => {
                 dropped_volumes::drop_mirrors(view, state, self.datacenter, (node, volumes))
             }
-            Command::SetMirrors { volumes } => mirror_sets::set_mirrors(view, state, self.datacenter, volumes),
+            Command::SetMirrors { volumes } => set_mirrors(view, state, self.datacenter, volumes),
             Command::SetRepair(settings) => {
                 put(view, Row::Repair(settings));
                 Ok(Response::RepairCommitted)

@@ -1,6 +1,4 @@
-//! Assigns the mirrors of other datacenters' volumes to nodes, and adjusts the data watermark when a mirror moves. The
-//! source of a mirror is the datacenter that owns the volume. The data watermark (W_data) for a source is the time up
-//! to which this datacenter has the writes of that source, including their bytes.
+//! The commands that move mirrors, and their effect on the data watermark (W_data).
 //!
 //! The repair planner decides which mirrors move (`meridian_topology::plan_repair`). The node to which a mirror moves
 //! fetches the bytes from the source.
@@ -11,21 +9,18 @@
 //! - Once some node here has mirrored a sealed (read-only) volume completely, that volume no longer limits W_data. This
 //!   holds even while another node fetches the volume again (`old-mirror-counts`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use meridian_index::kv::Overlay;
 use meridian_types::{DatacenterId, NodeId, Timestamp, VolumeId};
 
-use crate::command::Response;
-use crate::machine::{Failure, put, put_state};
-use crate::records::{
-    ControlState, FEATURE_LEVEL_KEY, MIRRORS, MirrorRecord, NodeProgress, PROGRESS, Row, mirror_key, progress_key,
-    replaced_file_key,
+use super::command::{MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL, Refusal, Response};
+use super::machine::{Failure, put, put_state, read_volume};
+use super::records::{
+    ControlState, FEATURE_LEVEL_KEY, MIRRORS, MirrorRecord, NodeProgress, PROGRESS, Row, VolumeRecord, mirror_key,
+    progress_key, replaced_file_key,
 };
-use crate::registry::Registry;
-use crate::repair::REPAIR_LEVEL;
-use crate::repair_rows::{ReplacedFile, SealedMirror, read_replaced, replace_file};
-use crate::{Control, ControlError, Liveness};
+use super::repair_rows::{ReplacedFile, SealedMirror, read_replaced, replace_file};
 
 /// Applies `MoveMirrors` in the state machine: moves each listed mirror that is on `from` to `to`. The caller has
 /// already validated the command. The function then deletes unneeded progress rows of `from`, so that they no longer
@@ -88,13 +83,6 @@ pub(crate) fn move_mirrors(
     Ok(Response::MirrorsAssigned)
 }
 
-impl Control {
-    /// The old files of volumes and mirrors that have moved to another node, according to the committed rows.
-    pub fn replaced_files(&self) -> Vec<ReplacedFile> {
-        self.inner.registry().replaced_files.clone()
-    }
-}
-
 /// Resets the progress of a node's mirrors of `source` to zero. From now on, a report of the node counts only if the
 /// node made it after it learned of this reset.
 fn count_from_zero(view: &mut Overlay<'_>, source: DatacenterId, node: NodeId) -> Result<(), Failure> {
@@ -106,26 +94,24 @@ fn count_from_zero(view: &mut Overlay<'_>, source: DatacenterId, node: NodeId) -
     Ok(())
 }
 
-/// Chooses for each volume the usable node with the fewest mirrors.
-///
-/// # Errors
-/// `Unavailable` when no node is usable.
-pub(crate) fn share_out(
-    registry: &Registry,
-    liveness: &Liveness,
-    volumes: impl IntoIterator<Item = VolumeId>,
-) -> Result<BTreeMap<NodeId, Vec<VolumeId>>, ControlError> {
-    let usable = registry.nodes.iter().filter(|node| !node.draining && liveness.is_live(node.id));
-    let mut counts: BTreeMap<NodeId, usize> = usable.map(|node| (node.id, 0)).collect();
-    for node in registry.mirrors.values() {
-        counts.entry(*node).and_modify(|count| *count += 1);
+/// Applies `SetMirrors` in the state machine. All checks happen before the first write.
+pub(crate) fn set_mirrors(
+    view: &mut Overlay<'_>,
+    state: ControlState,
+    own: DatacenterId,
+    volumes: Vec<(VolumeId, Vec<DatacenterId>)>,
+) -> Result<Response, Failure> {
+    if volumes.len() > MIRRORS_IN_COMMAND_MAX {
+        return Err(Refusal::TooManyMirrors.into());
     }
-    let mut given: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
-    for volume in volumes {
-        let node = counts.iter().min_by_key(|(node, count)| (**count, **node)).map(|(node, _)| *node);
-        let node = node.ok_or_else(|| ControlError::Unavailable { reason: "no node is live".to_owned() })?;
-        *counts.entry(node).or_default() += 1;
-        given.entry(node).or_default().push(volume);
+    if volumes.iter().any(|(_, mirrors)| mirrors.contains(&own)) {
+        return Err(Refusal::WrongCopies.into());
     }
-    Ok(given)
+    let records =
+        volumes.into_iter().map(|(volume, mirrors)| Ok(VolumeRecord { mirrors, ..read_volume(view, volume)? }));
+    for record in records.collect::<Result<Vec<_>, Failure>>()? {
+        put(view, Row::Volume(record));
+    }
+    put_state(view, state);
+    Ok(Response::RepairCommitted)
 }

@@ -15,13 +15,11 @@ use meridian_index::kv::{KvRead, Overlay};
 use meridian_types::{DatacenterId, Incarnation, NodeId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
-use crate::kept_volumes::KeptVolume;
-use crate::machine::{Failure, put, put_state};
-use crate::proposing::unexpected_response;
-use crate::records::{ControlState, REBUILD_KEY, Row, node_key, volume_key};
-use crate::renewal::{KEYS_SKIPPED, VOLUMES_SKIPPED};
-use crate::{Control, ControlError, VolumeRecord, VolumeState};
+use super::command::{Command, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
+use super::error::ControlError;
+use super::machine::{Failure, put, put_state};
+use super::records::{ControlState, REBUILD_KEY, Row, VolumeRecord, VolumeState, node_key, volume_key};
+use super::renewal::{KEYS_SKIPPED, VOLUMES_SKIPPED};
 
 /// The progress of a datacenter that was founded again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -164,44 +162,6 @@ pub fn rebuild_record(view: &dyn KvRead) -> Result<Option<RebuildRecord>, Contro
     }
 }
 
-impl Control {
-    /// The record of this datacenter's most recent rebuild. `None` if the datacenter never lost all of its disks.
-    pub fn rebuild(&self) -> Option<RebuildRecord> {
-        self.inner.registry().rebuild
-    }
-
-    /// Registers the volumes that other datacenters mirror, and distributes them over the nodes. The nodes fetch the
-    /// bytes from the mirrors. Call this with the mirrors of all other datacenters, before `advance_rebuild`.
-    ///
-    /// # Errors
-    /// `Placement` when too few nodes are running to meet a replica code, and the errors of any control command. The
-    /// call is safe to retry after any error.
-    pub async fn adopt_volumes(&self, kept: &[KeptVolume]) -> Result<(), ControlError> {
-        let place = &self.inner.writable.place;
-        let members = place.datacenters().all.clone();
-        for kept in kept.chunks(MIRRORS_IN_COMMAND_MAX) {
-            let codes: Vec<_> = kept.iter().map(|kept| kept.code).collect();
-            let sets = place.share_out(&self.inner.registry(), &codes)?;
-            let records = kept.iter().zip(sets);
-            let records = records.map(|(kept, set)| kept.record(&members, set.primary, set.secondaries));
-            self.inner.commit_repair(Command::AdoptVolumes { volumes: records.collect() }).await?;
-        }
-        Ok(())
-    }
-
-    /// Advances the rebuild to stage `to`; a lower stage changes nothing.
-    ///
-    /// # Errors
-    /// The errors of any control command. The call is safe to retry after any error.
-    pub async fn advance_rebuild(&self, to: RebuildStage) -> Result<(), ControlError> {
-        let Some(RebuildRecord { incarnation, .. }) = self.rebuild() else { return Ok(()) };
-        match self.inner.proposing.propose(Command::AdvanceRebuild { incarnation, to }).await? {
-            Response::RepairCommitted | Response::Refused(Refusal::StalePlan) => Ok(()),
-            other => Err(unexpected_response(other)),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -211,8 +171,8 @@ mod tests {
     use meridian_types::RequestId;
 
     use super::*;
-    use crate::kept_volumes::tests::kept;
-    use crate::registry::Registry;
+    use crate::state::kept_volumes::tests::kept;
+    use crate::state::registry::Registry;
     use crate::{ControlMachine, NodeInfo};
 
     fn own() -> DatacenterId {

@@ -37,11 +37,11 @@ use meridian_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::cluster_map::DatacenterMap;
-use crate::dropped_volumes::EmptyVolume;
-use crate::expiring_volumes::VolumeExpiry;
-use crate::rebuild::RebuildRecord;
-use crate::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
+use super::cluster_map::DatacenterMap;
+use super::dropped_volumes::EmptyVolume;
+use super::expiring_volumes::VolumeExpiry;
+use super::rebuild::RebuildRecord;
+use super::repair_rows::{CopyRecord, RepairSettings, ReplacedFile, SealedMirror};
 
 const ROW_VERSION: u8 = 1;
 /// The stream of log entries from a source (the metadata stream) is *held* when it has stopped at an entry that can't

@@ -1,31 +1,27 @@
-//! The registry, which is a consistent snapshot of the control group's rows, and its cache on this node. The control
-//! group is the raft group that records the nodes and volumes of a datacenter.
+//! The registry, which is a consistent snapshot of the control group's rows.
 //!
-//! The cache serves the many readers (gateways, replication, status) without scanning the rows for each read. A read
-//! never waits for a leader. The registry shows what this node has applied.
+//! Its cache (see `proposing`) serves the many readers (gateways, replication, status) without scanning the rows for
+//! each read. A read never waits for a leader. The registry shows what this node has applied.
 //!
 //! Invariants: a snapshot reflects a single point in time; a caller sees the effect of its own commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_index::kv::KvRead;
-use meridian_raft::{Group, GroupMembers};
-use meridian_types::{DatacenterId, FeatureLevel, NodeId, Timestamp, VolumeId};
-use parking_lot::Mutex;
-use tokio::sync::watch;
+use meridian_raft::GroupMembers;
+use meridian_types::{DatacenterId, FeatureLevel, NodeId, ReplicaCode, Timestamp, VolumeId};
 
-use crate::changes::{Changes, NOTED, registry_version};
-use crate::cluster_map::{DatacenterMap, NodeState};
-use crate::expiring_volumes::VolumeExpiry;
-use crate::rebuild::RebuildRecord;
-use crate::records::{
+use super::changes::{Changes, NOTED, registry_version};
+use super::cluster_map::{DatacenterMap, NodeState};
+use super::expiring_volumes::VolumeExpiry;
+use super::rebuild::RebuildRecord;
+use super::records::{
     COPIES, ControlState, EMPTY_VOLUMES, EXPIRIES, FEATURE_LEVEL_KEY, LOST_NODES, MAPS, MIRRORS, NODES, NodeProgress,
-    PEERS, PROGRESS, REBUILD_KEY, REPAIR_KEY, REPLACED_FILES, Row, RowError, STATE_KEY, VOLUMES, WATERMARKS,
+    NodeRecord, PEERS, PROGRESS, PeerRecord, REBUILD_KEY, REPAIR_KEY, REPLACED_FILES, Row, RowError, STATE_KEY,
+    VOLUMES, VolumeRecord, VolumeState, WATERMARKS, WatermarkReport,
 };
-use crate::repair_rows::{CopyRecord, RepairSettings, ReplacedFile};
-use crate::{NodeRecord, PeerRecord, VolumeRecord, WatermarkReport};
+use super::repair_rows::{CopyRecord, RepairSettings, ReplacedFile};
 
 /// Everything that the control group knows, with each list sorted by id.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -208,6 +204,11 @@ impl Registry {
     pub(crate) fn primaries_of(&self, node: NodeId) -> impl Iterator<Item = &VolumeRecord> {
         self.volumes.iter().filter(move |record| record.primary == node)
     }
+
+    /// The replica codes of the volumes that have files. A dropped volume keeps only its record.
+    pub(crate) fn codes_in_use(&self) -> BTreeSet<ReplicaCode> {
+        self.volumes.iter().filter(|volume| volume.state != VolumeState::Dropped).map(|volume| volume.code).collect()
+    }
 }
 
 /// A consistent snapshot of the volumes and the registry's closed timestamp (see `closed`). Hold the snapshot only
@@ -228,52 +229,8 @@ impl VolumeRegistry {
     }
 }
 
-/// The point at which a cached value was read: the applied index, and the number of replies to this node's commands so
-/// far.
-type Moment = (u64, u64);
-
-pub(crate) struct RegistryCache {
-    group: Group,
-    changes: Arc<Changes>,
-    applied: watch::Receiver<u64>,
-    responded: AtomicU64,
-    cached: Mutex<(Moment, Arc<Registry>)>,
-}
-
-impl RegistryCache {
-    /// # Errors
-    /// `RowError` when the rows can't be read.
-    pub(crate) fn new(group: Group, changes: Arc<Changes>) -> Result<Self, RowError> {
-        let applied = group.applied();
-        let moment = (*applied.borrow(), 0);
-        let registry = Arc::new(Registry::load(&group.view())?);
-        let (responded, cached) = (AtomicU64::new(0), Mutex::new((moment, registry)));
-        Ok(Self { group, changes, applied, responded, cached })
-    }
-
-    /// Call this when this node receives the reply to a command, so that the next `get` shows the command's effect.
-    pub(crate) fn invalidate(&self) {
-        self.responded.fetch_add(1, Ordering::AcqRel);
-    }
-
-    pub(crate) fn get(&self) -> Arc<Registry> {
-        // The `Moment` is read before the view, so the value may be newer than its `Moment`, but never older.
-        let moment = (*self.applied.borrow(), self.responded.load(Ordering::Acquire));
-        let mut cached = self.cached.lock();
-        if cached.0 != moment {
-            match refresh(&mut cached.1, &self.changes, &self.group.view()) {
-                Ok(()) => cached.0 = moment,
-                // The group will stop when it next applies a command that reads the damaged row. Until then, the last
-                // good value is used.
-                Err(error) => tracing::error!(%error, "the control group's rows can't be read"),
-            }
-        }
-        cached.1.clone()
-    }
-}
-
 /// Brings a registry to the state in `kv`. Reads only the changed rows if they are known, and all rows otherwise.
-fn refresh(registry: &mut Arc<Registry>, changes: &Changes, kv: &dyn KvRead) -> Result<(), RowError> {
+pub(crate) fn refresh(registry: &mut Arc<Registry>, changes: &Changes, kv: &dyn KvRead) -> Result<(), RowError> {
     match changes.between(registry.state.registry_version, registry_version(kv)?) {
         Some(changed) => Arc::make_mut(registry).update(kv, changed),
         None => {

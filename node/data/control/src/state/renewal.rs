@@ -14,11 +14,11 @@
 use meridian_index::kv::{KvRead, Overlay};
 use meridian_types::{DatacenterId, Epoch, FeatureLevel, Incarnation, NeedleKey, NodeId, VolumeId};
 
-use crate::command::{Refusal, Response};
-use crate::machine::put;
-use crate::records::{ControlState, FEATURE_LEVEL_KEY, PEERS, Row, RowError, VOLUMES, node_key, peer_key};
-use crate::registry::Registry;
-use crate::{Control, ControlError, VolumeState};
+use super::command::{Refusal, Response};
+use super::error::ControlError;
+use super::machine::put;
+use super::records::{ControlState, FEATURE_LEVEL_KEY, PEERS, Row, RowError, VOLUMES, VolumeState, node_key, peer_key};
+use super::registry::Registry;
 
 /// How many volume ids a renewal skips. The lost period cannot have used this many ids: 65,536 full volumes would hold
 /// 2 PiB.
@@ -75,15 +75,6 @@ impl Registry {
         // Keys are issued in order, and only a renewal moves them into the next range of `KEYS_SKIPPED` keys.
         let first = self.state.next_key - self.state.next_key % KEYS_SKIPPED;
         (self.state.renewed >= incarnation).then_some(NeedleKey(first))
-    }
-}
-
-impl Control {
-    /// A needle key that separates the needles written since the datacenter's last loss or restore of disks from all
-    /// earlier needles, whose keys are lower. Zero if there was no such event. `None` if this node's registry does not
-    /// include the beginning of `incarnation` yet.
-    pub fn first_key_since(&self, incarnation: Incarnation) -> Option<NeedleKey> {
-        self.inner.registry().first_key_since(incarnation)
     }
 }
 

@@ -14,12 +14,13 @@ use meridian_index::kv::Overlay;
 use meridian_types::{DatacenterId, Epoch, NodeId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{MIRRORS_IN_COMMAND_MAX, Refusal, Response};
-use crate::machine::{Failure, put, put_state, read_volume};
-use crate::records::{
-    COPIES, ControlState, Row, copy_key, lost_node_key, mirror_key, node_key, replaced_file_key, replaced_files_of,
+use super::cluster_map;
+use super::command::{MIRRORS_IN_COMMAND_MAX, Refusal, Response};
+use super::machine::{Failure, put, put_state, read_volume};
+use super::records::{
+    COPIES, ControlState, Row, VolumeRecord, VolumeState, copy_key, lost_node_key, mirror_key, node_key,
+    replaced_file_key, replaced_files_of,
 };
-use crate::{VolumeRecord, VolumeState, cluster_map};
 
 /// A sealed volume that is being copied to a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,9 +18,9 @@
 use meridian_index::kv::Overlay;
 use meridian_types::{NodeId, PartitionId, Timestamp};
 
-use crate::WatermarkReport;
-use crate::records::{
-    Applied, NodeProgress, NodeReport, Row, RowError, applied_key, progress_key, progress_prefix, watermark_key,
+use super::records::{
+    Applied, NodeProgress, NodeReport, Row, RowError, WatermarkReport, applied_key, progress_key, progress_prefix,
+    watermark_key,
 };
 
 /// Merges a node's progress report for one source datacenter into the stored rows.

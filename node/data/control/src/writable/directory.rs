@@ -1,5 +1,4 @@
-//! Tells `node/data/replicas` which nodes store the replicas of a volume. This information comes from the registry:
-//! the list of the datacenter's nodes and volumes. The registry is stored in a raft group, the control group.
+//! Tells `node/data/replicas` which nodes store the replicas of a volume. This information comes from the registry.
 //!
 //! Invariants: results come from this node's own copy of the registry; after `Control` is dropped, lookups find
 //! nothing.
@@ -11,12 +10,13 @@ use meridian_replicas::{NodeAddress, Placement, ReplicaDirectory, Stage};
 use meridian_types::{DatacenterName, NodeId, VolumeId};
 use meridian_wire::tls::server_name;
 
-use crate::shell::Inner;
-use crate::{VolumeRecord, VolumeState};
+use super::Writable;
+use crate::state::records::{VolumeRecord, VolumeState};
 
 /// Serves lookups from the in-memory registry of this datacenter.
 pub(crate) struct Directory {
-    pub(crate) control: Weak<Inner>,
+    /// Weak, because `Writable` owns the replicas that own this directory.
+    pub(crate) writable: Weak<Writable>,
     pub(crate) datacenter: DatacenterName,
 }
 
@@ -42,35 +42,37 @@ pub(crate) fn placement(record: &VolumeRecord) -> Placement {
 #[async_trait]
 impl ReplicaDirectory for Directory {
     fn volume(&self, volume: VolumeId) -> Option<Placement> {
-        self.control.upgrade()?.registry().volume(volume).map(placement)
+        self.writable.upgrade()?.proposing.registry().volume(volume).map(placement)
     }
 
     fn volumes_on(&self, node: NodeId) -> Vec<Placement> {
-        let Some(control) = self.control.upgrade() else { return Vec::new() };
-        let registry = control.registry();
+        let Some(writable) = self.writable.upgrade() else { return Vec::new() };
+        let registry = writable.proposing.registry();
         let here = registry.volumes.iter().filter(|record| record.replicas().any(|replica| replica == node));
         here.map(placement).collect()
     }
 
     fn node(&self, node: NodeId) -> Option<NodeAddress> {
-        let registry = self.control.upgrade()?.registry();
+        let registry = self.writable.upgrade()?.proposing.registry();
         let record = registry.nodes.iter().find(|record| record.id == node)?;
         let server_name = server_name(&record.info.name, &self.datacenter);
         Some(NodeAddress { bulk: record.info.bulk.clone(), server_name })
     }
 
     fn is_live(&self, node: NodeId) -> bool {
-        self.control.upgrade().is_none_or(|control| control.is_live(node))
+        self.writable.upgrade().is_none_or(|writable| writable.place.is_live(node))
     }
 
     fn can_do_without(&self, placement: &Placement, node: NodeId) -> bool {
-        self.control.upgrade().is_some_and(|control| control.can_do_without(placement.code, node))
+        self.writable
+            .upgrade()
+            .is_some_and(|writable| writable.place.can_do_without(&writable.proposing.registry(), placement.code, node))
     }
 
     async fn report_failed(&self, volume: VolumeId, reason: &str) {
         tracing::warn!(%volume, reason, "a volume is taken out of use");
-        if let Some(control) = self.control.upgrade() {
-            control.report_failed(volume);
+        if let Some(writable) = self.writable.upgrade() {
+            writable.report_failed(volume);
         }
     }
 }

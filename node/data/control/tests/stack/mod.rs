@@ -18,6 +18,7 @@ use meridian_store::{GroupId, SharedMemory, Store};
 use meridian_types::{ClusterId, DatacenterId, Fid, NodeId, ReplicaCode, RequestId, VolumeId};
 use meridian_volume::{Appended, VolumeOptions, VolumeSet};
 use meridian_wire::LocalNode;
+use meridian_workers::Workers;
 use tonic::transport::Channel;
 
 /// The timeout for waits in the tests. It expires only if a test has failed.
@@ -156,8 +157,8 @@ impl Stack {
     ) -> Result<Self, ControlError> {
         let disk = FaultDisk::new(RealDisk::new());
         let (host, clock, volumes) = open(directory, options, disk.clone());
-        match Control::start(config(boot_counter), host.clone(), clock.clone(), replicas(boot_counter, &volumes)).await
-        {
+        let (replicas, workers) = (replicas(boot_counter, &volumes), Workers::for_tests());
+        match Control::start(config(boot_counter), host.clone(), clock.clone(), replicas, &workers).await {
             Ok(control) => Ok(Self { control, clock, volumes, disk, host }),
             Err(error) => {
                 volumes.shutdown().await;

@@ -9,7 +9,7 @@ use meridian_raft::GroupMembers;
 use meridian_types::{RequestId, Timestamp};
 
 use super::*;
-use crate::registry::Registry;
+use crate::state::registry::Registry;
 use crate::{Command, ControlMachine, VolumeRecord};
 
 struct Group(MemoryKv);

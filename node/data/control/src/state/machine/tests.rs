@@ -5,8 +5,8 @@ use meridian_index::kv::MemoryKv;
 use meridian_types::{Incarnation, PartitionId, RequestId};
 
 use super::*;
-use crate::registry::Registry;
-use crate::registry::tests::Follower;
+use crate::state::registry::Registry;
+use crate::state::registry::tests::Follower;
 use crate::{NodeInfo, NodeReport, WatermarkReport};
 
 struct Group {

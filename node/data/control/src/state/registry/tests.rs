@@ -6,7 +6,7 @@ use meridian_index::MachineError;
 use meridian_index::kv::{MemoryKv, Overlay};
 
 use super::*;
-use crate::changes::NotingMachine;
+use crate::state::changes::NotingMachine;
 use crate::{Command, ControlMachine, Response};
 
 /// Applies commands, and compares the incrementally updated registry with a full read of all rows.

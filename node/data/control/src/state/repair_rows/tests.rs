@@ -5,8 +5,8 @@ use meridian_index::kv::MemoryKv;
 use meridian_types::{DatacenterId, RequestId};
 
 use super::*;
-use crate::registry::Registry;
-use crate::registry::tests::Follower;
+use crate::state::registry::Registry;
+use crate::state::registry::tests::Follower;
 use crate::{Command, ControlMachine, NodeInfo, NodeReport};
 
 struct Group(MemoryKv, Follower);
@@ -24,7 +24,7 @@ impl Group {
     fn new() -> Self {
         let machine = ControlMachine { datacenter: datacenter(3) };
         let mut group = Self(MemoryKv::new(), Follower::new(machine));
-        group.apply(Command::RaiseFeatureLevel { to: crate::repair::REPAIR_LEVEL });
+        group.apply(Command::RaiseFeatureLevel { to: crate::state::command::REPAIR_LEVEL });
         for node in 1..=3 {
             assert!(matches!(group.register(node, 5), Response::NodeRegistered { .. }));
         }

@@ -33,6 +33,7 @@ use meridian_types::{
 };
 use meridian_volume::{VolumeOptions, VolumeSet};
 use meridian_wire::LocalNode;
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
 use tonic::transport::Channel;
@@ -112,7 +113,9 @@ impl Stack {
         };
         let replicas = ReplicasConfig { local, boot_counter, timings: ReplicaTimings::default() };
         let replicas = Replicas::new(replicas, None, volumes.clone());
-        let control = Control::start(control_config, host.clone(), clock.clone(), replicas.clone()).await.unwrap();
+        let workers = Workers::for_tests();
+        let control =
+            Control::start(control_config, host.clone(), clock.clone(), replicas.clone(), &workers).await.unwrap();
         let meta_config = MetaConfig::new(here(), PARTITIONS, members);
         let meta = Meta::start(meta_config, host.clone(), clock.clone()).await.unwrap();
         let started = Instant::now();
@@ -133,6 +136,7 @@ impl Stack {
             webhooks: Default::default(),
         };
         let elsewhere = Arc::new(Elsewhere::default());
+
         let objects =
             Objects::new(config, meta.clone(), replicas, control.clone(), clock, elsewhere.clone(), elsewhere.clone());
         Stack { objects, meta, control, volumes, elsewhere, host }

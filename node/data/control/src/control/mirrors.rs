@@ -1,0 +1,173 @@
+//! The mirrors of this datacenter and their progress, and the mirrors that other datacenters keep of its volumes.
+
+use std::collections::BTreeMap;
+
+use meridian_types::{DatacenterId, NodeId, VolumeId};
+
+use super::Control;
+use crate::placement::liveness::Liveness;
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL, Response};
+use crate::state::error::{ControlError, unexpected_response};
+use crate::state::records::{HELD_REASON_LENGTH_MAX, NodeReport, VolumeRecord, VolumeState, WatermarkReport};
+use crate::state::registry::Registry;
+
+impl Control {
+    /// Commits this node's replication progress for all source datacenters in one command. Committed progress never
+    /// decreases. Also closes the registry.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn report_watermarks(&self, mut reports: Vec<NodeReport>) -> Result<(), ControlError> {
+        for held in reports.iter_mut().filter_map(|report| report.held.as_mut()) {
+            held.truncate(held.floor_char_boundary(HELD_REASON_LENGTH_MAX));
+        }
+        // The command also closes the registry, to save a round trip. If `stamp` fails, only the reports are sent.
+        let close = self.inner.proposing.stamp().await.ok();
+        let (node, partitions) = (self.inner.config.node, self.inner.config.partitions);
+        match self.inner.proposing.propose(Command::Report { node, partitions, reports, close }).await? {
+            Response::Reported => Ok(()),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// The committed reports of replication progress, by source datacenter (status-from-destination).
+    pub fn watermarks(&self) -> Vec<WatermarkReport> {
+        self.inner.proposing.registry().watermarks.clone()
+    }
+
+    /// The node that was given the mirror of another datacenter's volume.
+    pub fn mirror_node(&self, volume: VolumeId) -> Option<NodeId> {
+        self.inner.proposing.registry().mirrors.get(&volume).copied()
+    }
+
+    /// Every mirror here, by volume, with the node that holds it.
+    pub fn mirrors(&self) -> BTreeMap<VolumeId, NodeId> {
+        self.inner.proposing.registry().mirrors.clone()
+    }
+
+    /// How many times mirrors of `source` were moved to this node. A progress report includes this count, so that a
+    /// watermark (the time up to which all data has arrived) from before the last move is ignored. Read the count
+    /// before you call `mirrors` to compute the watermark of the report (closed-before-watermark).
+    pub fn mirror_moves(&self, source: DatacenterId) -> u64 {
+        let registry = self.inner.proposing.registry();
+        registry.progress.get(&(source, self.inner.config.node)).map_or(0, |progress| progress.moves)
+    }
+
+    /// The node of this datacenter whose mirrors of `source` lag most, according to the committed reports. That node
+    /// limits the data watermark (W_data). Returns `None` if no node holds such a mirror.
+    pub fn slowest_mirror_node(&self, source: DatacenterId) -> Option<NodeId> {
+        let registry = self.inner.proposing.registry();
+        let of_source = registry.progress.values().filter(|progress| progress.source == source);
+        of_source.min_by_key(|progress| (progress.data, progress.node)).map(|progress| progress.node)
+    }
+
+    /// Assigns the mirrors of `volumes` to nodes. Each unassigned mirror goes to the live node with the fewest mirrors.
+    /// Existing assignments stay. Returns once the new assignments are visible on this node.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn assign_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
+        let registry = self.inner.proposing.registry();
+        let missing = volumes.iter().copied().filter(|volume| !registry.mirrors.contains_key(volume));
+        let given = share_out(&registry, &self.inner.config.liveness, missing)?;
+        for (node, volumes) in given {
+            for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
+                let command = Command::AssignMirrors { volumes: volumes.to_vec(), node };
+                match self.inner.proposing.propose(command).await? {
+                    Response::MirrorsAssigned => {}
+                    other => return Err(unexpected_response(other)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// How many mirrors of a source's volumes a node holds.
+    pub fn mirrors_on(&self, node: NodeId, source: DatacenterId) -> usize {
+        let registry = self.inner.proposing.registry();
+        registry.mirrors.iter().filter(|(volume, holder)| **holder == node && volume.datacenter() == source).count()
+    }
+
+    /// Whether the mirror of a sealed volume is complete on the node that holds it.
+    pub fn is_whole_mirror(&self, volume: VolumeId) -> bool {
+        self.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&true)
+    }
+
+    /// Whether the mirror of a sealed volume is being fetched again, after it was once complete in this datacenter.
+    pub fn is_fetched_again(&self, volume: VolumeId) -> bool {
+        self.inner.proposing.registry().sealed_mirrors.get(&volume) == Some(&false)
+    }
+
+    /// Commits that these mirrors of sealed volumes are complete on this node.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn complete_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
+        let node = self.inner.config.node;
+        if self.feature_level() < REPAIR_LEVEL && !volumes.is_empty() {
+            return Err(ControlError::Unavailable { reason: "not all nodes support repair yet".to_owned() });
+        }
+        for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
+            self.inner.proposing.commit_repair(Command::CompleteMirrors { node, volumes: volumes.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Commits that this node has deleted these mirrors, because the source datacenters have dropped the volumes.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn drop_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
+        let node = self.inner.config.node;
+        for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
+            self.inner.proposing.commit_repair(Command::DropMirrors { node, volumes: volumes.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Updates the list of mirrors of each volume of this datacenter to match the current members. The leader of the
+    /// control group calls this periodically. `has_replica` returns whether a volume has a complete replica in this
+    /// datacenter. Returns how many volumes were changed.
+    ///
+    /// # Errors
+    /// The errors of any control command. The call is safe to retry after any error.
+    pub async fn renew_mirror_sets(&self, has_replica: impl Fn(&VolumeRecord) -> bool) -> Result<usize, ControlError> {
+        if self.feature_level() < REPAIR_LEVEL {
+            return Ok(0);
+        }
+        let (known, own) = (self.inner.place.datacenters(), self.inner.config.datacenter);
+        let registry = self.registry();
+        let present = registry.volumes().iter().filter(|volume| volume.state != VolumeState::Dropped);
+        let changed: Vec<(VolumeId, Vec<DatacenterId>)> = present
+            .filter_map(|volume| Some((volume.id, known.mirrors_for(own, volume, has_replica(volume))?)))
+            .collect();
+        for volumes in changed.chunks(MIRRORS_IN_COMMAND_MAX) {
+            self.inner.proposing.commit_repair(Command::SetMirrors { volumes: volumes.to_vec() }).await?;
+        }
+        Ok(changed.len())
+    }
+}
+
+/// Chooses for each volume the usable node with the fewest mirrors.
+///
+/// # Errors
+/// `Unavailable` when no node is usable.
+fn share_out(
+    registry: &Registry,
+    liveness: &Liveness,
+    volumes: impl IntoIterator<Item = VolumeId>,
+) -> Result<BTreeMap<NodeId, Vec<VolumeId>>, ControlError> {
+    let usable = registry.nodes.iter().filter(|node| !node.draining && liveness.is_live(node.id));
+    let mut counts: BTreeMap<NodeId, usize> = usable.map(|node| (node.id, 0)).collect();
+    for node in registry.mirrors.values() {
+        counts.entry(*node).and_modify(|count| *count += 1);
+    }
+    let mut given: BTreeMap<NodeId, Vec<VolumeId>> = BTreeMap::new();
+    for volume in volumes {
+        let node = counts.iter().min_by_key(|(node, count)| (**count, **node)).map(|(node, _)| *node);
+        let node = node.ok_or_else(|| ControlError::Unavailable { reason: "no node is live".to_owned() })?;
+        *counts.entry(node).or_default() += 1;
+        given.entry(node).or_default().push(volume);
+    }
+    Ok(given)
+}

@@ -1,0 +1,148 @@
+//! The state of repair and of freed space, and the rebuild of a datacenter that has lost all of its disks.
+
+use meridian_types::{FeatureLevel, Incarnation, NeedleKey, NodeId};
+
+use super::Control;
+use crate::state::command::{Command, MIRRORS_IN_COMMAND_MAX, REPAIR_LEVEL, Refusal, Response};
+use crate::state::error::{ControlError, unexpected_response};
+use crate::state::kept_volumes::KeptVolume;
+use crate::state::rebuild::{RebuildRecord, RebuildStage};
+use crate::state::records::{VolumeRecord, VolumeState};
+use crate::state::repair_rows::{CopyRecord, RepairSettings, ReplacedFile};
+
+/// The committed state of repair.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RepairView {
+    pub paused: bool,
+    pub copies: Vec<CopyRecord>,
+    /// Files that are kept until their replacement is complete, or that wait to be deleted.
+    pub replaced_files: usize,
+    /// The number of mirrors of sealed volumes that are complete on their node.
+    pub mirrors_whole: usize,
+    pub mirrors_fetched_again: usize,
+}
+
+/// This node's progress in freeing the space of deleted data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SpaceView {
+    /// Bytes freed since the node started.
+    pub freed_bytes: u64,
+    /// The file system can't free a part of a file.
+    pub has_no_holes: bool,
+}
+
+impl Control {
+    /// The committed state of repair: running copies, replaced files and mirrors of sealed volumes.
+    pub fn repair(&self) -> RepairView {
+        let registry = self.inner.proposing.registry();
+        RepairView {
+            paused: registry.repair.paused,
+            copies: registry.copies.values().cloned().collect(),
+            replaced_files: registry.replaced_files.len(),
+            mirrors_whole: registry.sealed_mirrors.values().filter(|whole| **whole).count(),
+            mirrors_fetched_again: registry.sealed_mirrors.values().filter(|whole| !**whole).count(),
+        }
+    }
+
+    /// While repair is paused, no copy begins and no space is freed. Mirrors of growing volumes are still reassigned.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn pause_repair(&self, paused: bool) -> Result<(), ControlError> {
+        self.check_level(None)?;
+        self.inner.proposing.commit_repair(Command::SetRepair(RepairSettings { paused })).await
+    }
+
+    /// Declares a node lost. The caller has checked that it is not running. Its data is repaired from other copies.
+    ///
+    /// # Errors
+    /// `NoSuchNode`, and the errors that any command can return. A retry is always safe.
+    pub async fn lose_node(&self, node: NodeId) -> Result<(), ControlError> {
+        self.check_level(Some(node))?;
+        match self.inner.proposing.propose(Command::LoseNode { node }).await? {
+            Response::RepairCommitted => Ok(()),
+            Response::Refused(Refusal::NoSuchNode(node)) => Err(ControlError::NoSuchNode { node }),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// The volumes that have too few copies, because a replica is on a node that is lost or missing from gossip. Each
+    /// volume is returned with the list of these nodes.
+    pub fn short_volumes(&self) -> Vec<(VolumeRecord, Vec<NodeId>)> {
+        let registry = self.inner.proposing.registry();
+        let is_missing = |node: &NodeId| !self.is_live(*node) || registry.lost_nodes.contains(node);
+        let missed = |record: &VolumeRecord| record.replicas().filter(is_missing).collect::<Vec<_>>();
+        let kept = registry.volumes.iter().filter(|record| record.state != VolumeState::Dropped);
+        let with_missed = kept.map(|record| (record.clone(), missed(record)));
+        with_missed.filter(|(_, missed)| !missed.is_empty()).collect()
+    }
+
+    /// Fails unless all nodes except `lost` understand the repair commands.
+    fn check_level(&self, lost: Option<NodeId>) -> Result<(), ControlError> {
+        let registry = self.inner.proposing.registry();
+        if registry.feature_level.max(self.inner.config.understood_level(&registry, lost)) >= REPAIR_LEVEL {
+            return Ok(());
+        }
+        let reason = "all other nodes must be running this version; try again when they are".to_owned();
+        Err(ControlError::Unavailable { reason })
+    }
+
+    /// Sets the feature level that the nodes of all datacenters understand. Holes are punched into volumes only if this
+    /// level shows that all nodes can read volumes with holes.
+    pub fn set_cluster_level(&self, level: FeatureLevel) {
+        self.inner.space.set_cluster_level(level);
+    }
+
+    pub fn space(&self) -> SpaceView {
+        let space = &self.inner.space;
+        SpaceView { freed_bytes: space.freed_bytes(), has_no_holes: space.has_no_holes() }
+    }
+
+    /// The old files of volumes and mirrors that have moved to another node, according to the committed rows.
+    pub fn replaced_files(&self) -> Vec<ReplacedFile> {
+        self.inner.proposing.registry().replaced_files.clone()
+    }
+
+    /// The record of this datacenter's most recent rebuild. `None` if the datacenter never lost all of its disks.
+    pub fn rebuild(&self) -> Option<RebuildRecord> {
+        self.inner.proposing.registry().rebuild
+    }
+
+    /// Registers the volumes that other datacenters mirror, and distributes them over the nodes. The nodes fetch the
+    /// bytes from the mirrors. Call this with the mirrors of all other datacenters, before `advance_rebuild`.
+    ///
+    /// # Errors
+    /// `Placement` when too few nodes are running to meet a replica code, and the errors of any control command. The
+    /// call is safe to retry after any error.
+    pub async fn adopt_volumes(&self, kept: &[KeptVolume]) -> Result<(), ControlError> {
+        let place = &self.inner.place;
+        let members = place.datacenters().all.clone();
+        for kept in kept.chunks(MIRRORS_IN_COMMAND_MAX) {
+            let codes: Vec<_> = kept.iter().map(|kept| kept.code).collect();
+            let sets = place.share_out(&self.inner.proposing.registry(), &codes)?;
+            let records = kept.iter().zip(sets);
+            let records = records.map(|(kept, set)| kept.record(&members, set.primary, set.secondaries));
+            self.inner.proposing.commit_repair(Command::AdoptVolumes { volumes: records.collect() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Advances the rebuild to stage `to`; a lower stage changes nothing.
+    ///
+    /// # Errors
+    /// The errors of any control command. The call is safe to retry after any error.
+    pub async fn advance_rebuild(&self, to: RebuildStage) -> Result<(), ControlError> {
+        let Some(RebuildRecord { incarnation, .. }) = self.rebuild() else { return Ok(()) };
+        match self.inner.proposing.propose(Command::AdvanceRebuild { incarnation, to }).await? {
+            Response::RepairCommitted | Response::Refused(Refusal::StalePlan) => Ok(()),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// A needle key that separates the needles written since the datacenter's last loss or restore of disks from all
+    /// earlier needles, whose keys are lower. Zero if there was no such event. `None` if this node's registry does not
+    /// include the beginning of `incarnation` yet.
+    pub fn first_key_since(&self, incarnation: Incarnation) -> Option<NeedleKey> {
+        self.inner.proposing.registry().first_key_since(incarnation)
+    }
+}

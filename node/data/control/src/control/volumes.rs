@@ -1,0 +1,144 @@
+//! Volumes and needle keys for writers, and the registry of volumes for replication.
+
+use std::sync::Arc;
+
+use meridian_env::entropy;
+use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp, VolumeId};
+use tokio::sync::watch;
+
+use super::Control;
+use crate::space::SPACE_LEVEL;
+use crate::state::command::{Command, KEYS_IN_LEASE_MAX, Response};
+use crate::state::error::{ControlError, unexpected_response};
+use crate::state::expiring_volumes::{VolumeClass, VolumeExpiry};
+use crate::state::records::{VolumeRecord, VolumeState};
+use crate::state::registry::VolumeRegistry;
+use crate::writable::committed_lengths::CommittedLengths;
+
+/// The maximum `count` of `next_keys`. The rest of a leased range of keys is discarded if it has fewer than `count`
+/// keys, so this limit is small compared with a range.
+pub const KEYS_IN_ROW_MAX: u64 = KEYS_IN_LEASE_MAX / 16;
+
+impl Control {
+    /// Checks that a replica code can be met with this datacenter's registered nodes and the other datacenters. All of
+    /// them are assumed to be live (code-fits-machines).
+    ///
+    /// # Errors
+    /// `Placement` says what is missing.
+    pub fn check_code(&self, code: ReplicaCode) -> Result<(), ControlError> {
+        Ok(self.inner.place.check(&self.inner.proposing.registry(), code)?)
+    }
+
+    /// Returns an open volume with this replica code that this node can write to. Normally needs no round trip.
+    ///
+    /// # Errors
+    /// `Placement` says what is missing for the code; `Volume` means that no file can be created.
+    pub async fn lease_volume(&self, code: ReplicaCode) -> Result<VolumeId, ControlError> {
+        if let Some(volume) = self.inner.writable.first(code) {
+            return Ok(volume);
+        }
+        let volume = self.inner.writable.make_first(code.into()).await?;
+        self.inner.wake.notify_one(); // the next volumes are created ahead of need
+        Ok(volume)
+    }
+
+    /// Returns a fid (the full id of a needle) that was never issued before, with a new random cookie. Waits only if
+    /// the current range of keys is used up before the next range has been leased.
+    ///
+    /// # Errors
+    /// The error that prevented leasing keys.
+    pub async fn next_fid(&self, volume: VolumeId) -> Result<Fid, ControlError> {
+        Ok(Fid { volume, key: self.inner.keys.next_keys(1).await?, cookie: entropy::cookie() })
+    }
+
+    /// Reserves `count` consecutive needle keys that were never issued before, and returns the first. Used by callers
+    /// that need several keys for one volume at once. `count` is at most `KEYS_IN_ROW_MAX`.
+    ///
+    /// # Errors
+    /// As `next_fid`.
+    pub async fn next_keys(&self, count: u64) -> Result<NeedleKey, ControlError> {
+        assert!(count <= KEYS_IN_ROW_MAX, "too many consecutive needle keys were requested");
+        self.inner.keys.next_keys(count).await
+    }
+
+    /// Reports that an append failed or that the volume is full. `lease_volume` no longer returns the volume, and it is
+    /// sealed (closed for appends) in the background. A volume that is not in use here is left as it is.
+    pub async fn report_failed(&self, volume: VolumeId) {
+        self.inner.writable.report_failed(volume);
+    }
+
+    /// Registers `known` as an additional source of committed lengths, which is queried whenever a volume is sealed
+    /// (seal-keeps-acknowledged). Only the first call has an effect.
+    pub fn attach_known_lengths(&self, known: Arc<dyn CommittedLengths>) {
+        self.inner.writable.attach(known);
+    }
+
+    /// Every volume of this datacenter that was not dropped, by id.
+    pub fn volumes(&self) -> Vec<VolumeRecord> {
+        let registry = self.inner.proposing.registry();
+        registry.volumes.iter().filter(|record| record.state != VolumeState::Dropped).cloned().collect()
+    }
+
+    /// A volume of this datacenter, even a dropped one.
+    pub fn volume(&self, volume: VolumeId) -> Option<VolumeRecord> {
+        self.inner.proposing.registry().volume(volume).cloned()
+    }
+
+    /// Closes the registry at `t`: every later volume gets a creation time above `t` (closed-before-watermark). Returns
+    /// the time up to which the registry is now closed (its closed timestamp), which is at least `t`. Needs no round
+    /// trip if the registry is already closed that far. The replication driver decides when to close.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn close_registry(&self, t: Timestamp) -> Result<Timestamp, ControlError> {
+        let closed = self.registry_closed();
+        if closed >= t {
+            return Ok(closed);
+        }
+        self.inner.proposing.clock().observe(t);
+        match self.inner.proposing.propose(Command::CloseRegistry { at: t }).await? {
+            Response::Closed(closed) => Ok(closed),
+            other => Err(unexpected_response(other)),
+        }
+    }
+
+    /// The registry's closed timestamp. A later call of `volumes()` includes every volume that can ever hold data
+    /// stamped at or below this timestamp. `registry` returns the timestamp and the volumes as one snapshot.
+    pub fn registry_closed(&self) -> Timestamp {
+        self.inner.proposing.registry().state.registry_closed
+    }
+
+    /// A snapshot of the volumes, including dropped ones, and of the registry's closed timestamp, as sent to peers
+    /// (closed-before-watermark).
+    pub fn registry(&self) -> VolumeRegistry {
+        VolumeRegistry(self.inner.proposing.registry())
+    }
+
+    /// A counter that increases only when a volume's record or the registry's closed timestamp changes.
+    pub fn registry_changed(&self) -> watch::Receiver<u64> {
+        self.inner.registry_changed.subscribe()
+    }
+
+    /// Whether blobs with a time to live get volumes of their own. This requires that all nodes of all datacenters
+    /// support such volumes.
+    pub fn has_expiring_volumes(&self) -> bool {
+        self.feature_level() >= SPACE_LEVEL && self.inner.space.is_level_in_force()
+    }
+
+    /// A writable open volume for blobs with this time to live.
+    ///
+    /// # Errors
+    /// The errors of `lease_volume`, and `Refused` with `TooManyTtls`.
+    pub async fn lease_expiring_volume(&self, code: ReplicaCode, ttl_ms: u64) -> Result<VolumeId, ControlError> {
+        let class = VolumeClass { code, ttl_ms: Some(ttl_ms) };
+        match self.inner.writable.first(class) {
+            Some(volume) => Ok(volume),
+            None => self.inner.writable.make_first(class).await,
+        }
+    }
+
+    /// The expiry of a volume of this datacenter; `None` if the volume was dropped or its blobs do not expire.
+    pub fn volume_expiry(&self, volume: VolumeId) -> Option<VolumeExpiry> {
+        self.inner.proposing.registry().expiries.get(&volume).copied()
+    }
+}
