@@ -275,7 +275,7 @@ impl Datacenter {
         Ok(!steps.is_empty())
     }
 
-    /// Performs the copies and file deletions that the control group's rows assign to a node, as `local_repair` in
+    /// Performs the copies and file deletions that the control group's rows assign to a node, as `repair::local` in
     /// `node/data/control` does. Returns whether there was any work.
     fn work(&mut self, id: NodeId, tally: &mut Tally) -> Checked<bool> {
         if self.nodes[&id].away_since.is_some() {

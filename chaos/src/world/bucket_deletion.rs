@@ -1,7 +1,7 @@
 //! Simulates the two-phase deletion of a bucket (freeze-bucket-everywhere). First, every member (each datacenter of the
 //! cluster) commits a write freeze, which blocks writes to the bucket. Then the coordinator proposes the deletion. All
 //! datacenters repeatedly create, write to and delete one bucket (bucket-id-from-name). This is the simulation's
-//! counterpart of `bucket_delete` in `node/objects/object`.
+//! counterpart of `buckets::delete` in `node/objects/object`.
 //!
 //! Each time the bucket is created again, it gets a new id. The oracle, which computes the expected state, treats each
 //! of these incarnations as a separate bucket. The coordinator runs on the `DRIVER` node of its datacenter. If that

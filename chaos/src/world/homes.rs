@@ -1,5 +1,5 @@
 //! Simulates a bucket whose home moves between datacenters. The home is the one datacenter that accepts the bucket's
-//! writes (home-takes-all-writes). This is the simulation's counterpart of `bucket_home` in `node/objects/object`.
+//! writes (home-takes-all-writes). This is the simulation's counterpart of `buckets::home` in `node/objects/object`.
 //!
 //! A move uses the same two phases as a bucket deletion (`bucket_deletion`). First every datacenter commits a write
 //! freeze, which makes it refuse writes to the bucket. Then the change is committed in the catalog. Between the phases,
