@@ -5,7 +5,7 @@
 //! length), if a file is missing, or if a sealed file is too short; the error names the difference.
 
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,6 +15,9 @@ use crate::cluster::{Cluster, wait_until};
 
 /// How long the sealing and repair of volumes may take on a busy machine.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(90);
+const FILE_HEADER_SIZE: usize = 64;
+/// The size of the header of a needle or of a gap.
+const HEADER_SIZE: usize = 32;
 
 /// The volumes of a datacenter, as listed by a node.
 ///
@@ -67,6 +70,38 @@ pub async fn replicas_become_equal(cluster: &Cluster, node: &str) -> Result<usiz
     }
 }
 
+fn little_endian(bytes: &[u8]) -> usize {
+    bytes.iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte))
+}
+
+/// The bytes of a volume file as if it had not been packed: each packed run of needles is at its offset, and there are
+/// gaps between the runs. See docs/formats/volume.md for the format.
+fn unpacked(data_file: &Path) -> Result<Vec<u8>> {
+    const PAGE_SIZE: usize = 4096;
+    let mut bytes = std::fs::read(data_file)?;
+    let places = ["a", "b"].into_iter().filter_map(|name| {
+        let places = std::fs::read(data_file.with_extension(format!("places-{name}1"))).ok()?;
+        Some((little_endian(places.get(104..112)?), name, places))
+    });
+    let Some((through, name, places)) = places.max() else { return Ok(bytes) };
+    let packed = std::fs::read(data_file.with_extension(format!("packed-{name}")))?;
+    bytes.resize(bytes.len().max(through), 0);
+    let entries = places.chunks_exact(PAGE_SIZE).skip(1).flat_map(|page| page[16..].chunks_exact(16));
+    let runs = entries
+        .take(little_endian(&places[72..80]))
+        .map(|entry| (little_endian(&entry[..8]), little_endian(&entry[8..12]) * 8, little_endian(&entry[12..])));
+    let mut at = FILE_HEADER_SIZE;
+    for (offset, place, length) in runs.chain([(through, 0, 0)]) {
+        if at < offset {
+            bytes[at + 4..at + 6].copy_from_slice(b"Mg");
+            bytes[at + 8..at + 16].copy_from_slice(&(offset as u64).to_le_bytes());
+        }
+        at = offset + length;
+        bytes[offset..at].copy_from_slice(packed.get(place..place + length).context("the packed file is too short")?);
+    }
+    Ok(bytes)
+}
+
 /// If a byte range is a gap in any of the files, sets that range to zero in all files. Gaps differ between replicas,
 /// because each node frees the space of deleted needles independently.
 fn clear_gaps(files: &mut [(String, Vec<u8>)]) {
@@ -81,12 +116,10 @@ fn clear_gaps(files: &mut [(String, Vec<u8>)]) {
 
 /// The byte ranges of the gaps in a volume file. See docs/formats/volume.md for the format.
 fn gaps(bytes: &[u8]) -> Vec<Range<usize>> {
-    const FILE_HEADER_SIZE: usize = 64;
-    const HEADER_SIZE: usize = 32;
     const BLOCK_SIZE: usize = 64 << 10;
     let (mut at, mut gaps) = (FILE_HEADER_SIZE, Vec::new());
     while let Some(header) = bytes.get(at..at + HEADER_SIZE) {
-        let number = |field: Range<usize>| field.rev().fold(0, |number, byte| number << 8 | usize::from(header[byte]));
+        let number = |field: Range<usize>| little_endian(&header[field]);
         at = match &header[4..6] {
             b"Mg" => {
                 gaps.push(at..number(8..16));
@@ -111,7 +144,7 @@ fn compare(cluster: &Cluster, node: &str) -> Result<usize> {
         let mut files: Vec<(String, Vec<u8>)> = Vec::new();
         for copy in volume["copies"].as_array().context("copies")?.iter().filter(|copy| copy["role"] != "mirror") {
             let name = copy["node"].as_str().context("a copy has a node")?;
-            files.push((name.to_owned(), std::fs::read(data_file(cluster, name, &volume["volume"])?)?));
+            files.push((name.to_owned(), unpacked(&data_file(cluster, name, &volume["volume"])?)?));
         }
         let shortest = files.iter().map(|(_, bytes)| bytes.len()).min().context("a volume has a replica")?;
         if sealed {
