@@ -242,7 +242,8 @@ async fn wait_reports_the_node_with_incomplete_mirrors() -> Result<()> {
     let holder = holder.context("a volume has a mirror")?;
     let via = ["dc-b-1", "dc-b-2"].into_iter().find(|node| *node != holder).context("another node")?;
     cluster.freeze(holder)?;
-    let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "1s"];
+    // The metadata must arrive within the timeout, or the error names a partition instead.
+    let words = ["replication", "wait", "--until", "now", "--in", "dc-b", "--from", "dc-a", "--timeout", "5s"];
     let named = format!("the mirrors of node {holder}");
     let mut said = String::new();
     // Repeat the command, because its error names the frozen node only for a limited time. This period begins when the

@@ -39,6 +39,11 @@ fn sum(listing: &Value, figure: &str) -> u64 {
     runs.filter_map(|run| run[figure].as_u64()).sum()
 }
 
+/// Like `sum`, but since the nodes have started. The background verification may find damage before the command does.
+fn total(listing: &Value, figure: &str) -> u64 {
+    listing["nodes"].as_array().into_iter().flatten().filter_map(|node| node[figure].as_u64()).sum()
+}
+
 fn flip(cluster: &Cluster, node: &str, volume: &Value, offset: u64) -> Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(data_file(cluster, node, &volume["volume"])?)?;
     let mut byte = [0];
@@ -108,10 +113,10 @@ async fn repairs(cluster: &Cluster, sealed: &[Value], open: &Value) -> Result<()
 
     let (is_intact, listing) = verify(cluster, "dc-a-1", "--all")?;
     ensure!(is_intact, "something stays damaged: {listing:#}");
-    let (damaged, repaired) = (sum(&listing, "damaged"), sum(&listing, "repaired"));
+    let (damaged, repaired) = (total(&listing, "damaged"), total(&listing, "repaired"));
     ensure!(damaged >= 4 && repaired >= 4, "{damaged} found, {repaired} repaired: {listing:#}");
     let (is_intact, listing) = verify(cluster, "dc-b-2", "--all")?;
-    ensure!(is_intact && sum(&listing, "damaged") == 1, "expected one repaired mirror: {listing:#}");
+    ensure!(is_intact && total(&listing, "repaired") == 1, "expected one repaired mirror: {listing:#}");
     ensure!(cut.metadata()?.len() == length && deleted.exists(), "the files were not restored");
     for node in ["dc-a-2", "dc-b-1"] {
         let (is_intact, listing) = verify(cluster, node, "--all")?;
