@@ -20,6 +20,8 @@ use crate::tls::{HttpClient, http_client};
 const DEV_READY_FILE: &str = "dev-ready.json";
 /// How long a cluster may take to become ready. The timeout is long, because the machine may be busy with other tests.
 const READY_DEADLINE: Duration = Duration::from_secs(90);
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(25);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(300);
 
 /// The test profile: `[timing]` settings that a node gets unless its test sets them. With these values, the bytes of
 /// deleted objects are reclaimed while most tests still run.
@@ -155,7 +157,8 @@ pub fn program() -> PathBuf {
     program
 }
 
-/// Polls `condition` until it is true.
+/// Polls `condition` until it is true. The pauses grow to an eighth of the time waited, because many conditions start a
+/// process, and would otherwise take more CPU time than the cluster.
 ///
 /// # Errors
 /// It was not true within `deadline`.
@@ -163,12 +166,12 @@ pub async fn wait_until<F>(what: &str, deadline: Duration, mut condition: F) -> 
 where
     F: AsyncFnMut() -> bool,
 {
-    let until = Instant::now() + deadline;
+    let began = Instant::now();
     while !condition().await {
-        if Instant::now() >= until {
+        if began.elapsed() >= deadline {
             bail!("{what} did not happen within {} s", deadline.as_secs());
         }
-        tokio::time::sleep(Duration::from_millis(25)).await;
+        tokio::time::sleep((began.elapsed() / 8).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX)).await;
     }
     Ok(())
 }
