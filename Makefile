@@ -8,7 +8,7 @@ SHELL := /bin/bash
 
 SEEDS ?= 500
 SEED ?=
-PART ?= latency chaos fuzz compose-test dist-test helm-test callgrind advisories full-size
+PART ?= large latency chaos fuzz compose-test dist-test helm-test callgrind advisories full-size
 ARGS ?=
 DIR ?=
 
@@ -44,6 +44,10 @@ test: build ## run the Rust tests and the tests with real clients
 
 test-slow: ## run the slow checks one after another, which takes hours; PART="TARGET..." chooses some
 	bash .ci/test-slow.sh $(PART)
+
+large: build ## run the tests with nine nodes under load, and others that take minutes of CPU time
+	. .ci/env.sh; use_rocksdb_archive
+	bash .ci/nextest.sh --profile large $(ARGS)
 
 latency: release build ## check latencies and backpressure with strict limits; nothing else may run on the machine
 	. .ci/env.sh; use_rocksdb_archive
@@ -138,5 +142,6 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 	. .ci/env.sh
 	bash compose/test.sh "$$CARGO_TARGET_DIR/debug/meridian"
 
-.PHONY: help install build release dist-binary dev test test-slow latency full-size advisories fuzz unit e2e reference \
-    test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image compose-test
+.PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
+    reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
+    compose-test
