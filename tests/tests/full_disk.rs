@@ -293,8 +293,12 @@ async fn a_node_restarts_in_place_after_its_metadata_store_runs_out_of_space() -
 
     let mut written = Vec::new();
     let has_restarted = async || {
-        let key = format!("{:05}", written.len());
-        if s3.put(BUCKET, &key, key.clone()).await.is_ok() {
+        // strace counts the writes of each thread separately, so the fault may need thousands of objects.
+        for _ in 0..50 {
+            let key = format!("{:05}", written.len());
+            if s3.put(BUCKET, &key, key.clone()).await.is_err() {
+                break;
+            }
             written.push(key);
         }
         cluster.log("dc-a").contains("starting again in place")
