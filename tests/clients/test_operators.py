@@ -103,7 +103,8 @@ def test_another_datacenter_is_queried_when_the_first_does_not_respond(cluster, 
         changed = tmp_path / "ready.json"
         changed.write_text(json.dumps(ready))
         line = [cluster.program, "replication", "status", "--ready-file", str(changed)]
-        done = subprocess.run(line, capture_output=True, text=True, timeout=10)
+        # If no node responds within 2 s, the command waits 15 s more for a slow one.
+        done = subprocess.run(line, capture_output=True, text=True, timeout=10 if silent == 2 else 25)
     if silent == 2:
         assert done.returncode == 0 and "(as seen by dc-c)" in done.stdout, done.stdout + done.stderr
         assert done.stderr.count("does not respond") == 1, done.stderr
