@@ -65,6 +65,6 @@ if ! cmp -s "$requirements" "$venv/installed"; then
     fi
     cp "$requirements" "$venv/installed"
 fi
-# Each process has a cluster of its own and runs whole files. The processes often wait, so there are two for each core.
-exec "$venv/bin/pytest" -q -rfEs --tb=short -p no:cacheprovider -n "${JOBS:-$(($(nproc) * 2))}" --dist loadfile \
+# Each process has a cluster of its own and runs whole files. They often wait, so there is one more than cores.
+exec "$venv/bin/pytest" -q -rfEs --tb=short -p no:cacheprovider -n "${JOBS:-$(($(nproc) + 1))}" --dist loadfile \
     --no-loadscope-reorder tests/clients "$@"
