@@ -78,6 +78,14 @@ impl Health {
         (report.state, report.last_error, *failed_at) = (WorkerState::Retrying, Some(error), Some(Instant::now()));
     }
 
+    /// Calls `succeeded` or `failed`.
+    pub fn note<T>(&self, outcome: &Result<T, impl Display>) {
+        match outcome {
+            Ok(_) => self.succeeded(),
+            Err(error) => self.failed(error),
+        }
+    }
+
     /// Describes the progress in a few words.
     pub fn set_status(&self, status: impl Into<String>) {
         self.0.lock().report.status = Some(status.into());

@@ -12,10 +12,15 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// Why a step failed. The operator sees its text.
 pub type WorkError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Background work that is done in steps. The first step begins at once.
+/// Background work that is done in steps. The first step begins at once, unless there is a `first_pause`.
 pub trait Worker: Send + 'static {
     /// The name in the operator's list, for example `proposer of partition 3`.
     fn name(&self) -> String;
+
+    /// The pause before the first step. Like `Next::After`, it ends early if `wait_for_work` completes.
+    fn first_pause(&self) -> Option<Duration> {
+        None
+    }
 
     /// Does one piece of work. After an error, the supervisor pauses as `backoff` says and calls `step` again.
     fn step(&mut self) -> impl Future<Output = Result<Next, WorkError>> + Send;
@@ -57,6 +62,10 @@ pub enum Next {
 /// Runs the steps of `worker` until it is done, or until `stop` is cancelled between two steps.
 pub(crate) async fn drive(mut worker: impl Worker, health: Health, stop: CancellationToken) {
     let mut backoff = worker.backoff();
+    if let Some(pause) = worker.first_pause() {
+        health.set_state(WorkerState::Idle);
+        stop.run_until_cancelled(tokio::time::timeout(pause, worker.wait_for_work())).await;
+    }
     while !stop.is_cancelled() {
         health.set_state(WorkerState::Busy);
         let outcome = worker.step().await;
@@ -101,10 +110,12 @@ where
         self.name.clone()
     }
 
+    fn first_pause(&self) -> Option<Duration> {
+        self.waits_first.then_some(self.interval)
+    }
+
     async fn step(&mut self) -> Result<Next, WorkError> {
-        if !std::mem::take(&mut self.waits_first) {
-            (self.job)().await?;
-        }
+        (self.job)().await?;
         Ok(Next::After(self.interval))
     }
 
