@@ -1,7 +1,7 @@
 //! Reclaims the space of overwritten and deleted versions. The bytes of a version are stored in needles (one per
 //! chunk). Each datacenter deletes the needles in its own volumes, and drops the rows of the versions. Mirrors copy the
 //! deletes, and logs are trimmed. This is the simulation's counterpart of `reclaim` and `delete_sets` in
-//! `node/replication`.
+//! `node/maintenance`.
 //!
 //! Invariants: a needle is never deleted while an object in any datacenter refers to it. Once all faults have ended,
 //! every mirror has all deletes of its source volume. A datacenter that is restored from a backup of its disks has old

@@ -1,7 +1,7 @@
 //! Finds and deletes the needles (stored chunks) that failed writes left behind. Each partition commits a timestamp,
 //! called its horizon. The partition then refuses new rows that refer to needles older than the horizon. So an
 //! unreferenced needle can be deleted safely once it is older than the horizons of all partitions. This is the
-//! simulation's counterpart of `unused_needles` in `node/replication`.
+//! simulation's counterpart of `unused_needles` in `node/maintenance`.
 //!
 //! Invariant (horizon-before-sweep): a row is never committed after one of its needles was deleted. A datacenter whose
 //! disks were restored from an older copy does not search for unused needles.

@@ -28,7 +28,8 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::{PeerNode, ReplicationConfig, ReplicationError};
+use crate::config::{PeerNode, ReplicationConfig};
+use crate::error::ReplicationError;
 
 /// The longest that a boot waits for other nodes.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(3);
@@ -48,23 +49,23 @@ pub struct PeerReports {
     pub datacenters: usize,
     pub remembering_datacenters: usize,
     /// This node's latest boot, as remembered by the peers. It includes the incarnation of this datacenter's logs at
-    /// that boot. The incarnation is a counter that increases when the datacenter starts new logs.
+    /// that boot.
     pub remembered: Option<RememberedBoot>,
     /// The latest incarnation of this datacenter's logs that any node of this datacenter has reported to a peer.
     pub incarnation: Incarnation,
     /// Another node of this datacenter remembers a boot of this node.
     pub is_remembered_here: bool,
-    /// The disk state of each sibling (another node of this datacenter) that has responded.
+    /// The disk state of each sibling that has responded.
     pub siblings: BTreeMap<NodeId, DiskState>,
     /// After a datacenter has lost all its disks, it starts again from an empty state (a founding), and its logs get a
     /// new incarnation. `foundings` holds the new incarnation for each sibling that reports such a founding.
     /// `map_versions` holds the version of the cluster map that each sibling knows, or 0 for a sibling without a
-    /// cluster map. The cluster map lists the nodes of a datacenter and the members of its raft groups.
+    /// cluster map.
     pub foundings: BTreeMap<NodeId, Incarnation>,
     pub map_versions: BTreeMap<NodeId, u64>,
     /// The newest cluster map of this datacenter that any responding node has.
     pub map: Option<DatacenterMap>,
-    /// The control group (the raft group that stores the topology) of this datacenter has committed a cluster map.
+    /// The control group of this datacenter has committed a cluster map.
     pub has_committed_map: bool,
     /// The number of other nodes of this datacenter that refuse this node's certificate.
     pub refusals: usize,

@@ -1,8 +1,9 @@
-//! The configuration of the driver, which runs replication on a node. It describes this node, the other datacenters
-//! with the addresses of their nodes, and the driver's limits.
+//! The configuration of the driver. It describes this node, the other datacenters with the addresses of their nodes,
+//! and the driver's limits.
 
 use std::time::Duration;
 
+use meridian_env::Backoff;
 use meridian_types::{DatacenterId, DatacenterName, NodeId, NodeName};
 use meridian_wire::{Dialer, LinkGate, LinkTimings, LocalNode};
 
@@ -39,8 +40,7 @@ pub struct ReplicationConfig {
     /// The other nodes of this datacenter.
     pub siblings: Vec<PeerNode>,
     pub timings: LinkTimings,
-    /// Connects to the other datacenters. It is used for both replication channels, called lanes: the metadata lane
-    /// carries the logs, and the blob lane carries the bytes of volumes.
+    /// Connects to the other datacenters. It is used for both lanes.
     pub dialer: Dialer,
     /// Closes the links to the other datacenters for a drill.
     pub gate: LinkGate,
@@ -69,8 +69,8 @@ pub struct ReplicationLimits {
     /// The initial pause after a failed call, and the maximum to which the pause grows.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    /// The size of one fetched range of a mirror. A range has room for two full chunks (the pieces in which objects are
-    /// stored) with their headers, so that no chunk is fetched twice.
+    /// The size of one fetched range of a mirror. A range has room for two full chunks with their headers, so that no
+    /// chunk is fetched twice.
     pub mirror_range_bytes: usize,
     /// Bytes of ranges in flight on one link.
     pub link_bytes_max: usize,
@@ -109,6 +109,13 @@ pub struct ReplicationLimits {
     /// While no bytes are written, `close_interval_idle` applies instead.
     pub close_interval: Duration,
     pub close_interval_idle: Duration,
+}
+
+impl ReplicationLimits {
+    /// The pauses between failed calls.
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff::new(self.backoff_min, self.backoff_max)
+    }
 }
 
 impl Default for ReplicationLimits {

@@ -1,5 +1,5 @@
-//! Manages the datacenters' rows in the catalog, the replicated partition that also stores buckets and users. This
-//! module adds datacenters, and reports which datacenters have received the last change of a row.
+//! Manages the datacenters' rows in the catalog. This module adds datacenters, and reports which datacenters have
+//! received the last change of a row.
 //!
 //! The catalog's rows are authoritative. There are two cases in which a datacenter has no row. A datacenter that was
 //! configured when the cluster was created starts without a row, and counts as a member. A datacenter that was added
@@ -8,37 +8,46 @@
 //! Invariant: an id is issued once (ids-issued-once). A new id is assigned by writing the new datacenter's row.
 //! `meridian dc add` does not use the id until every datacenter has the same version of that row.
 
-pub(crate) mod departures;
-pub(crate) mod forgetting;
-pub(crate) mod leaving;
-pub(crate) mod loss_confirmation;
-pub(crate) mod lost_bytes;
-pub(crate) mod rebuild;
+mod departures;
+mod forgetting;
+mod leaving;
+mod loss_confirmation;
+mod lost_bytes;
+mod rebuild;
 
+pub use forgetting::{
+    DepartureProgress, DepartureRequest, FallBackPage, LostWriteListing, LostWritePage, OlderVersion,
+};
+pub use leaving::{LeaveRequest, LeavingDatacenter};
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_index::{
-    CopyPhase, DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState,
-    FALL_BACK_DATACENTER, Operation, Outcome, queries,
+    DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, FALL_BACK_DATACENTER,
+    Operation, Outcome, queries,
 };
 use meridian_partitions::MetaError;
-use meridian_types::{DatacenterId, DatacenterName, FeatureLevel, NodeId, PartitionId, Stamp, Timestamp};
-use meridian_wire::call;
-use meridian_wire::replication::{DatacentersReply, DatacentersRequest};
+use meridian_types::{DatacenterId, DatacenterName, NodeId, PartitionId, Stamp, Timestamp, VolumeId};
+use meridian_workers::Workers;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::ReplicationError;
 use crate::config::PeerNode;
-use crate::driver::{Inner, Replication};
-use crate::error::reason_of;
-use crate::full_copy::FullCopyProgress;
+use crate::error::ReplicationError;
+use crate::full_copy::{FullCopy, FullCopyProgress};
+use crate::lanes::Lanes;
+use crate::local::Local;
 use crate::nodes::NodeEntry;
-use crate::peers::sources::Source;
+use crate::peers::Peers;
+use crate::progress::{Closing, DATACENTERS_LEVEL, Progress, Stable, Waits, Watermarks};
+use crate::renames::Renames;
+use crate::report::Reporter;
+use crate::status::Inspection;
 
-/// The first feature level (the version of the formats that a release supports) that includes datacenter rows.
-pub(crate) const DATACENTERS_LEVEL: FeatureLevel = FeatureLevel(2);
 /// How long a change of a datacenter's row may take, including elections. `CHANGE_PAUSE` is the pause between two
 /// attempts.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -94,93 +103,75 @@ struct Known {
     id: DatacenterId,
 }
 
-impl Inner {
-    /// The state of `datacenter` according to the local catalog.
-    pub(crate) fn state_of(&self, datacenter: DatacenterId) -> DatacenterState {
-        let row = self.meta.local_view(PartitionId::CATALOG).ok();
-        let row = row.and_then(|view| queries::datacenter(&view, datacenter).ok().flatten());
-        match row {
-            Some(row) => row.state,
-            None if datacenter == self.own() && self.config.joins => DatacenterState::Joining,
-            None => DatacenterState::Member,
-        }
-    }
+/// The operator's commands for datacenters, and the work that follows from them.
+pub struct Datacenters {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    closing: Arc<Closing>,
+    watermarks: Arc<Watermarks>,
+    stable: Arc<Stable>,
+    waits: Arc<Waits>,
+    full_copy: Arc<FullCopy>,
+    reporter: Arc<Reporter>,
+    inspection: Arc<Inspection>,
+    renames: Arc<Renames>,
+    /// For each lost datacenter, the surviving length of each volume. The surviving length is the length of the
+    /// volume's longest mirror. The lengths are recorded when the reports of the survivors agree.
+    lengths: Mutex<BTreeMap<DatacenterId, Arc<BTreeMap<VolumeId, u64>>>>,
+}
 
-    /// Whether the catalog has a row of a datacenter. Rows are written only once all datacenters understand them, so a
-    /// datacenter with a row supports at least `DATACENTERS_LEVEL`.
-    pub(crate) fn has_row(&self, datacenter: DatacenterId) -> bool {
-        let view = self.meta.local_view(PartitionId::CATALOG).ok();
-        view.is_some_and(|view| queries::datacenter(&view, datacenter).is_ok_and(|row| row.is_some()))
-    }
-
-    /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
-    /// have reported. Datacenters that have not reported are ignored. If they counted and two datacenters were lost,
-    /// each of the two would block the change of the other's row.
-    fn understands_rows(&self, changed: DatacenterId) -> bool {
-        let levels = self.feature_levels.lock();
-        let mut others = levels.iter().filter(|(other, _)| **other != changed);
-        self.control.feature_level() >= DATACENTERS_LEVEL && others.all(|(_, level)| *level >= DATACENTERS_LEVEL)
-    }
-
-    /// The datacenter rows of the local catalog, as a reply to another datacenter.
-    pub(crate) fn datacenters_reply(&self) -> Result<DatacentersReply, String> {
-        let view = self.meta.local_view(PartitionId::CATALOG).map_err(|error| error.to_string())?;
-        let rows = queries::datacenters(&view).map_err(|error| error.to_string())?;
-        let silent = self.sources.all().into_iter().filter(|source| source.is_silent());
-        Ok(DatacentersReply {
-            rows: rows.iter().map(|row| row.encode().into()).collect(),
-            takes_no_writes: self.departures.takes_no_writes(),
-            silent: silent.map(|source| u32::from(source.id().get())).collect(),
+impl Datacenters {
+    pub(crate) fn new(
+        local: &Arc<Local>,
+        peers: &Arc<Peers>,
+        progress: &Progress,
+        full_copy: &Arc<FullCopy>,
+        reporter: &Arc<Reporter>,
+        inspection: &Arc<Inspection>,
+        renames: Arc<Renames>,
+    ) -> Arc<Self> {
+        let Progress { closing, watermarks, stable, waits, .. } = progress.clone();
+        let (local, peers, full_copy) = (Arc::clone(local), Arc::clone(peers), Arc::clone(full_copy));
+        let (reporter, inspection, lengths) = (Arc::clone(reporter), Arc::clone(inspection), Mutex::default());
+        Arc::new(Self {
+            local,
+            peers,
+            closing,
+            watermarks,
+            stable,
+            waits,
+            full_copy,
+            reporter,
+            inspection,
+            renames,
+            lengths,
         })
     }
 
-    /// The rows that another datacenter has.
-    pub(crate) async fn rows_at(&self, source: &Source) -> Result<Vec<DatacenterRow>, String> {
-        let (mut client, caller) = (source.client(), self.config.local.caller());
-        let (request, deadline) = (DatacentersRequest { caller }, self.config.limits.call_deadline);
-        let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
-        let reply = reply.map_err(|status| reason_of(&status))?;
-        reply.rows.iter().map(|row| DatacenterRow::decode(row).map_err(|error| error.to_string())).collect()
+    /// Starts following the catalog's rows of datacenters, and the rebuild of this datacenter if there is one.
+    pub(crate) fn start(self: &Arc<Self>, lanes: &Arc<Lanes>, workers: &Workers) {
+        self.renames.start(workers);
+        departures::start(&self.local, &self.peers, lanes, workers);
+        workers.run("rebuild", |health| Arc::clone(self).drive_rebuild(health));
     }
-}
 
-impl Replication {
     /// The state of this datacenter.
     pub fn own_state(&self) -> DatacenterState {
-        self.inner.state_of(self.inner.own())
-    }
-
-    /// Whether all partitions on this node have committed the start of a full copy from the other datacenters. From
-    /// then on, a partition serves no requests until its copy is complete.
-    pub fn is_copy_decided(&self) -> bool {
-        let mut here = self.inner.meta.partitions().filter(|partition| self.inner.meta.is_here(*partition));
-        here.all(|partition| self.inner.copy_row(partition).is_some())
-    }
-
-    /// Whether this node leads the catalog, and every partition of this datacenter has been copied. Checking the
-    /// catalog is enough, because it is marked complete last.
-    pub fn has_copied_all(&self) -> bool {
-        let copy = self.inner.copy_row(PartitionId::CATALOG);
-        self.inner.meta.serving(PartitionId::CATALOG) && copy.is_some_and(|copy| copy.phase == CopyPhase::Done)
-    }
-
-    /// The other datacenters that this node replicates with.
-    pub fn other_datacenters(&self) -> Vec<(DatacenterId, DatacenterName)> {
-        self.inner.sources.all().iter().map(|source| (source.id(), source.peer.name.clone())).collect()
+        self.local.state_of(self.local.own())
     }
 
     /// The progress of a datacenter's full copy, according to the last report of that datacenter.
     fn copy_at(&self, datacenter: DatacenterId) -> Option<FullCopyProgress> {
-        if datacenter == self.inner.own() {
-            return self.copy_progress();
+        if datacenter == self.local.own() {
+            return self.full_copy.copy_progress();
         }
-        let status = self.inner.observed.cached.lock().get(&datacenter).and_then(|report| report.copy.clone())?;
-        Some(FullCopyProgress::of(&status, self.inner.clock.wall().unix_ms()))
+        let status = self.peers.reports().get(&datacenter).and_then(|report| report.copy.clone())?;
+        Some(FullCopyProgress::of(&status, self.local.clock.wall().unix_ms()))
     }
 
     async fn query_all(&self) -> Vec<Known> {
-        let requests = self.inner.sources.all().into_iter().map(|source| async move {
-            let reply = self.inner.rows_at(&source).await;
+        let requests = self.peers.sources().all().into_iter().map(|source| async move {
+            let reply = self.peers.rows_at(&source).await;
             Known { name: source.peer.name.to_string(), reply, id: source.id() }
         });
         join_all(requests).await
@@ -190,11 +181,10 @@ impl Replication {
     ///
     /// # Errors
     /// The catalog can't be read.
-    pub async fn datacenters(&self) -> Result<Vec<DatacenterListing>, ReplicationError> {
+    pub async fn list(&self) -> Result<Vec<DatacenterListing>, ReplicationError> {
         let (known, rows) = (self.query_all().await, self.catalog_rows().await?);
-        let inner = &self.inner;
-        let own = (inner.own(), inner.config.datacenter_name.clone());
-        let mut ids: Vec<(DatacenterId, DatacenterName)> = self.other_datacenters();
+        let own = (self.local.own(), self.local.config.datacenter_name.clone());
+        let mut ids: Vec<(DatacenterId, DatacenterName)> = self.peers.other_datacenters();
         ids.extend(rows.iter().map(|row| (row.id, row.name.clone())).chain([own]));
         ids.sort();
         ids.dedup_by_key(|(id, _)| *id);
@@ -204,7 +194,7 @@ impl Replication {
             DatacenterListing {
                 id: id.get(),
                 name: name.to_string(),
-                state: row.map_or_else(|| inner.state_of(id), |row| row.state).to_string(),
+                state: row.map_or_else(|| self.local.state_of(id), |row| row.state).to_string(),
                 nodes: self.nodes_in(id, row).into_iter().map(|node| node.name).collect(),
                 changed: row.map_or(0, |row| row.changed.timestamp.raw()),
                 waits_for,
@@ -232,7 +222,7 @@ impl Replication {
         if nodes.is_empty() || nodes.len() > DATACENTER_NODES_MAX {
             return Err(refused(format!("it needs 1 to {DATACENTER_NODES_MAX} nodes")));
         }
-        if self.log_feature_level() < DATACENTERS_LEVEL {
+        if self.stable.log_feature_level() < DATACENTERS_LEVEL {
             return Err(taken("a datacenter runs an older release, or can't be reached: upgrade all nodes first"));
         }
         let rows = self.catalog_rows().await?;
@@ -257,7 +247,7 @@ impl Replication {
         let next = used.max().unwrap_or(0).checked_add(1).filter(|id| *id != FALL_BACK_DATACENTER);
         let id = next.and_then(|id| DatacenterId::new(id).ok());
         let id = id.ok_or_else(|| taken("all datacenter ids are in use"))?;
-        let (state, changed) = (DatacenterState::Joining, Stamp::new(Timestamp::ZERO, self.inner.own()));
+        let (state, changed) = (DatacenterState::Joining, Stamp::new(Timestamp::ZERO, self.local.own()));
         let row = DatacenterRow { id, name, state, nodes, forgotten: None, changed };
         self.change_datacenter(row, None).await?;
         let stored = self.catalog_rows().await?.into_iter().find(|row| row.id == id);
@@ -275,18 +265,18 @@ impl Replication {
             let changed = row.changed;
             return Ok((row, Some(changed)));
         }
-        let (id, _) = self.resolve(&[name.to_owned()])?.remove(0);
+        let (id, _) = self.peers.resolve(&[name.to_owned()])?.remove(0);
         let nodes = self.nodes_in(id, None);
         let bad = |reason| ReplicationError::BadDatacenter { name: name.to_owned(), reason, is_conflict: false };
         let mut nodes = nodes.iter().map(row_node).collect::<Result<Vec<_>, _>>().map_err(bad)?;
         // Fall back to the configured nodes. If a datacenter was lost soon after the cluster first started, it may
         // never have sent its cluster map.
         if nodes.is_empty() {
-            let links = self.inner.sources.get(id).map(|source| source.links_in_turn()).unwrap_or_default();
+            let links = self.peers.sources().get(id).map(|source| source.links_in_turn()).unwrap_or_default();
             nodes = links.iter().map(|link| configured(link.peer.clone())).collect();
         }
         let name = name.parse().map_err(|error| bad(format!("{error}")))?;
-        let changed = Stamp::new(Timestamp::ZERO, self.inner.own());
+        let changed = Stamp::new(Timestamp::ZERO, self.local.own());
         Ok((DatacenterRow { id, name, state: DatacenterState::Member, nodes, forgotten: None, changed }, None))
     }
 
@@ -295,11 +285,11 @@ impl Replication {
     /// # Errors
     /// `BadDatacenter` when the catalog refuses it; `Meta` when it could not be committed in time.
     pub async fn change_datacenter(&self, row: DatacenterRow, before: Option<Stamp>) -> Result<(), ReplicationError> {
-        let (inner, name) = (&self.inner, row.name.to_string());
+        let name = row.name.to_string();
         let (request, until) = (meridian_env::entropy::request_id(), Instant::now() + CHANGE_WAIT_MAX);
         // If the row already exists, all datacenters are known to support datacenter rows. Otherwise wait until they
         // all report a sufficient feature level. Shortly after a node starts, the reported levels may still be too low.
-        while before.is_none() && !inner.understands_rows(row.id) {
+        while before.is_none() && !self.stable.understands_rows(row.id) {
             if Instant::now() + CHANGE_PAUSE >= until {
                 let reason = "a datacenter runs an older release: upgrade all nodes first".to_owned();
                 return Err(ReplicationError::BadDatacenter { name, reason, is_conflict: true });
@@ -308,7 +298,8 @@ impl Replication {
         }
         let operation = Operation::ChangeDatacenter { row: Box::new(row), before };
         loop {
-            let proposed = inner.meta.propose(PartitionId::CATALOG, request, operation.clone(), Timestamp::ZERO).await;
+            let proposed =
+                self.local.meta.propose(PartitionId::CATALOG, request, operation.clone(), Timestamp::ZERO).await;
             let error = match proposed {
                 Ok(Outcome::DatacenterStored) => return Ok(()),
                 Ok(Outcome::DatacenterRefused(refusal)) => return Err(refusal_of(name, refusal)),
@@ -345,22 +336,21 @@ impl Replication {
     }
 
     async fn catalog_rows(&self) -> Result<Vec<DatacenterRow>, ReplicationError> {
-        let view = self.inner.meta.read(PartitionId::CATALOG).await;
+        let view = self.local.meta.read(PartitionId::CATALOG).await;
         let view = view.map_err(|error| self.catalog_error("read the catalog", error))?;
         Ok(queries::datacenters(&view)?)
     }
 
     fn catalog_error(&self, what: &'static str, source: MetaError) -> ReplicationError {
-        ReplicationError::Meta { what, datacenter: self.inner.own(), source }
+        ReplicationError::Meta { what, datacenter: self.local.own(), source }
     }
 
     /// All current datacenters except `joining`, with the addresses at which `joining` reaches their nodes.
     fn others_for(&self, joining: &DatacenterName) -> Result<Vec<DatacenterEntry>, ReplicationError> {
-        let inner = &self.inner;
-        let view = inner.meta.local_view(PartitionId::CATALOG);
+        let view = self.local.meta.local_view(PartitionId::CATALOG);
         let view = view.map_err(|error| self.catalog_error("read the catalog", error))?;
-        let own = (inner.own(), inner.config.datacenter_name.clone());
-        let all = std::iter::once(own).chain(self.other_datacenters()).filter(|(_, name)| name != joining);
+        let own = (self.local.own(), self.local.config.datacenter_name.clone());
+        let all = std::iter::once(own).chain(self.peers.other_datacenters()).filter(|(_, name)| name != joining);
         let entry = |(id, name): (DatacenterId, DatacenterName)| {
             let nodes = self.nodes_in(id, queries::datacenter(&view, id)?.as_ref());
             if nodes.is_empty() {
@@ -376,7 +366,7 @@ impl Replication {
 
     /// The current nodes of a datacenter according to its cluster map. Without a map, returns the nodes in its row.
     fn nodes_in(&self, datacenter: DatacenterId, row: Option<&DatacenterRow>) -> Vec<NodeEntry> {
-        let maps = self.inner.control.newer_maps(|_| 0);
+        let maps = self.local.control.newer_maps(|_| 0);
         match maps.iter().find(|map| map.datacenter == datacenter) {
             Some(map) => map.present().map(NodeEntry::of).collect(),
             None => row.iter().flat_map(|row| &row.nodes).map(entry_of).collect(),

@@ -18,13 +18,16 @@ use meridian_replicator::LogEntry;
 use meridian_types::{BucketId, DatacenterId, Incarnation, PartitionId, Sequence, Timestamp};
 use meridian_wire::call;
 use meridian_wire::replication::{CloseLinksReply, CloseLinksRequest};
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::ReplicationError;
-use crate::driver::{Inner, Replication};
-use crate::status::report::whole_through;
+use crate::error::ReplicationError;
+use crate::local::Local;
+use crate::peers::Peers;
+use crate::progress::{Closing, Progress, Watermarks};
+use crate::report::whole_through;
 
 /// The longest time for which links stay closed without a renewal.
 pub const LINKS_CLOSED_MS_MAX: u32 = 60_000;
@@ -33,10 +36,6 @@ const WRITES_MAX: usize = 5_000;
 /// The maximum number of log entries that are read at once, and their maximum total size in bytes.
 const ENTRIES_MAX: usize = 500;
 const ENTRIES_SIZE_MAX: usize = 4 << 20;
-
-/// The time until which this node's links to other datacenters are closed.
-#[derive(Default)]
-pub(crate) struct ClosedLinks(Mutex<Option<Instant>>);
 
 /// Closes or opens the links of the datacenter that receives this request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -75,7 +74,7 @@ pub struct DrillPosition {
     /// The last applied entry of each partition, the catalog included.
     pub applied: Vec<DrillPlace>,
     /// For each partition, the last entry whose object bytes have arrived too. It is derived from the data watermark
-    /// (W_data), the time up to which all of the origin's bytes have arrived. Never later than `applied`.
+    /// (W_data). Never later than `applied`.
     pub whole: Vec<DrillPlace>,
     /// The length of each mirrored volume, in bytes.
     pub volumes: Vec<(u32, u64)>,
@@ -116,29 +115,53 @@ pub struct DrillWrite {
     pub volumes: Vec<(u32, u64)>,
 }
 
+/// Closes and opens this datacenter's links, and reports its positions.
+pub struct Drill {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    closing: Arc<Closing>,
+    watermarks: Arc<Watermarks>,
+    workers: Workers,
+    /// The time until which this node's links to other datacenters are closed.
+    closed_until: Mutex<Option<Instant>>,
+}
+
+impl Drill {
+    pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>, progress: &Progress, workers: Workers) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            closing: Arc::clone(&progress.closing),
+            watermarks: Arc::clone(&progress.watermarks),
+            workers,
+            closed_until: Mutex::default(),
+        })
+    }
+}
+
 /// Closes the links of this node for a while, or opens them.
-pub(crate) fn set_links(inner: &Arc<Inner>, for_ms: u32) {
+fn set_node_links(drill: &Arc<Drill>, for_ms: u32) {
     let for_ms = for_ms.min(LINKS_CLOSED_MS_MAX);
     let until = (for_ms > 0).then(|| Instant::now() + Duration::from_millis(for_ms.into()));
-    let before = std::mem::replace(&mut *inner.links_closed.0.lock(), until);
+    let before = std::mem::replace(&mut *drill.closed_until.lock(), until);
     match until {
-        Some(_) => inner.config.gate.close(inner.own()),
-        None => open_links(inner),
+        Some(_) => drill.local.config.gate.close(drill.local.own()),
+        None => open_links(drill),
     }
     if until.is_some() && before.is_none() {
         tracing::warn!(for_ms, "the links to other datacenters are closed for a drill");
-        tokio::spawn(open_in_time(Arc::clone(inner)));
+        drill.workers.task("end of a drill", open_in_time(Arc::clone(drill)));
     }
 }
 
 /// Opens the links when the lease expires without a renewal.
-async fn open_in_time(inner: Arc<Inner>) {
+async fn open_in_time(drill: Arc<Drill>) {
     loop {
-        let until = *inner.links_closed.0.lock();
+        let until = *drill.closed_until.lock();
         let Some(until) = until else { return };
         tokio::time::sleep_until(until).await;
         let is_over = {
-            let mut closed = inner.links_closed.0.lock();
+            let mut closed = drill.closed_until.lock();
             let is_over = *closed == Some(until);
             if is_over {
                 *closed = None;
@@ -146,38 +169,31 @@ async fn open_in_time(inner: Arc<Inner>) {
             is_over
         };
         if is_over {
-            open_links(&inner);
+            open_links(&drill);
             return;
         }
     }
 }
 
-fn open_links(inner: &Inner) {
-    if inner.config.gate.is_closed() {
-        inner.config.gate.open();
-        inner.sources.all().iter().for_each(|source| source.retry_now());
+fn open_links(drill: &Drill) {
+    if drill.local.config.gate.is_closed() {
+        drill.local.config.gate.open();
+        drill.peers.sources().all().iter().for_each(|source| source.retry_now());
         tracing::info!("the links to other datacenters are open again");
     }
 }
 
-/// Closes or opens this node's links at the request of another node of this datacenter.
-pub(crate) async fn close_node_links(inner: &Arc<Inner>, for_ms: u32) -> Result<CloseLinksReply, ReplicationError> {
-    set_links(inner, for_ms);
-    Ok(CloseLinksReply { timestamp: inner.clock.next_waiting().await?.raw() })
-}
-
-impl Replication {
+impl Drill {
     /// Closes or opens the links to all other datacenters, on every node of this datacenter.
     ///
     /// # Errors
     /// Fails if the timestamp for `LinksReport::through` can't be established. The links are then opened again.
-    pub async fn set_links(&self, request: &LinksRequest) -> Result<LinksReport, ReplicationError> {
-        let inner = &self.inner;
+    pub async fn set_links(self: &Arc<Self>, request: &LinksRequest) -> Result<LinksReport, ReplicationError> {
         let silent = self.set_all_links(request.for_ms).await;
         let is_closed = request.for_ms > 0;
         let mut through = Timestamp::ZERO;
         if is_closed && !request.renews {
-            through = match inner.close_now().await {
+            through = match self.closing.close_now().await {
                 Ok(through) => through,
                 Err(error) => {
                     self.set_all_links(0).await;
@@ -185,18 +201,23 @@ impl Replication {
                 }
             };
         }
-        let datacenter = inner.config.datacenter_name.to_string();
-        Ok(LinksReport { datacenter, is_closed, through: through.raw(), at_ms: inner.clock.wall().unix_ms(), silent })
+        let datacenter = self.local.config.datacenter_name.to_string();
+        Ok(LinksReport {
+            datacenter,
+            is_closed,
+            through: through.raw(),
+            at_ms: self.local.clock.wall().unix_ms(),
+            silent,
+        })
     }
 
     /// Closes or opens the links of every node here. Returns the names of the nodes that did not respond.
-    async fn set_all_links(&self, for_ms: u32) -> Vec<String> {
-        let inner = &self.inner;
-        set_links(inner, for_ms);
-        let requests = inner.siblings.iter().map(|sibling| async move {
+    async fn set_all_links(self: &Arc<Self>, for_ms: u32) -> Vec<String> {
+        set_node_links(self, for_ms);
+        let requests = self.peers.siblings().iter().map(|sibling| async move {
             let mut client = sibling.client();
-            let request = CloseLinksRequest { caller: inner.config.local.caller(), for_ms };
-            let deadline = inner.config.limits.call_deadline;
+            let request = CloseLinksRequest { caller: self.local.caller(), for_ms };
+            let deadline = self.local.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.close_links(request).await }).await;
             reply.is_err().then(|| sibling.name.to_string())
         });
@@ -208,13 +229,13 @@ impl Replication {
     /// # Errors
     /// `NoSuchDatacenter`; a partition can't be read.
     pub async fn drill_position(&self, of: &str) -> Result<DrillPosition, ReplicationError> {
-        let (inner, of) = (&self.inner, self.resolve(&[of.to_owned()])?[0].0);
+        let of = self.peers.resolve(&[of.to_owned()])?[0].0;
         let mut position =
-            DrillPosition { datacenter: inner.config.datacenter_name.to_string(), ..DrillPosition::default() };
-        let data = inner.sources.get(of).map_or(Timestamp::ZERO, |source| inner.watermarks(&source).1);
-        for partition in inner.meta.partitions() {
-            let view = self.drill_view(partition).await?;
-            let (applied, whole) = if of == inner.own() {
+            DrillPosition { datacenter: self.local.config.datacenter_name.to_string(), ..DrillPosition::default() };
+        let data = self.peers.sources().get(of).map_or(Timestamp::ZERO, |source| self.watermarks.of(&source).1);
+        for partition in self.local.meta.partitions() {
+            let view = self.local.view(partition, "read a partition").await?;
+            let (applied, whole) = if of == self.local.own() {
                 let head = queries::log_head(&view, of)?.position;
                 (head, head.sequence)
             } else {
@@ -224,8 +245,8 @@ impl Replication {
             position.applied.push((partition.0, applied.incarnation.0, applied.sequence.0));
             position.whole.push((partition.0, applied.incarnation.0, whole.0));
         }
-        if of != inner.own() {
-            let mirrors = inner.mirrors_of(of, 0).mirrors.into_iter();
+        if of != self.local.own() {
+            let mirrors = self.peers.mirrors_of(of, 0).mirrors.into_iter();
             position.volumes = mirrors.map(|mirror| (mirror.volume, mirror.length_bytes)).collect();
         }
         Ok(position)
@@ -236,11 +257,11 @@ impl Replication {
     /// # Errors
     /// A partition can't be read, or an entry is damaged.
     pub async fn drill_writes(&self, request: &WritesRequest) -> Result<WritesReport, ReplicationError> {
-        let (own, through) = (self.inner.own(), Timestamp::from_raw(request.through));
-        let catalog = self.drill_view(PartitionId::CATALOG).await?;
+        let (own, through) = (self.local.own(), Timestamp::from_raw(request.through));
+        let catalog = self.local.view(PartitionId::CATALOG, "read a partition").await?;
         let mut report = WritesReport::default();
         for place in &request.after {
-            let view = self.drill_view(PartitionId(place.0)).await?;
+            let view = self.local.view(PartitionId(place.0), "read a partition").await?;
             let mut last = *place;
             while report.writes.len() < WRITES_MAX {
                 let found = writes_behind(&view, &catalog, own, last, through)?;
@@ -253,12 +274,6 @@ impl Replication {
             }
         }
         Ok(report)
-    }
-
-    async fn drill_view(&self, partition: PartitionId) -> Result<meridian_partitions::ReadView, ReplicationError> {
-        let what = "read a partition";
-        let view = self.inner.meta.read(partition).await;
-        view.map_err(|source| ReplicationError::Meta { what, datacenter: self.inner.own(), source })
     }
 }
 
@@ -328,5 +343,13 @@ fn described(mutation: Mutation, name_of: impl Fn(BucketId) -> String) -> DrillW
         Mutation::Group(row) => write("group", String::new(), row.name),
         Mutation::KmsKey(row) => write("kms-key", String::new(), row.id),
         _ => write("datacenter", String::new(), String::new()),
+    }
+}
+
+impl Drill {
+    /// Closes or opens this node's links at the request of another node of this datacenter.
+    pub(crate) async fn close_node_links(self: &Arc<Self>, for_ms: u32) -> Result<CloseLinksReply, ReplicationError> {
+        set_node_links(self, for_ms);
+        Ok(CloseLinksReply { timestamp: self.local.clock.next_waiting().await?.raw() })
     }
 }

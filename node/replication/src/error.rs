@@ -1,6 +1,7 @@
-//! Errors of the replication driver, which runs all replication of a node. The failure of a single replication call is
-//! not returned as an error. It is recorded in the state of the link to the datacenter that was called.
+//! Errors of the replication driver. The failure of a single replication call is not returned as an error. It is
+//! recorded in the state of the link to the datacenter that was called.
 
+use meridian_control::ControlError;
 use meridian_replicas::PeerError;
 use meridian_types::DatacenterId;
 
@@ -46,7 +47,7 @@ pub enum ReplicationError {
 
 /// Describes why a call failed. The text includes the underlying causes, because "tcp connect error" alone is not
 /// helpful.
-pub(crate) fn reason_of(status: &tonic::Status) -> String {
+pub fn reason_of(status: &tonic::Status) -> String {
     let mut text = status.message().trim_end_matches('.').to_owned();
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -59,4 +60,25 @@ pub(crate) fn reason_of(status: &tonic::Status) -> String {
         cause = error.source();
     }
     meridian_wire::fields::detail(&text)
+}
+
+/// The text of an error.
+pub fn in_words(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+impl ReplicationError {
+    /// Whether the requested change of a node or datacenter conflicts with the state of the cluster. A retry would then
+    /// be refused too.
+    pub fn is_conflict(&self) -> bool {
+        match self {
+            Self::NodeRuns { .. } => true,
+            Self::BadDatacenter { is_conflict, .. } => *is_conflict,
+            Self::Nodes(error) => matches!(
+                error,
+                ControlError::NameTaken { .. } | ControlError::Placement(_) | ControlError::NodeRemoved { .. }
+            ),
+            _ => false,
+        }
+    }
 }

@@ -1,23 +1,27 @@
 //! Lets an operator add a node, remove it, or declare it lost, and reports how much data has to move as a result.
 //!
-//! The control group (the raft group that stores the datacenter's topology) commits each change. The repair process
-//! then moves the data.
+//! The control group commits each change. The repair process then moves the data.
 //!
 //! Invariants: a node leaves only if the remaining nodes can satisfy all replica codes; a running node is never
 //! declared lost.
 
-pub(crate) mod inventory;
+mod inventory;
+
+pub use inventory::{CopyListing, NodeListing, VolumeListing};
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_control::{ControlError, MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
+use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
 use meridian_topology::FileHolder;
 use meridian_types::{NodeId, NodeName, VolumeId};
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationError;
-use crate::driver::Replication;
+use crate::error::ReplicationError;
+use crate::local::Local;
+use crate::peers::Peers;
+use crate::report::Reporter;
 
 /// The copy speed that estimates assume, in bytes per second. On common disks and networks, this speed is reached when
 /// two volumes are copied at the same time.
@@ -39,8 +43,7 @@ pub struct NodeEntry {
     pub grpc: String,
     pub bulk: String,
     pub gossip: String,
-    /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port (the port for volume
-    /// data).
+    /// The addresses at which nodes of other datacenters reach the gRPC port and the bulk port.
     pub grpc_outside: String,
     pub bulk_outside: String,
 }
@@ -94,19 +97,30 @@ pub struct RemovedNode {
     pub unreadable_bytes: Option<u64>,
 }
 
-impl Replication {
-    /// Adds a node to the cluster map, which lists the nodes of the datacenter. The node may be started after that.
+/// The operator's commands for the nodes of this datacenter.
+pub struct Nodes {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    reporter: Arc<Reporter>,
+}
+
+impl Nodes {
+    pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>, reporter: &Arc<Reporter>) -> Arc<Self> {
+        Arc::new(Self { local: Arc::clone(local), peers: Arc::clone(peers), reporter: Arc::clone(reporter) })
+    }
+
+    /// Adds a node to the cluster map. The node may be started after that.
     ///
     /// # Errors
     /// `BadNode`; `Nodes` when the name was used before or the datacenter has no map yet.
     pub async fn add_node(&self, node: NodeEntry) -> Result<AddedNode, ReplicationError> {
-        let control = &self.inner.control;
+        let control = &self.local.control;
         let id = control.add_node(node.clone().addresses()?).await.map_err(ReplicationError::Nodes)?;
         // Add the new node to the list explicitly, because the local map may not contain it yet.
         let present = control.map().into_iter().flat_map(|map| map.present().cloned().collect::<Vec<_>>());
         let mut nodes: Vec<NodeEntry> = present.filter(|node| node.id != id).map(|node| NodeEntry::of(&node)).collect();
         nodes.push(NodeEntry { id: id.0, ..node });
-        Ok(AddedNode { id: id.0, datacenter: self.inner.config.datacenter_name.to_string(), nodes })
+        Ok(AddedNode { id: id.0, datacenter: self.local.config.datacenter_name.to_string(), nodes })
     }
 
     /// Lets a node leave: its data moves to other nodes, and then the node is removed. With `is_trial` nothing changes.
@@ -114,7 +128,7 @@ impl Replication {
     /// # Errors
     /// `NoSuchNode`; `Nodes` when a replica code can't be met without the node.
     pub async fn leave_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
-        let control = &self.inner.control;
+        let control = &self.local.control;
         if let Some(node) = self.joining(name) {
             if !is_trial {
                 control.withdraw(node).await.map_err(ReplicationError::Nodes)?;
@@ -136,7 +150,7 @@ impl Replication {
     /// `NoSuchNode`; `Nodes`.
     pub async fn keep_node(&self, name: &str) -> Result<RemovedNode, ReplicationError> {
         let node = self.node_named(name)?;
-        self.inner.control.leave(node.id, false).await.map_err(ReplicationError::Nodes)?;
+        self.local.control.leave(node.id, false).await.map_err(ReplicationError::Nodes)?;
         Ok(self.content(node.id, node.info.name.to_string()))
     }
 
@@ -146,13 +160,13 @@ impl Replication {
     /// # Errors
     /// `NoSuchNode`; `NodeRuns`; or the reason why the control group did not commit the change.
     pub async fn lose_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
-        let (control, node) = (&self.inner.control, self.node_named(name)?);
+        let (control, node) = (&self.local.control, self.node_named(name)?);
         if control.is_live(node.id) {
             return Err(ReplicationError::NodeRuns { name: node.info.name.to_string() });
         }
         let mut content = self.content(node.id, node.info.name.to_string());
-        let lost = FileHolder { datacenter: self.inner.own(), node: node.id };
-        content.unreadable_bytes = self.inner.reachable_files(LOSS_REPORT_WAIT).await.map(|census| {
+        let lost = FileHolder { datacenter: self.local.own(), node: node.id };
+        content.unreadable_bytes = self.reporter.reachable_files(LOSS_REPORT_WAIT).await.map(|census| {
             let is_held = |volume: VolumeId| {
                 let is_replica = control.volume(volume).is_some_and(|record| record.is_on(lost.node));
                 is_replica || control.mirror_node(volume) == Some(lost.node)
@@ -168,14 +182,14 @@ impl Replication {
 
     /// The id of the node with this name, if it was added and has never started.
     fn joining(&self, name: &str) -> Option<NodeId> {
-        let map = self.inner.control.map()?;
+        let map = self.local.control.map()?;
         let mut joining = map.nodes.iter().filter(|node| node.state == NodeState::Joining);
         joining.find(|node| node.addresses.info.name.as_str() == name).map(|node| node.id)
     }
 
     /// The replicas and mirrors that a node holds.
-    pub(crate) fn content(&self, node: NodeId, name: String) -> RemovedNode {
-        self.content_among(&self.inner.control.volumes(), &self.inner.control.mirrors(), (node, name))
+    pub fn content(&self, node: NodeId, name: String) -> RemovedNode {
+        self.content_among(&self.local.control.volumes(), &self.local.control.mirrors(), (node, name))
     }
 
     pub(crate) fn content_among(
@@ -186,31 +200,15 @@ impl Replication {
     ) -> RemovedNode {
         let held = volumes.iter().filter(|volume| volume.is_on(node));
         let length = |volume: &VolumeRecord| {
-            volume.sealed_length.or_else(|| self.inner.length_at(volume.primary, volume.id)).unwrap_or(0)
+            volume.sealed_length.or_else(|| self.peers.length_at(volume.primary, volume.id)).unwrap_or(0)
         };
         let (replicas, bytes) = held.fold((0, 0), |(count, bytes), volume| (count + 1, bytes + length(volume)));
         let held = mirrors.iter().filter(|(_, holder)| **holder == node);
         let (mirrors, mirror_bytes) = held.fold((0, 0), |(count, bytes), (volume, _)| {
-            (count + 1, bytes + self.inner.length_at(node, *volume).unwrap_or(0))
+            (count + 1, bytes + self.peers.length_at(node, *volume).unwrap_or(0))
         });
         let seconds = (bytes + mirror_bytes) / COPY_SPEED_ASSUMED;
-        let datacenter = self.inner.config.datacenter_name.to_string();
+        let datacenter = self.local.config.datacenter_name.to_string();
         RemovedNode { name, datacenter, replicas, bytes, mirrors, mirror_bytes, seconds, unreadable_bytes: None }
-    }
-}
-
-impl ReplicationError {
-    /// Whether the requested change of a node or datacenter conflicts with the state of the cluster. A retry would then
-    /// be refused too.
-    pub fn is_conflict(&self) -> bool {
-        match self {
-            Self::NodeRuns { .. } => true,
-            Self::BadDatacenter { is_conflict, .. } => *is_conflict,
-            Self::Nodes(error) => matches!(
-                error,
-                ControlError::NameTaken { .. } | ControlError::Placement(_) | ControlError::NodeRemoved { .. }
-            ),
-            _ => false,
-        }
     }
 }

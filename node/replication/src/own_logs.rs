@@ -21,9 +21,9 @@ use meridian_wire::tls::{Identity, server_name};
 use meridian_wire::{LocalNode, call, fields, replication_client};
 use tonic::transport::Channel;
 
-use crate::error::reason_of;
-use crate::lanes::metadata_lane::open_batch;
-use crate::{ReplicationConfig, ReplicationError};
+use crate::config::ReplicationConfig;
+use crate::error::{ReplicationError, reason_of};
+use crate::peers::open_batch;
 
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 

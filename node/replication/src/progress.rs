@@ -1,9 +1,50 @@
-//! How far replication has progressed, and waits for it.
+//! How far replication has progressed, in both directions, and waits for that progress.
 
-pub(crate) mod ack;
-pub(crate) mod causal_token;
-pub(crate) mod closing;
-pub(crate) mod rates;
-pub(crate) mod stable;
-pub(crate) mod wait;
-pub(crate) mod written_places;
+mod closing;
+mod lags;
+mod rates;
+mod sibling_volumes;
+mod stable;
+mod volume_changes;
+mod waits;
+mod watermarks;
+
+pub(crate) use closing::{Closing, PeriodicClosing};
+pub use lags::Lags;
+pub(crate) use rates::MinuteCount;
+pub(crate) use sibling_volumes::SiblingVolumes;
+pub(crate) use stable::DATACENTERS_LEVEL;
+pub use stable::{Stable, StableStatus};
+pub(crate) use volume_changes::VolumeChanges;
+pub(crate) use waits::NOT_CLOSED;
+pub use waits::{OriginPoint, WaitFailure, WaitReport, WaitRequest, Waits};
+pub(crate) use watermarks::{Watermarks, link_state};
+
+use std::sync::Arc;
+
+use meridian_volume::GrowingFiles;
+
+use crate::local::Local;
+use crate::peers::Peers;
+
+/// The parts that track progress. Each uses only those before it.
+#[derive(Clone)]
+pub struct Progress {
+    pub(crate) changes: Arc<VolumeChanges>,
+    pub lags: Arc<Lags>,
+    pub(crate) closing: Arc<Closing>,
+    pub(crate) watermarks: Arc<Watermarks>,
+    pub stable: Arc<Stable>,
+    pub waits: Arc<Waits>,
+}
+
+impl Progress {
+    pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>, files: GrowingFiles) -> Self {
+        let changes = Arc::new(VolumeChanges::new());
+        let lags = Lags::new(local, peers, &changes);
+        let closing = Closing::new(local, peers, &changes, &lags, files);
+        let watermarks = Watermarks::new(local, peers);
+        let waits = Waits::new(local, peers, &closing, &watermarks);
+        Self { changes, lags, closing, watermarks, stable: Stable::new(local, peers), waits }
+    }
+}

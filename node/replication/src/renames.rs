@@ -1,8 +1,7 @@
 //! Completes half-replicated renames. A rename adds the new name and removes the old name, and these two changes are in
 //! the logs of different partitions. If the renaming datacenter loses the end of one log, only one change may arrive
 //! here (see `old_names` in `meridian_index`). If only the new name has arrived, this module removes the old name. If
-//! only the removal has arrived, this module restores the old name when the renaming datacenter is forgotten (removed
-//! from the cluster permanently).
+//! only the removal has arrived, this module restores the old name when the renaming datacenter is forgotten.
 //!
 //! Every datacenter checks every rename. The check runs on the leader of the partition that has the new name. Usually
 //! the old name is removed already, and the check only drops the row that records the rename. The check waits until the
@@ -15,16 +14,22 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use meridian_index::kv::KvRead;
 use meridian_index::{OpenRename, Operation, Outcome, RemovedName, VersionMode, is_derived, queries};
 use meridian_partitions::ReadView;
-use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
+use meridian_types::{BucketId, DatacenterId, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
+use meridian_workers::{WorkError, Workers};
 
-use crate::driver::{Inner, Replication};
-use crate::reclaim::{RECLAIM_LEVEL, in_words};
+use crate::error::in_words;
+use crate::local::Local;
+use crate::progress::{Progress, Stable};
+
+/// The lowest feature level that has the commands for reclaim.
+pub const RECLAIM_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The time between two checks of the renames.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,29 +39,40 @@ const LEFT_AFTER_MS: u64 = 40_000;
 /// Renames that are checked together.
 const RENAMES_IN_BATCH: usize = 128;
 
-impl Replication {
-    /// Completes the renames that have reached every datacenter, and drops their rows; never returns.
-    pub async fn complete_renames(self) {
-        let inner = &self.inner;
-        loop {
-            tokio::time::sleep(ROUND_INTERVAL).await;
-            if inner.control.feature_level() < RECLAIM_LEVEL {
-                continue;
-            }
-            for partition in inner.meta.partitions().filter(|one| !one.is_catalog() && inner.meta.serving(*one)) {
-                if let Err(reason) = inner.complete_settled_renames(partition).await {
-                    tracing::debug!(%partition, reason, "can't complete renames; will retry");
-                }
-            }
-        }
-    }
+/// Completes renames.
+pub(crate) struct Renames {
+    local: Arc<Local>,
+    stable: Arc<Stable>,
 }
 
-impl Inner {
+impl Renames {
+    pub fn new(local: &Arc<Local>, progress: &Progress) -> Arc<Self> {
+        Arc::new(Self { local: Arc::clone(local), stable: Arc::clone(&progress.stable) })
+    }
+
+    pub fn start(self: &Arc<Self>, workers: &Workers) {
+        let renames = Arc::clone(self);
+        workers.every("renames", ROUND_INTERVAL, move || Arc::clone(&renames).round());
+    }
+
+    /// Completes the renames that have reached every datacenter, and drops their rows.
+    async fn round(self: Arc<Self>) -> Result<(), WorkError> {
+        if self.local.control.feature_level() < RECLAIM_LEVEL {
+            return Ok(());
+        }
+        let mut outcome = Ok(());
+        for partition in self.local.meta.partitions().filter(|one| !one.is_catalog() && self.local.meta.serving(*one)) {
+            if let Err(reason) = self.complete_settled_renames(partition).await {
+                outcome = Err(format!("can't complete the renames in partition {partition}: {reason}").into());
+            }
+        }
+        outcome
+    }
+
     async fn complete_settled_renames(&self, partition: PartitionId) -> Result<(), String> {
-        let settled = self.stable.lock().times().settled;
+        let settled = self.stable.times().settled;
         let left = Timestamp::from_unix_ms(settled.unix_ms().saturating_sub(LEFT_AFTER_MS));
-        let view = || self.meta.local_view(partition).map_err(in_words);
+        let view = || self.local.meta.local_view(partition).map_err(in_words);
         let origins = self.origins(&view()?)?;
         for origin in origins {
             let mut after = Timestamp::ZERO;
@@ -67,7 +83,7 @@ impl Inner {
                 after = last.stamp.timestamp;
                 let stamps = self.remove_old_names(&renames, left, settled).await?;
                 if !stamps.is_empty() {
-                    self.meta.forget_renames(partition, stamps).await.map_err(in_words)?;
+                    self.local.meta.forget_renames(partition, stamps).await.map_err(in_words)?;
                 }
             }
         }
@@ -86,10 +102,10 @@ impl Inner {
         lost: DatacenterId,
         between: Option<(Timestamp, Timestamp)>,
     ) -> Result<(), String> {
-        let partitions = || self.meta.partitions().filter(|partition| !partition.is_catalog());
+        let partitions = || self.local.meta.partitions().filter(|partition| !partition.is_catalog());
         let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
         for partition in partitions() {
-            let view = self.meta.read(partition).await.map_err(in_words)?;
+            let view = self.local.meta.read(partition).await.map_err(in_words)?;
             known_through = known_through.min(queries::cursor(&view, lost).map_err(in_words)?.applied_through);
             // Process the renames of all datacenters, because other datacenters may be lost too. If the bytes of a
             // key's newest version were lost, the key later falls back to an older version. The key must not fall back
@@ -97,7 +113,7 @@ impl Inner {
             for origin in self.origins(&view)? {
                 let mut after = Timestamp::ZERO;
                 loop {
-                    let view = self.meta.read(partition).await.map_err(in_words)?;
+                    let view = self.local.meta.read(partition).await.map_err(in_words)?;
                     let renames = queries::open_renames(&view, origin, (after, Timestamp::MAX), RENAMES_IN_BATCH);
                     let renames = renames.map_err(in_words)?;
                     let Some(last) = renames.last() else { break };
@@ -118,7 +134,7 @@ impl Inner {
         for partition in partitions() {
             let mut after = known_through;
             loop {
-                let view = self.meta.read(partition).await.map_err(in_words)?;
+                let view = self.local.meta.read(partition).await.map_err(in_words)?;
                 let names = queries::removed_names(&view, lost, after, RENAMES_IN_BATCH).map_err(in_words)?;
                 let Some(last) = names.last() else { break };
                 after = last.removed.timestamp;
@@ -133,22 +149,23 @@ impl Inner {
     /// The datacenters that have a log in this partition, including this datacenter.
     fn origins(&self, view: &dyn KvRead) -> Result<Vec<DatacenterId>, String> {
         let cursors = queries::state(view).map_err(in_words)?.cursors;
-        Ok(cursors.iter().map(|(origin, _)| origin).chain([self.own()]).collect())
+        Ok(cursors.iter().map(|(origin, _)| origin).chain([self.local.own()]).collect())
     }
 
     fn partition_of(&self, bucket: BucketId, key: &ObjectKey) -> PartitionId {
-        partition_of(bucket, key, self.meta.partition_count())
+        partition_of(bucket, key, self.local.meta.partition_count())
     }
 
     async fn version_mode_of(&self, bucket: BucketId) -> Result<VersionMode, String> {
-        let catalog = self.meta.read(PartitionId::CATALOG).await.map_err(in_words)?;
+        let catalog = self.local.meta.read(PartitionId::CATALOG).await.map_err(in_words)?;
         let row = queries::bucket_by_id(&catalog, bucket).map_err(in_words)?;
         Ok(row.map_or(VersionMode::Null, |row| row.settings.version_mode()))
     }
 
     async fn restore_old_name(&self, partition: PartitionId, name: RemovedName) -> Result<(), String> {
         let (key, request) = (name.key.clone(), meridian_env::entropy::request_id());
-        let restored = self.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
+        let restored =
+            self.local.meta.propose(partition, request, Operation::restore_old_name(name), Timestamp::ZERO).await;
         match restored.map_err(in_words)? {
             Outcome::Stored { replaced: false, .. } => {
                 tracing::warn!(%key, "a rename was lost; `meridian replication conflicts` lists the object");
@@ -177,7 +194,7 @@ impl Inner {
                 let partition = self.partition_of(row.bucket, &name.key);
                 let view = match views.entry(partition) {
                     Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(new) => new.insert(self.meta.read(partition).await.map_err(in_words)?),
+                    Entry::Vacant(new) => new.insert(self.local.meta.read(partition).await.map_err(in_words)?),
                 };
                 let removed_at = queries::removed_at(view, row.bucket, name).map_err(in_words)?;
                 is_complete &= removed_at.is_some_and(|at| at.timestamp <= settled);
@@ -193,7 +210,13 @@ impl Inner {
                 };
                 removals.push(async move {
                     let request = meridian_env::entropy::request_id();
-                    match self.meta.propose(partition, request, operation, stamp.timestamp).await.map_err(in_words)? {
+                    match self
+                        .local
+                        .meta
+                        .propose(partition, request, operation, stamp.timestamp)
+                        .await
+                        .map_err(in_words)?
+                    {
                         Outcome::LoanEnded => {
                             tracing::info!(key = %name.key, "removed the old name of a renamed object")
                         }
@@ -206,19 +229,5 @@ impl Inner {
         }
         try_join_all(removals).await?;
         Ok(complete)
-    }
-
-    /// Whether an old name may remain from a rename that this datacenter made before `incarnation`. An incarnation is a
-    /// counter that increases when the datacenter starts a new log. Also returns true while a partition is still being
-    /// copied from another datacenter, because the renames in that partition are then unknown.
-    pub(crate) async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
-        for partition in self.meta.partitions().filter(|partition| !partition.is_catalog()) {
-            let view = self.meta.read(partition).await.map_err(in_words)?;
-            let is_incomplete = queries::state(&view).map_err(in_words)?.is_incomplete;
-            if is_incomplete || queries::has_renames_before(&view, self.own(), incarnation).map_err(in_words)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 }

@@ -1,6 +1,11 @@
-//! Client requests that need another node or datacenter.
+//! Client requests that need another node or datacenter: they are forwarded, or they fetch, delete or freeze there.
 
-pub(crate) mod forward;
-pub(crate) mod needle_deletes;
-pub(crate) mod remote;
+mod counts;
+mod forward;
+mod remote;
 pub(crate) mod write_freezes;
+
+pub(crate) use counts::{RequestCounts, add_budget_events};
+pub(crate) use forward::{BoxError, FORWARD_PREFIX, ForwardBody, RESPONDED_HEADER, patient, unwrapped};
+pub use forward::{ForwardedClient, Forwarding};
+pub use remote::Remote;

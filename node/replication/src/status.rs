@@ -9,19 +9,24 @@
 //! age; the source never assumes more than the destination has reported (status-from-destination). Lag is measured at
 //! the time of the request, using this node's estimate of the source's clock.
 
-pub(crate) mod all_conflicts;
-pub(crate) mod backlog;
-pub(crate) mod catalog_gap;
-pub(crate) mod conflicts;
-pub(crate) mod copies;
-pub(crate) mod explain;
-pub(crate) mod exposure;
-pub(crate) mod figures;
-pub(crate) mod file_reports;
-pub(crate) mod health;
-pub(crate) mod parked;
-pub(crate) mod recent;
-pub(crate) mod report;
+mod all_conflicts;
+mod backlog;
+mod budgets;
+mod catalog_gap;
+mod conflicts;
+mod explain;
+mod exposure;
+mod figures;
+mod health;
+mod parked;
+
+pub use backlog::{BACKLOG_PAGE_MAX, BacklogPage, BacklogQuery, LedBacklog, MissingWrite};
+pub use budgets::{BudgetState, BudgetStatus};
+pub use conflicts::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery, RestoreRequest};
+pub use explain::{Explanation, VersionAt};
+pub use figures::{Figures, LinkFigures};
+pub use health::{Health, LagState};
+pub use parked::{ParkedVolume, RetryRequest};
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,31 +35,20 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_topology::FileCensus;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
-use meridian_wire::call;
-use meridian_wire::replication::{SourceStatus, StatusReply, StatusRequest};
+use meridian_wire::replication::{SourceStatus, StatusReply};
 use serde::{Deserialize, Serialize};
 
-use crate::datacenters::rebuild::RebuildProgress;
-use crate::driver::{Inner, Replication};
 use crate::full_copy::FullCopyProgress;
-use crate::peers::sources::Source;
-use crate::reclaim::ReclaimListing;
+use crate::local::Local;
+use crate::peers::{Peers, census_of};
+use crate::report::{RebuildProgress, ReclaimListing, Reporter};
+use crate::requests::RequestCounts;
 use crate::status::catalog_gap::missing_changes;
-use crate::status::copies::BudgetStatus;
 use crate::status::exposure::{backlog_of, exposed, sole_copies};
-use crate::status::file_reports::census_of;
-use crate::status::health::{Health, LagState, eta_ms, lag_state, missing_copies, silent_nodes, verdict};
-use crate::status::report::report_of_datacenter;
+use crate::status::health::{eta_ms, lag_state, missing_copies, silent_nodes, verdict};
 
 /// How long the status screen waits for a datacenter's report before it shows the previous report, marked stale.
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);
-/// The deadline of the periodic background request for a report. The deadline is long enough for a busy datacenter. On
-/// a broken link, the request fails sooner (`LinkTimings`).
-pub(crate) const REPORT_DEADLINE: Duration = Duration::from_secs(10);
-/// The periodic requests fetch a long list of files less often: they leave it out once for every `FILES_PER_REPORT`
-/// files, and at most `REPORTS_WITHOUT_FILES_MAX` times in a row. The status screen always requests it.
-const FILES_PER_REPORT: usize = 2000;
-const REPORTS_WITHOUT_FILES_MAX: usize = 11;
 
 /// The output of `meridian replication status`. Field names are part of the API (docs/reference/metrics.md).
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -118,9 +112,8 @@ pub struct DatacenterStatus {
     /// The datacenter lost all of its disks, and gets its data back from the others.
     #[serde(default)]
     pub rebuild: Option<RebuildProgress>,
-    /// The catalog stores buckets, users, keys and policies. `catalog_sequence` is the sequence number of the last
-    /// catalog change that this datacenter made itself. `catalog_position` is the number of entries that the catalog
-    /// has applied, from all datacenters.
+    /// `catalog_sequence` is the sequence number of the last catalog change that this datacenter made itself.
+    /// `catalog_position` is the number of entries that the catalog has applied, from all datacenters.
     pub catalog_sequence: u64,
     pub catalog_position: u64,
     /// The newest changes that are missing from this datacenter's catalog, such as `bucket photos`. Only changes that
@@ -254,46 +247,13 @@ enum Reachability {
 
 impl Reachability {
     /// `has_response` is true if the report arrived in time. `responds` is true if the datacenter responds to the long
-    /// poll of the blob lane (the channel that replicates the bytes of volumes). That poll detects a broken link within
-    /// seconds.
+    /// poll of the blob lane. That poll detects a broken link within seconds.
     fn of(has_response: bool, responds: bool) -> Self {
         match (has_response, responds) {
             (true, _) => Reachability::InTime,
             (false, true) => Reachability::Slow,
             (false, false) => Reachability::Unreachable,
         }
-    }
-}
-
-/// Requests and caches another datacenter's report. Returns false if the datacenter does not respond in time.
-/// Without `with_files`, the cached report keeps its list of files.
-pub(crate) async fn request_report(inner: &Inner, source: &Source, deadline: Duration, with_files: bool) -> bool {
-    let mut client = source.client();
-    let request = StatusRequest { caller: inner.config.local.caller(), node_only: false, age_ms_max: 0, with_files };
-    let reply = call(deadline, request, |request| async move { client.status(request).await }).await;
-    reply.is_ok_and(|mut reply| {
-        let of_ours = reply.sources.iter().find(|known| known.source == u32::from(inner.own().get()));
-        let durable_through = of_ours.map_or(Timestamp::ZERO, |known| Timestamp::from_raw(known.data));
-        inner.known_copies.report(source.id(), durable_through, inner.clock.wall());
-        let mut cached = inner.observed.cached.lock();
-        if let Some(before) = cached.remove(&source.id()).filter(|_| !with_files) {
-            (reply.files, reply.lists_files) = (before.files, before.lists_files);
-        }
-        cached.insert(source.id(), reply);
-        true
-    })
-}
-
-/// Periodically requests and caches the report of another datacenter, so that a recent report is available when that
-/// datacenter is slow or fails.
-pub(crate) async fn follow_reports(inner: Arc<Inner>, source: Arc<Source>) {
-    let mut without_files = 0;
-    loop {
-        let files = inner.observed.cached.lock().get(&source.id()).map_or(0, |report| report.files.len());
-        let with_files = without_files >= (files / FILES_PER_REPORT).min(REPORTS_WITHOUT_FILES_MAX);
-        let has_response = request_report(&inner, &source, REPORT_DEADLINE, with_files).await;
-        without_files = if has_response && with_files { 0 } else { without_files + 1 };
-        tokio::time::sleep(inner.config.limits.status_interval).await;
     }
 }
 
@@ -316,43 +276,50 @@ impl Reported {
     }
 }
 
-impl Replication {
+/// Responds to an operator's questions about replication.
+pub struct Inspection {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    reporter: Arc<Reporter>,
+    counts: Arc<RequestCounts>,
+}
+
+impl Inspection {
+    pub(crate) fn new(
+        local: &Arc<Local>,
+        peers: &Arc<Peers>,
+        reporter: &Arc<Reporter>,
+        counts: &Arc<RequestCounts>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            reporter: Arc::clone(reporter),
+            counts: Arc::clone(counts),
+        })
+    }
+
     /// Requests the reports of all members and combines them, including this datacenter's.
     pub async fn status(&self) -> ReplicationStatus {
-        let inner = &self.inner;
-        let requests = inner.sources.all().into_iter().map(|source| async move {
-            let has_response = request_report(inner, &source, SCREEN_WAIT, true).await;
+        let requests = self.peers.sources().all().into_iter().map(|source| async move {
+            let has_response = self.peers.request_report(&source, SCREEN_WAIT, true).await;
             let reachability = Reachability::of(has_response, source.responds());
-            let reply = inner.observed.cached.lock().get(&source.id()).cloned().unwrap_or_default();
+            let reply = self.peers.reports().get(&source.id()).cloned().unwrap_or_default();
             (source.id(), Reported { reply, reachability })
         });
         let mut reports: BTreeMap<DatacenterId, Reported> = join_all(requests).await.into_iter().collect();
-        let reply = report_of_datacenter(inner, true).await;
-        reports.insert(inner.own(), Reported { reply, reachability: Reachability::InTime });
+        let reply = self.reporter.report_of_datacenter(true).await;
+        reports.insert(self.local.own(), Reported { reply, reachability: Reachability::InTime });
         self.screen(&reports)
-    }
-
-    /// The names of the datacenters in which no node responds to this node. The result is based on earlier calls; no
-    /// request is sent.
-    pub fn unreachable_datacenters(&self) -> Vec<String> {
-        let sources = self.inner.sources.all();
-        sources.iter().filter(|source| source.is_silent()).map(|source| source.peer.name.to_string()).collect()
-    }
-
-    pub(crate) fn name_of(&self, id: DatacenterId) -> String {
-        let inner = &self.inner;
-        inner
-            .source_or_adopted(id)
-            .map_or_else(|| inner.config.datacenter_name.to_string(), |source| source.peer.name.to_string())
     }
 
     /// The current time of a datacenter's clock, as far as this node knows.
     fn clock_of(&self, id: DatacenterId) -> (Timestamp, Option<i64>) {
-        let wall = self.inner.clock.wall();
-        match self.inner.sources.get(id) {
+        let wall = self.local.clock.wall();
+        match self.peers.sources().get(id) {
             None => (wall, Some(0)),
             Some(source) => {
-                let offset_ms = self.inner.clock_offset_ms(&source);
+                let offset_ms = self.peers.clock_offset_ms(&source);
                 let there = Timestamp::from_unix_ms(wall.unix_ms().saturating_add_signed(offset_ms.unwrap_or(0)));
                 (there, offset_ms)
             }
@@ -360,7 +327,7 @@ impl Replication {
     }
 
     fn clock_state(&self, offset_ms: Option<i64>) -> LagState {
-        let is_too_far = |ms: u64| self.inner.clock.is_too_far_ahead(i64::try_from(ms).unwrap_or(i64::MAX));
+        let is_too_far = |ms: u64| self.local.clock.is_too_far_ahead(i64::try_from(ms).unwrap_or(i64::MAX));
         match offset_ms.map(i64::unsigned_abs) {
             None => LagState::Unknown,
             Some(off) if is_too_far(off) => LagState::Clock,
@@ -370,9 +337,14 @@ impl Replication {
     }
 
     fn node_name(&self, datacenter: DatacenterId, node: NodeId) -> Option<String> {
-        match self.inner.sources.get(datacenter) {
+        match self.peers.sources().get(datacenter) {
             Some(source) => source.node_name(node),
-            None => self.nodes().into_iter().find(|known| known.id == node.0).map(|known| known.name),
+            None => {
+                let registered =
+                    self.local.control.nodes().into_iter().find(|known| known.id == node).map(|known| known.info.name);
+                let added = || Some(self.local.control.map()?.node(node)?.addresses.info.name.clone());
+                registered.or_else(added).map(|name| name.to_string())
+            }
         }
     }
 
@@ -397,7 +369,7 @@ impl Replication {
                 links.push(link);
             }
         }
-        let asked = self.inner.config.datacenter_name.to_string();
+        let asked = self.local.config.datacenter_name.to_string();
         let (mut verdict, mut summary) = verdict(&asked, &links);
         let census = census_of(reports.iter().map(|(id, reported)| (*id, &reported.reply))).unwrap_or_default();
         let exposure: Vec<Exposure> = reports.keys().filter_map(|id| self.exposure(*id, reports, &census)).collect();
@@ -410,19 +382,19 @@ impl Replication {
             Some((_, text)) => summary += &format!("; {text}"),
             None => {}
         }
-        let own_catalog = reports.get(&self.inner.own()).map_or(0, |own| own.reply.catalog_position);
+        let own_catalog = reports.get(&self.local.own()).map_or(0, |own| own.reply.catalog_position);
         let datacenters: Vec<DatacenterStatus> =
             reports.iter().map(|(id, reported)| self.datacenter(*id, reported, own_catalog)).collect();
         let recent = datacenters.iter().filter(|row| !row.stale);
         summary += &silent_nodes(recent.map(|row| (row.name.as_str(), row.nodes_live, row.nodes_registered)));
         if let Some(lost) = datacenters.iter().find_map(|row| Some((row, row.rebuild.as_ref()?))) {
             let (row, rebuild) = lost;
-            let now_ms = self.inner.clock.wall().unix_ms();
+            let now_ms = self.local.clock.wall().unix_ms();
             (verdict, summary) = (Health::Critical, format!("DEGRADED: {}", rebuild.text(&row.name, now_ms)));
         }
         let mut status = ReplicationStatus {
-            cluster: self.inner.config.cluster_name.clone(),
-            now_ms: self.inner.clock.wall().unix_ms(),
+            cluster: self.local.config.cluster_name.clone(),
+            now_ms: self.local.clock.wall().unix_ms(),
             asked,
             verdict,
             summary,
@@ -443,9 +415,9 @@ impl Replication {
         let known = &reported.reply;
         let control_leader = (known.control_leader > 0).then_some(known.control_leader);
         let missing = own_catalog.saturating_sub(known.catalog_position);
-        let catalog = self.inner.meta.local_view(PartitionId::CATALOG).ok();
+        let catalog = self.local.meta.local_view(PartitionId::CATALOG).ok();
         DatacenterStatus {
-            name: self.name_of(id),
+            name: self.peers.name_of(id),
             id: id.get(),
             control_leader,
             control_leader_name: control_leader.and_then(|node| self.node_name(id, NodeId(node))),
@@ -465,7 +437,7 @@ impl Replication {
             catalog_sequence: known.catalog_sequence,
             catalog_position: known.catalog_position,
             catalog_lacks: catalog
-                .map_or_else(Vec::new, |view| missing_changes(&view, self.inner.own(), known, missing)),
+                .map_or_else(Vec::new, |view| missing_changes(&view, self.local.own(), known, missing)),
             conflicts: known.conflicts_count,
             conflicts_24h: known.conflicts_day_count,
             compared_ms: Some(known.compared_ms).filter(|at| *at > 0),
@@ -475,12 +447,12 @@ impl Replication {
             report_age_ms: age(known.reported_at),
             stale: reported.is_stale(),
             unreachable: reported.reachability == Reachability::Unreachable,
-            state: self.inner.state_of(id).to_string(),
+            state: self.local.state_of(id).to_string(),
         }
     }
 
     fn link(&self, from: DatacenterId, to: DatacenterId, reported: &Reported) -> (LagCell, LinkStatus) {
-        let (from_name, to_name) = (self.name_of(from), self.name_of(to));
+        let (from_name, to_name) = (self.peers.name_of(from), self.peers.name_of(to));
         let blank = SourceStatus::default();
         let known = reported.reply.sources.iter().find(|source| source.source == u32::from(from.get()));
         let known = known.unwrap_or(&blank);
@@ -488,7 +460,7 @@ impl Replication {
         let behind = |raw: u64| (raw > 0).then(|| source_clock.ms_since(Timestamp::from_raw(raw)));
         let (visible_ms, durable_ms) = (behind(known.meta), behind(known.data));
         let (stale, unreachable) = (reported.is_stale(), reported.reachability == Reachability::Unreachable);
-        let state = lag_state(known, durable_ms, unreachable, &self.inner.config.limits);
+        let state = lag_state(known, durable_ms, unreachable, &self.local.config.limits);
         let reported_at = known.reported_at;
         let cell = LagCell {
             from: from_name.clone(),
@@ -503,7 +475,7 @@ impl Replication {
         };
         let partition = PartitionId(known.slowest_partition as u16);
         let through = u8::try_from(known.through).ok().and_then(|id| DatacenterId::new(id).ok());
-        let through = through.map(|relay| self.name_of(relay));
+        let through = through.map(|relay| self.peers.name_of(relay));
         // The rates in the last report of an unreachable datacenter are those from before the cut.
         let current = |rate: f64| if unreachable { 0.0 } else { rate };
         let link = LinkStatus {
@@ -564,15 +536,15 @@ impl Replication {
         let assumed = reports.iter().filter(|(other, report)| **other != id && unreachable(report));
         let assumed = assumed.filter(|(_, report)| report.reply.datacenter != 0);
         Some(Exposure {
-            datacenter: self.name_of(id),
+            datacenter: self.peers.name_of(id),
             writes_without_copy: exposed.writes_without_copy.saturating_add(sole.further_writes),
             only_here_bytes: sole.bytes,
             lost_copy_bytes: sole.lost_copy_bytes,
-            missing: missing.map(|(to, bytes)| MissingBytes { datacenter: self.name_of(to), bytes }).collect(),
+            missing: missing.map(|(to, bytes)| MissingBytes { datacenter: self.peers.name_of(to), bytes }).collect(),
             unmirrored_bytes: exposed.unmirrored_bytes,
             returning_writes: exposed.returning_writes,
             returning_bytes: exposed.returning_bytes,
-            assumed_copies: assumed.map(|(other, _)| self.name_of(*other)).collect(),
+            assumed_copies: assumed.map(|(other, _)| self.peers.name_of(*other)).collect(),
             stale: own.is_stale(),
         })
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use meridian_lifecycle::LifecycleCounts;
+use meridian_maintenance::Maintenance;
 use meridian_partitions::Meta;
 use meridian_replication::Replication;
 use meridian_rest::NodeMetrics;
@@ -64,7 +65,13 @@ impl Figures {
 }
 
 /// Updates the gauges about replication and volumes.
-pub fn show(metrics: &NodeMetrics, now: Timestamp, replication: &Replication, volumes: &VolumeSet) {
+pub fn show(
+    metrics: &NodeMetrics,
+    now: Timestamp,
+    replication: &Replication,
+    maintenance: &Maintenance,
+    volumes: &VolumeSet,
+) {
     let gauge = |name, labels: Vec<Label>, value: f64| metrics.gauge(name, labels).set(value);
     let age = |name, labels: Vec<Label>, now: Timestamp, at: Timestamp| {
         if at > Timestamp::ZERO {
@@ -76,7 +83,7 @@ pub fn show(metrics: &NodeMetrics, now: Timestamp, replication: &Replication, vo
         Label::new("commit", crate::version::COMMIT.unwrap_or_default()),
     ];
     gauge("meridian_build_info", build, 1.0);
-    let figures = replication.figures();
+    let figures = replication.inspection.figures();
     for link in figures.links {
         let of_link = || vec![Label::new("source", link.source.clone())];
         age("meridian_replication_visible_lag_seconds", of_link(), figures.at, link.meta);
@@ -91,38 +98,39 @@ pub fn show(metrics: &NodeMetrics, now: Timestamp, replication: &Replication, vo
     }
     gauge("meridian_replication_log_bytes", Vec::new(), figures.log_bytes as f64);
     gauge("meridian_conflicts", Vec::new(), figures.conflicts as f64);
-    gauge("meridian_reclaim_waiting", Vec::new(), figures.reclaim_rows as f64);
-    gauge("meridian_reclaim_waiting_bytes", Vec::new(), figures.reclaim_bytes as f64);
-    metrics.counter("meridian_reclaimed_total", Vec::new()).absolute(figures.reclaimed);
-    metrics.counter("meridian_unused_bytes_total", Vec::new()).absolute(figures.unused_bytes);
+    let (reclaim_rows, reclaim_bytes) = maintenance.reclaim.totals();
+    gauge("meridian_reclaim_waiting", Vec::new(), reclaim_rows as f64);
+    gauge("meridian_reclaim_waiting_bytes", Vec::new(), reclaim_bytes as f64);
+    metrics.counter("meridian_reclaimed_total", Vec::new()).absolute(maintenance.reclaim.done());
+    metrics.counter("meridian_unused_bytes_total", Vec::new()).absolute(maintenance.reclaim.unused_bytes());
     for (outcome, count) in [("ok", figures.proxied_ok), ("failed", figures.proxied_failed)] {
         metrics.counter("meridian_proxied_reads_total", vec![Label::new("outcome", outcome)]).absolute(count);
     }
     for (event, count) in ["waited", "refused", "uncovered"].into_iter().zip(figures.budget_writes) {
         metrics.counter("meridian_loss_budget_writes_total", vec![Label::new("event", event)]).absolute(count);
     }
-    let slowed_by = replication.write_delay();
-    for (id, name) in replication.other_datacenters() {
+    let slowed_by = replication.progress.lags.write_delay();
+    for (id, name) in replication.peers.other_datacenters() {
         let delay_ms = slowed_by.filter(|delay| delay.destination == id).map_or(0, |delay| delay.delay_ms);
         let labels = vec![Label::new("destination", name.to_string())];
         gauge("meridian_replication_backpressure_seconds", labels, delay_ms as f64 / 1e3);
     }
-    let stable = replication.stable();
+    let stable = replication.progress.stable.status();
     for (time, raw) in [("meta", stable.stable_meta), ("data", stable.stable_data), ("settled", stable.settled)] {
         age("meridian_stable_age_seconds", vec![Label::new("time", time)], now, Timestamp::from_raw(raw));
     }
     gauge("meridian_tombstones", Vec::new(), stable.tombstones as f64);
     gauge("meridian_volume_index_bytes", Vec::new(), volumes.index_memory() as f64);
-    let verification = replication.own_verification();
+    let verification = maintenance.scrub.own_verification();
     metrics.counter("meridian_verified_bytes_total", Vec::new()).absolute(verification.verified_bytes);
     metrics.counter("meridian_verification_damaged_total", Vec::new()).absolute(verification.damaged);
     metrics.counter("meridian_verification_repaired_total", Vec::new()).absolute(verification.repaired);
     gauge("meridian_damaged_ranges", Vec::new(), verification.damaged_ranges as f64);
     gauge("meridian_verification_oldest_seconds", Vec::new(), verification.oldest_seconds as f64);
-    let rebuild = replication.rebuild_progress();
+    let rebuild = replication.reporter.rebuild_progress();
     gauge("meridian_rebuild", Vec::new(), f64::from(u8::from(rebuild.is_some())));
     gauge("meridian_rebuild_missing_bytes", Vec::new(), rebuild.map_or(0.0, |rebuild| rebuild.missing_bytes as f64));
-    let comparison = replication.own_comparison();
+    let comparison = maintenance.comparisons.own_comparison();
     metrics.counter("meridian_compared_rows_total", Vec::new()).absolute(comparison.rows);
     metrics.counter("meridian_compared_needles_total", Vec::new()).absolute(comparison.needles);
     metrics.counter("meridian_comparison_found_total", Vec::new()).absolute(comparison.found);

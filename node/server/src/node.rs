@@ -97,12 +97,13 @@ impl RunningNode {
         damaged_store::announce(serving, &consensus.gossip, &storage);
         workers::announce(serving, &consensus.gossip);
         let identity = Arc::clone(&parts.identity);
-        let replication = parts.start(&storage, &consensus, &workers)?;
+        let (replication, maintenance) = parts.start(&storage, &consensus, &workers)?;
         serving.spawn(consensus.map_changes(Arc::clone(&identity), replication.clone()));
         group_plans::plan(serving, &consensus.control, &consensus.meta);
         joining::begin(&replication).await?;
         serving.spawn(joining::Joining::new(replication.clone(), config.datacenter.name.clone()));
-        let view = clients::serve(config, ports, (&storage, &consensus, &replication), for_clients, &workers)?;
+        let view =
+            clients::serve(config, ports, (&storage, &consensus, &replication, &maintenance), for_clients, &workers)?;
         Ok(Self { view, replication, consensus, storage, workers, _identity: identity })
     }
 

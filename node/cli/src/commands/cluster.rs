@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use meridian_env::{Clock, SystemClock};
-use meridian_replication::{NodeVerification, RebuildListing, VerificationListing};
+use meridian_maintenance::{NodeVerification, VerificationListing};
+use meridian_replication::RebuildListing;
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
 use meridian_server::setup::{ClusterPlan, read_ready};

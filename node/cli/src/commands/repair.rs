@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_replication::{RepairListing, short_count, short_duration};
+use meridian_maintenance::RepairListing;
+use meridian_replication::{short_count, short_duration};
 use meridian_rest::RepairRequest;
 use meridian_server::config::NodeConfig;
 use meridian_server::node::{RestartReport, RestartRequest};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use indicatif::{ProgressBar, ProgressStyle};
-use meridian_replication::{NodeVerification, VerificationListing, VerificationRun, VerifyRequest, short_duration};
+use meridian_maintenance::{NodeVerification, VerificationListing, VerificationRun, VerifyRequest};
+use meridian_replication::short_duration;
 
 use super::short_bytes;
 use crate::arguments::{ConnectionArgs, VerifyArgs};

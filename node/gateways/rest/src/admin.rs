@@ -32,10 +32,10 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use meridian_http_api::{Caller, TooMany, refuse};
 use meridian_http_listener::{Places, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
+use meridian_maintenance::{Maintenance, VerifyRequest};
 use meridian_object::{ObjectError, Objects};
 use meridian_replication::{
-    CONFLICTS_PAGE_MAX, ConflictQuery, Replication, ReplicationError, RestoreRequest, RetryRequest, VerifyRequest,
-    WaitRequest,
+    CONFLICTS_PAGE_MAX, ConflictQuery, Replication, ReplicationError, RestoreRequest, RetryRequest, WaitRequest,
 };
 use meridian_sigv4::{Claim, PayloadHash, SecretKey, Verifier, VerifyError};
 use meridian_types::{BucketName, ObjectKey};
@@ -110,6 +110,7 @@ pub trait NodeView: Send + Sync + 'static {
 pub(crate) struct AdminState {
     pub view: Arc<dyn NodeView>,
     pub replication: Replication,
+    pub maintenance: Maintenance,
     pub objects: Objects,
     pub keys: Arc<dyn AdminKeys>,
     pub verifier: Arc<Verifier>,
@@ -143,7 +144,7 @@ pub(crate) async fn workers(State(state): State<AdminState>) -> Response {
 }
 
 pub(crate) async fn replication_status(State(state): State<AdminState>) -> Response {
-    Json(state.replication.status().await).into_response()
+    Json(state.replication.inspection.status().await).into_response()
 }
 
 pub(crate) async fn replication_wait(State(state): State<AdminState>, body: Bytes) -> Response {
@@ -151,7 +152,7 @@ pub(crate) async fn replication_wait(State(state): State<AdminState>, body: Byte
         Ok(request) => request,
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &format!("the wait request is not valid: {error}")),
     };
-    match state.replication.wait(&request).await {
+    match state.replication.progress.waits.wait(&request).await {
         Ok(report) => Json(report).into_response(),
         Err(error) => refuse_replication(&error),
     }
@@ -168,7 +169,7 @@ pub(crate) struct ConflictsQuery {
 }
 
 pub(crate) async fn nodes(State(state): State<AdminState>) -> Response {
-    Json(state.replication.nodes()).into_response()
+    Json(state.replication.nodes.list()).into_response()
 }
 
 /// A request to start or stop draining a node. A draining node accepts no new volumes.
@@ -185,7 +186,7 @@ pub(crate) async fn drain(State(state): State<AdminState>, body: Bytes) -> Respo
         Ok(request) => request,
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     };
-    match state.replication.drain(&request.node, request.draining).await {
+    match state.replication.nodes.drain(&request.node, request.draining).await {
         Ok(node) => Json(node).into_response(),
         Err(error @ ReplicationError::NoSuchNode { .. }) => refuse(StatusCode::NOT_FOUND, &error.to_string()),
         Err(error) => refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
@@ -224,16 +225,16 @@ pub(crate) async fn remove(State(state): State<AdminState>, body: Bytes) -> Resp
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     let removed = match removal {
-        Removal::Lost => state.replication.lose_node(&node, dry_run).await,
-        Removal::Leave => state.replication.leave_node(&node, dry_run).await,
-        Removal::Cancel => state.replication.keep_node(&node).await,
+        Removal::Lost => state.replication.nodes.lose_node(&node, dry_run).await,
+        Removal::Leave => state.replication.nodes.leave_node(&node, dry_run).await,
+        Removal::Cancel => state.replication.nodes.keep_node(&node).await,
     };
     changed(removed)
 }
 
 pub(crate) async fn add(State(state): State<AdminState>, body: Bytes) -> Response {
     match serde_json::from_slice(&body) {
-        Ok(node) => changed(state.replication.add_node(node).await),
+        Ok(node) => changed(state.replication.nodes.add_node(node).await),
         Err(error) => refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     }
 }
@@ -254,7 +255,7 @@ pub(crate) fn changed<T: Serialize>(changed: Result<T, ReplicationError>) -> Res
 }
 
 pub(crate) async fn repair(State(state): State<AdminState>) -> Response {
-    Json(state.replication.repair().await).into_response()
+    Json(state.maintenance.repair.listing().await).into_response()
 }
 
 /// Pauses or resumes repair. While repair is paused, it does not begin to copy any further volumes.
@@ -269,14 +270,14 @@ pub(crate) async fn pause_repair(State(state): State<AdminState>, body: Bytes) -
         Ok(request) => request,
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     };
-    match state.replication.pause_repair(request.paused).await {
+    match state.maintenance.repair.pause_repair(request.paused).await {
         Ok(listing) => Json(listing).into_response(),
         Err(error) => refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
     }
 }
 
 pub(crate) async fn verification(State(state): State<AdminState>) -> Response {
-    Json(state.replication.verification().await).into_response()
+    Json(state.maintenance.scrub.verification().await).into_response()
 }
 
 pub(crate) async fn verify(State(state): State<AdminState>, body: Bytes) -> Response {
@@ -284,14 +285,14 @@ pub(crate) async fn verify(State(state): State<AdminState>, body: Bytes) -> Resp
         Ok(request) => request,
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     };
-    match state.replication.verify_now(request).await {
+    match state.maintenance.scrub.verify_now(request).await {
         Ok(listing) => Json(listing).into_response(),
         Err(error) => refuse(StatusCode::NOT_FOUND, &error.to_string()),
     }
 }
 
 pub(crate) async fn volumes(State(state): State<AdminState>) -> Response {
-    Json(state.replication.volumes().await).into_response()
+    Json(state.replication.nodes.volumes().await).into_response()
 }
 
 /// The parameters of a request's query string, or why they can't be parsed.
@@ -308,7 +309,7 @@ pub(crate) async fn conflicts(State(state): State<AdminState>, query: QueryResul
     };
     let (since_ms, after) = (query.since_ms, query.after);
     let query = ConflictQuery { bucket, since_ms, after, limit: query.limit.unwrap_or(CONFLICTS_PAGE_MAX) };
-    match state.replication.conflicts(&query).await {
+    match state.replication.inspection.conflicts(&query).await {
         Ok(page) => Json(page).into_response(),
         Err(error) => refuse_replication(&error),
     }
@@ -327,7 +328,7 @@ pub(crate) async fn restore(State(state): State<AdminState>, body: Bytes) -> Res
 }
 
 pub(crate) async fn parked(State(state): State<AdminState>) -> Response {
-    Json(state.replication.parked()).into_response()
+    Json(state.replication.inspection.parked()).into_response()
 }
 
 pub(crate) async fn retry_parked(State(state): State<AdminState>, body: Bytes) -> Response {
@@ -335,7 +336,7 @@ pub(crate) async fn retry_parked(State(state): State<AdminState>, body: Bytes) -
         Ok(request) => request,
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &format!("the retry request is not valid: {error}")),
     };
-    match state.replication.retry_parked(&request) {
+    match state.replication.inspection.retry_parked(&request) {
         Ok(retried) => Json(retried).into_response(),
         Err(error) => refuse_replication(&error),
     }
@@ -369,7 +370,7 @@ pub(crate) async fn explain(State(state): State<AdminState>, query: QueryResult<
         Ok(names) => names,
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     };
-    match state.replication.explain(&bucket, &key).await {
+    match state.replication.inspection.explain(&bucket, &key).await {
         Ok(explanation) => Json(explanation).into_response(),
         Err(error) => refuse_replication(&error),
     }

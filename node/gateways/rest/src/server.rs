@@ -18,6 +18,7 @@ use meridian_http_listener::{
     AccessLog, ClientTls, KeyLimits, Listener, ListenerCounts, ListenerLimits, Peer, Places, RequestBody, RequestIds,
 };
 use meridian_import::Imports;
+use meridian_maintenance::Maintenance;
 use meridian_object::Objects;
 use meridian_replication::Replication;
 use meridian_sigv4::Verifier;
@@ -53,6 +54,7 @@ const BLOB_STATUS_PATHS: [&str; 6] =
 pub struct RestConfig {
     pub view: Arc<dyn NodeView>,
     pub replication: Replication,
+    pub maintenance: Maintenance,
     pub objects: Objects,
     pub keys: Arc<dyn AdminKeys>,
     pub metrics: Arc<NodeMetrics>,
@@ -168,6 +170,7 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
     let admin_state = AdminState {
         view: Arc::clone(&config.view),
         replication: config.replication.clone(),
+        maintenance: config.maintenance.clone(),
         objects: config.objects.clone(),
         keys: Arc::clone(&config.keys),
         verifier: Arc::new(Verifier::new(admin::SIGV4_SERVICE)),

@@ -4,43 +4,34 @@
 //! datacenter any more.
 //!
 //! Each step is a separate request, so that the operator's command can show progress, and can save the list of lost
-//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The catalog (the
-//! partition for cluster-wide metadata) stores the state of the datacenter: *lost* from the first step on, and
-//! *forgotten* after the last step.
+//! writes before anything is changed. Each step may be repeated, at any node of any survivor. The catalog stores the
+//! state of the datacenter: *lost* from the first step on, and *forgotten* after the last step.
 //!
-//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`). The stable times are the times
-//! up to which every datacenter has all changes. Until every survivor has applied all fall-backs, they still include
-//! the lost datacenter and therefore do not advance (`forgotten-leaves-last`).
+//! Invariants: nothing is listed or replaced before all survivors agree (`one-adopter`). Until every survivor has
+//! applied all fall-backs, the stable times still include the lost datacenter and therefore do not advance
+//! (`forgotten-leaves-last`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use meridian_index::{
     ChunkRef, DatacenterRow, DatacenterState, ForgottenAt, LostVersion, LostWriteRow, Operation, Outcome,
     VersionSummary, lost_versions, queries, reverted_writes,
 };
-use meridian_replicator::{Difference, OriginCursor, Remains, Survivors};
+use meridian_replicator::{Difference, OriginCursor};
 use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, Timestamp, VolumeId};
-use meridian_wire::common::PartitionPosition;
-use meridian_wire::replication::{MirrorCopy, RemainsReply, RemainsRequest};
-use meridian_wire::{call, fields};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::ReplicationError;
+use crate::datacenters::Datacenters;
 use crate::datacenters::lost_bytes::LostBytes;
-use crate::driver::{Inner, Replication};
-use crate::error::reason_of;
-use crate::peers::sources::Source;
-use crate::service::await_watermark;
+use crate::error::{ReplicationError, reason_of};
 
 /// The first feature level at which a fall-back records its lost write.
 const LOST_WRITES_LEVEL: FeatureLevel = FeatureLevel(3);
-/// The deadline for a survivor's report. It is long because the survivor reads every partition.
-const REMAINS_DEADLINE: Duration = Duration::from_secs(10);
 /// How long the search for lost writes waits until the writes of the other survivors have arrived here.
 const OTHERS_MAX: Duration = Duration::from_secs(30);
 /// How long a request waits for the other survivors to apply the log entries that this datacenter has. `HEADS_PAUSE` is
@@ -52,8 +43,8 @@ const HEADS_PAUSE: Duration = Duration::from_millis(200);
 const ROWS_IN_STEP: usize = 10_000;
 const PAGE_TIME: Duration = Duration::from_secs(3);
 const WRITES_IN_PAGE: usize = 1000;
-/// How long a fall-back waits for a write freeze (a block on a bucket's writes) to be lifted. An unfinished deletion of
-/// a bucket, or an unfinished move of its home, can leave such a freeze.
+/// How long a fall-back waits for a write freeze to be lifted. An unfinished deletion of a bucket, or an unfinished
+/// move of its home, can leave such a freeze.
 const FROZEN_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of fall-backs that are proposed concurrently.
 const FALL_BACKS_AT_ONCE: usize = 64;
@@ -182,107 +173,7 @@ impl Place {
     }
 }
 
-impl Inner {
-    /// Reports which data of `datacenter` is stored in the local datacenter. Fails while the length of a mirror is not
-    /// known. If such a mirror were reported as empty, intact objects would count as lost.
-    pub(crate) async fn remains(&self, datacenter: DatacenterId) -> Result<Remains, String> {
-        let cursors = self.meta.partitions().map(|partition| async move {
-            let view = self.meta.read(partition).await.map_err(|error| error.to_string())?;
-            let cursor = queries::cursor(&view, datacenter).map_err(|error| error.to_string())?;
-            Ok::<_, String>((partition, cursor))
-        });
-        let cursors = try_join_all(cursors).await?;
-        let (mut mirrors, former) = (BTreeMap::new(), self.former_holders());
-        for (volume, node) in self.mirrors_held(datacenter) {
-            let nodes = former.get(&volume).into_iter().flatten().copied().chain([node]);
-            let length = self.longest_mirror(volume, nodes).map_err(|node| {
-                format!(
-                    "node {node} has a copy of volume {volume}, but has not reported it yet; start the node, or \
-                     remove the node if it is lost"
-                )
-            })?;
-            mirrors.insert(volume, length);
-        }
-        Ok(Remains {
-            is_given_up: self.departures.is_given_up(datacenter),
-            through: cursors.iter().map(|(_, cursor)| cursor.applied_through).min().unwrap_or(Timestamp::ZERO),
-            applied: cursors.into_iter().map(|(partition, cursor)| (partition, cursor.position)).collect(),
-            mirrors,
-        })
-    }
-
-    /// Queries one datacenter for the data that it has from `datacenter`.
-    pub(crate) async fn remains_at(&self, source: &Source, datacenter: DatacenterId) -> Result<Remains, String> {
-        let mut client = source.client();
-        let request = RemainsRequest { caller: self.config.local.caller(), datacenter: u32::from(datacenter.get()) };
-        let reply = call(REMAINS_DEADLINE, request, |request| async move { client.remains(request).await }).await;
-        from_wire(&reply.map_err(|status| reason_of(&status))?)
-    }
-
-    /// Queries each survivor for the data that it has from `datacenter`. The survivors are all datacenters except
-    /// `datacenter` and those that are lost. If a survivor delivers no report, the returned map contains the reason.
-    pub(crate) async fn survivors_of(&self, datacenter: DatacenterId) -> (Survivors, BTreeMap<DatacenterId, String>) {
-        self.survivors_without(datacenter, None).await
-    }
-
-    /// Like `survivors_of`, but the datacenter `gone` does not count as a survivor either.
-    pub(crate) async fn survivors_without(
-        &self,
-        datacenter: DatacenterId,
-        gone: Option<DatacenterId>,
-    ) -> (Survivors, BTreeMap<DatacenterId, String>) {
-        let survives = |id| id != datacenter && Some(id) != gone && self.state_of(id).is_accepted();
-        let others = self.sources.all().into_iter().filter(|source| survives(source.id()));
-        let requests = others.map(|source| async move { (source.id(), self.remains_at(&source, datacenter).await) });
-        let (own, others) = futures::join!(self.remains(datacenter), join_all(requests));
-        let (mut survivors, mut reasons) = (Survivors::default(), BTreeMap::new());
-        for (survivor, remains) in others.into_iter().chain([(self.own(), own)]).filter(|(id, _)| Some(*id) != gone) {
-            let remains = remains.map_err(|reason| reasons.insert(survivor, reason)).ok();
-            survivors.0.insert(survivor, remains);
-        }
-        (survivors, reasons)
-    }
-}
-
-impl Inner {
-    /// Whether the local copy of the log of `datacenter` is final. The copy is final if `datacenter` is forgotten, or
-    /// if it is lost and all survivors have the same entries of its log.
-    pub(crate) async fn has_final_log(&self, datacenter: DatacenterId) -> bool {
-        match self.state_of(datacenter) {
-            DatacenterState::Forgotten => true,
-            DatacenterState::Lost => self.survivors_of(datacenter).await.0.differences().is_empty(),
-            DatacenterState::Joining | DatacenterState::Member | DatacenterState::Leaving => false,
-        }
-    }
-}
-
-pub(crate) fn to_wire(remains: Remains) -> RemainsReply {
-    let applied = remains.applied.into_iter().map(PartitionPosition::from);
-    let mirrors = remains.mirrors.into_iter();
-    RemainsReply {
-        is_given_up: remains.is_given_up,
-        applied: applied.collect(),
-        applied_through: remains.through.raw(),
-        mirrors: mirrors
-            .map(|(volume, length_bytes)| MirrorCopy { volume: volume.get(), length_bytes, ..MirrorCopy::default() })
-            .collect(),
-    }
-}
-
-fn from_wire(reply: &RemainsReply) -> Result<Remains, String> {
-    let applied = reply.applied.iter().map(|position| position.try_into().map_err(|error: fields::FieldError| error));
-    let applied = applied.collect::<Result<BTreeMap<_, _>, _>>().map_err(|error| error.to_string())?;
-    let mirrors = reply.mirrors.iter().map(|copy| Ok((fields::volume("volume", copy.volume)?, copy.length_bytes)));
-    let mirrors = mirrors.collect::<Result<BTreeMap<VolumeId, u64>, fields::FieldError>>();
-    Ok(Remains {
-        is_given_up: reply.is_given_up,
-        applied,
-        through: Timestamp::from_raw(reply.applied_through),
-        mirrors: mirrors.map_err(|error| error.to_string())?,
-    })
-}
-
-impl Replication {
+impl Datacenters {
     pub(crate) fn conflict(name: &str, reason: impl Into<String>) -> ReplicationError {
         ReplicationError::BadDatacenter { name: name.to_owned(), reason: reason.into(), is_conflict: true }
     }
@@ -297,7 +188,7 @@ impl Replication {
     pub async fn give_up_datacenter(&self, request: &DepartureRequest) -> Result<DepartureProgress, ReplicationError> {
         let name = request.name.as_str();
         let (row, before) = self.row_of(name).await?;
-        if row.id == self.inner.own() {
+        if row.id == self.local.own() {
             return Err(Self::conflict(
                 name,
                 "a datacenter can't declare itself lost; send the request to another datacenter",
@@ -309,8 +200,8 @@ impl Replication {
         // Check that the datacenter is really lost. A request from `dc remove` skips this check: the datacenter is then
         // `leaving`, and `also_lost` is empty.
         if row.state != DatacenterState::Leaving || !request.also_lost.is_empty() {
-            let also_lost = self.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
-            if let Some(reason) = self.inner.reason_to_keep((name, row.id), &also_lost).await {
+            let also_lost = self.peers.resolve(&request.also_lost)?.into_iter().map(|(id, _)| id).collect();
+            if let Some(reason) = self.reason_to_keep((name, row.id), &also_lost).await {
                 return Err(Self::conflict(name, reason));
             }
         }
@@ -324,13 +215,13 @@ impl Replication {
     /// `NoSuchDatacenter`; the catalog can't be read.
     pub async fn departure(&self, name: &str) -> Result<DepartureProgress, ReplicationError> {
         let (row, _) = self.row_of(name).await?;
-        let (survivors, reasons) = self.inner.survivors_of(row.id).await;
+        let (survivors, reasons) = self.peers.survivors_of(row.id).await;
         let waits_for = match row.state {
             DatacenterState::Forgotten => Vec::new(),
             _ => survivors.differences().iter().map(|found| self.in_words(name, found, &reasons)).collect(),
         };
         if waits_for.is_empty() {
-            self.inner.departures.set_lengths(row.id, survivors.volume_lengths());
+            self.lengths.lock().insert(row.id, Arc::new(survivors.volume_lengths()));
         }
         let known = survivors.known_through();
         Ok(DepartureProgress {
@@ -346,14 +237,14 @@ impl Replication {
 
     /// The buckets whose home is in a datacenter.
     pub(crate) async fn homes_in(&self, datacenter: DatacenterId) -> Result<Vec<String>, ReplicationError> {
-        let buckets = queries::buckets(&self.read(PartitionId::CATALOG).await?)?;
+        let buckets = queries::buckets(&self.local.view(PartitionId::CATALOG, "read a partition").await?)?;
         let homes = buckets.into_iter().filter(|bucket| bucket.settings.home == Some(datacenter));
         Ok(homes.map(|bucket| bucket.name.to_string()).collect())
     }
 
     /// Counts the log entries that `datacenter` had reported to this datacenter, but that no survivor has received.
     fn unknown_writes(&self, datacenter: DatacenterId, ends: &BTreeMap<PartitionId, OriginCursor>) -> u64 {
-        let Some(source) = self.inner.sources.get(datacenter) else { return 0 };
+        let Some(source) = self.peers.sources().get(datacenter) else { return 0 };
         let heads = source.facts.lock().heads.clone();
         let end = |partition| ends.get(partition).map_or(0, |end| end.sequence.0);
         heads.iter().map(|(partition, head)| head.saturating_sub(end(partition))).sum()
@@ -363,13 +254,13 @@ impl Replication {
         match found {
             Difference::Silent(datacenter) => {
                 let reason = reasons.get(datacenter).map_or("no report", String::as_str);
-                format!("{} does not respond: {reason}", self.name_of(*datacenter))
+                format!("{} does not respond: {reason}", self.peers.name_of(*datacenter))
             }
             Difference::NotGivenUp(datacenter) => {
-                format!("{} is still applying what it received from {lost}", self.name_of(*datacenter))
+                format!("{} is still applying what it received from {lost}", self.peers.name_of(*datacenter))
             }
             Difference::Behind { datacenter, partition, entries } => {
-                format!("{} is missing {entries} writes of partition {partition}", self.name_of(*datacenter))
+                format!("{} is missing {entries} writes of partition {partition}", self.peers.name_of(*datacenter))
             }
         }
     }
@@ -387,14 +278,14 @@ impl Replication {
             let (found, next) = self.search(request).await?;
             (found.iter().map(|(_, lost)| lost).filter(|lost| lost.is_write()).map(LostWriteRow::of).collect(), next)
         };
-        let catalog = self.read(PartitionId::CATALOG).await?;
+        let catalog = self.local.view(PartitionId::CATALOG, "read a partition").await?;
         let mut writes = Vec::new();
         for lost in found {
             let bucket = queries::bucket_by_id(&catalog, lost.bucket)?;
             let bucket = bucket.map_or_else(|| lost.bucket.to_string(), |row| row.name.to_string());
             // The catalog also has the name of a datacenter that has just been forgotten.
             let writer = queries::datacenter(&catalog, lost.stamp.datacenter)?;
-            let writer = writer.map_or_else(|| self.name_of(lost.stamp.datacenter), |row| row.name.to_string());
+            let writer = writer.map_or_else(|| self.peers.name_of(lost.stamp.datacenter), |row| row.name.to_string());
             writes.push(Self::listing(bucket, writer, lost));
         }
         Ok(LostWritePage { writes, next })
@@ -407,12 +298,17 @@ impl Replication {
     ) -> Result<(Vec<LostWriteRow>, Option<String>), ReplicationError> {
         let (row, _) = self.row_of(&request.name).await?;
         let (mut place, mut found) = (Place::after(request.after.as_ref())?, Vec::new());
-        while place.partition.0 < self.inner.meta.partition_count() {
+        while place.partition.0 < self.local.meta.partition_count() {
             let room = WRITES_IN_PAGE - found.len();
             if room == 0 {
                 return Ok((found, Some(place.to_text())));
             }
-            let rows = reverted_writes(&self.read(place.partition).await?, row.id, place.row.as_deref(), room)?;
+            let rows = reverted_writes(
+                &self.local.view(place.partition, "read a partition").await?,
+                row.id,
+                place.row.as_deref(),
+                room,
+            )?;
             place = place.next(rows.last().filter(|_| rows.len() == room).map(|(key, _)| key.clone()));
             found.extend(rows.into_iter().map(|(_, lost)| lost));
         }
@@ -460,8 +356,8 @@ impl Replication {
     ) -> Result<bool, ReplicationError> {
         let until = Instant::now() + FROZEN_MAX;
         let failed =
-            |source| ReplicationError::Meta { what: "replace a lost write", datacenter: self.inner.own(), source };
-        let operation = if self.inner.control.feature_level() >= LOST_WRITES_LEVEL {
+            |source| ReplicationError::Meta { what: "replace a lost write", datacenter: self.local.own(), source };
+        let operation = if self.local.control.feature_level() >= LOST_WRITES_LEVEL {
             Operation::revert_lost(&lost, lost_with)
         } else {
             tracing::warn!(write = ?LostWriteRow::of(&lost), "a lost write can't be recorded at this feature level");
@@ -469,7 +365,7 @@ impl Replication {
         };
         loop {
             let request = meridian_env::entropy::request_id();
-            let outcome = self.inner.meta.propose(partition, request, operation.clone(), Timestamp::ZERO).await;
+            let outcome = self.local.meta.propose(partition, request, operation.clone(), Timestamp::ZERO).await;
             match outcome.map_err(failed)? {
                 Outcome::Stored { .. } => return Ok(true),
                 Outcome::NoSuchVersion | Outcome::BucketGone => return Ok(false),
@@ -505,7 +401,7 @@ impl Replication {
         if !progress.waits_for.is_empty() || request.dry_run {
             return Ok(progress);
         }
-        let ends = self.inner.survivors_of(row.id).await.0.ends();
+        let ends = self.peers.survivors_of(row.id).await.0.ends();
         let incarnation = ends.values().map(|end| end.incarnation).max().unwrap_or(Incarnation(0));
         let forgotten = Some(ForgottenAt { incarnation, ends });
         self.change_datacenter(DatacenterRow { state: DatacenterState::Forgotten, forgotten, ..row }, before).await?;
@@ -521,7 +417,7 @@ impl Replication {
         lost: DatacenterId,
         between: Option<(Timestamp, Timestamp)>,
     ) -> Result<(), ReplicationError> {
-        self.inner.complete_renames_of(lost, between).await.map_err(|reason| ReplicationError::BadDatacenter {
+        self.renames.complete_renames_of(lost, between).await.map_err(|reason| ReplicationError::BadDatacenter {
             name: name.to_owned(),
             reason: format!("its last renames can't be completed now: {reason}"),
             is_conflict: false,
@@ -532,13 +428,13 @@ impl Replication {
     /// covers the log of every survivor, because an interrupted command may have written fall-backs in another
     /// datacenter.
     pub(crate) async fn behind_logs(&self, lost: DatacenterId) -> Result<Vec<String>, ReplicationError> {
-        let own = self.inner.own();
-        let others = self.inner.sources.all().into_iter().map(|source| source.id());
-        let others = others.filter(|other| *other != lost && self.inner.state_of(*other).is_accepted());
+        let own = self.local.own();
+        let others = self.peers.sources().all().into_iter().map(|source| source.id());
+        let others = others.filter(|other| *other != lost && self.local.state_of(*other).is_accepted());
         let origins: Vec<DatacenterId> = others.chain([own]).collect();
         let mut heads: BTreeMap<DatacenterId, BTreeMap<PartitionId, OriginCursor>> = BTreeMap::new();
-        for partition in self.inner.meta.partitions() {
-            let view = self.read(partition).await?;
+        for partition in self.local.meta.partitions() {
+            let view = self.local.view(partition, "read a partition").await?;
             for origin in &origins {
                 let position = match *origin == own {
                     true => queries::log_head(&view, own)?.position,
@@ -568,10 +464,10 @@ impl Replication {
         origin: DatacenterId,
         heads: &BTreeMap<PartitionId, OriginCursor>,
     ) -> Vec<String> {
-        let (survivors, reasons) = self.inner.survivors_of(origin).await;
-        let others = survivors.0.iter().filter(|(survivor, _)| ![self.inner.own(), lost, origin].contains(survivor));
+        let (survivors, reasons) = self.peers.survivors_of(origin).await;
+        let others = survivors.0.iter().filter(|(survivor, _)| ![self.local.own(), lost, origin].contains(survivor));
         let missing = others.filter_map(|(survivor, remains)| {
-            let name = self.name_of(*survivor);
+            let name = self.peers.name_of(*survivor);
             let Some(remains) = remains else {
                 let reason = reasons.get(survivor).map_or("no report", String::as_str);
                 return Some(format!("{name} does not respond: {reason}"));
@@ -581,12 +477,6 @@ impl Replication {
             is_behind.then(|| format!("{name} has not received all corrections yet"))
         });
         missing.collect()
-    }
-
-    pub(crate) async fn read(&self, partition: PartitionId) -> Result<meridian_partitions::ReadView, ReplicationError> {
-        let view = self.inner.meta.read(partition).await;
-        let datacenter = self.inner.own();
-        view.map_err(|source| ReplicationError::Meta { what: "read a partition", datacenter, source })
     }
 
     /// Returns one page of lost versions, starting at `request.after`, and the token of the next page.
@@ -621,11 +511,11 @@ impl Replication {
         let is_lost = |chunk: &ChunkRef| lost.contains(chunk);
         let mut place = Place::after(after)?;
         let (until, mut found) = (Instant::now() + PAGE_TIME, Vec::new());
-        while place.partition.0 < self.inner.meta.partition_count() {
+        while place.partition.0 < self.local.meta.partition_count() {
             if found.len() >= WRITES_IN_PAGE || Instant::now() >= until {
                 return Ok((found, Some(place.to_text())));
             }
-            let view = self.read(place.partition).await?;
+            let view = self.local.view(place.partition, "read a partition").await?;
             let page = lost_versions(&view, place.row.as_deref(), ROWS_IN_STEP, &is_lost)?;
             found.extend(page.versions.into_iter().map(|lost| (place.partition, lost)));
             place = place.next(page.next);
@@ -636,14 +526,14 @@ impl Replication {
     /// Waits until all writes that the other survivors have accepted so far have arrived here. The wait is needed
     /// because a key may fall back to one of these writes.
     pub(crate) async fn await_others(&self, lost: &str, datacenter: DatacenterId) -> Result<(), ReplicationError> {
-        let (inner, until) = (&self.inner, Instant::now() + OTHERS_MAX);
-        let others = inner.sources.all().into_iter();
-        let others = others.filter(|other| other.id() != datacenter && inner.state_of(other.id()).is_accepted());
+        let until = Instant::now() + OTHERS_MAX;
+        let others = self.peers.sources().all().into_iter();
+        let others = others.filter(|other| other.id() != datacenter && self.local.state_of(other.id()).is_accepted());
         let waits = others.map(|other| async move {
             let name = other.peer.name.to_string();
-            let point = self.now_at(other.id(), &name, until).await?;
+            let point = self.waits.now_at(other.id(), &name, until).await?;
             let left = until.saturating_duration_since(Instant::now());
-            let reason = match await_watermark(inner, other.id(), point, left, true).await {
+            let reason = match self.watermarks.await_watermark(other.id(), point, left, true).await {
                 Ok(reply) if reply.met => return Ok(()),
                 Ok(reply) => reply.reason,
                 Err(status) => reason_of(&status),
@@ -659,13 +549,14 @@ impl Replication {
         name: &str,
         datacenter: DatacenterId,
     ) -> Result<Arc<BTreeMap<VolumeId, u64>>, ReplicationError> {
-        if let Some(lengths) = self.inner.departures.lengths(datacenter) {
+        let recorded = || self.lengths.lock().get(&datacenter).cloned();
+        if let Some(lengths) = recorded() {
             return Ok(lengths);
         }
         // The lengths are not cached after a restart, or if another node served the earlier steps. `departure` computes
         // them again.
         let progress = self.departure(name).await?;
-        self.inner.departures.lengths(datacenter).ok_or_else(|| Self::conflict(name, progress.waits_for.join("; ")))
+        recorded().ok_or_else(|| Self::conflict(name, progress.waits_for.join("; ")))
     }
 
     /// For each volume of a datacenter, the current length of its longest mirror. Used for dry runs, where the volumes
@@ -675,10 +566,10 @@ impl Replication {
         name: &str,
         datacenter: DatacenterId,
     ) -> Result<Arc<BTreeMap<VolumeId, u64>>, ReplicationError> {
-        let (survivors, reasons) = self.inner.survivors_of(datacenter).await;
+        let (survivors, reasons) = self.peers.survivors_of(datacenter).await;
         match reasons.into_iter().next() {
             Some((silent, reason)) => {
-                Err(Self::conflict(name, format!("{} does not respond: {reason}", self.name_of(silent))))
+                Err(Self::conflict(name, format!("{} does not respond: {reason}", self.peers.name_of(silent))))
             }
             None => Ok(Arc::new(survivors.volume_lengths())),
         }
@@ -701,7 +592,6 @@ impl Replication {
 
 #[cfg(test)]
 mod tests {
-    use meridian_types::{EntryHash, LogPosition, Sequence};
 
     use super::*;
 
@@ -716,19 +606,5 @@ mod tests {
         for wrong in ["", "3", "x:00", "3:0", "70000:"] {
             assert_eq!(Place::from_text(wrong), None, "{wrong}");
         }
-    }
-
-    #[test]
-    fn survivor_reports_round_trip_through_the_wire_format() {
-        let origin = DatacenterId::new(1).unwrap();
-        let position =
-            LogPosition { origin, incarnation: Incarnation(2), sequence: Sequence(7), hash: EntryHash([3; 16]) };
-        let remains = Remains {
-            is_given_up: true,
-            applied: [(PartitionId(0), position), (PartitionId::CATALOG, position)].into(),
-            through: Timestamp::from_raw(99),
-            mirrors: [(VolumeId::from_raw(0x101).unwrap(), 4096)].into(),
-        };
-        assert_eq!(from_wire(&to_wire(remains.clone())), Ok(remains));
     }
 }

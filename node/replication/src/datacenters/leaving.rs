@@ -19,9 +19,8 @@ use meridian_wire::call;
 use meridian_wire::replication::DatacentersRequest;
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationError;
-use crate::driver::{Inner, Replication};
-use crate::error::reason_of;
+use crate::datacenters::Datacenters;
+use crate::error::{ReplicationError, reason_of};
 use crate::human_format::short_bytes;
 
 /// A datacenter that leaves. Field names are part of the API.
@@ -49,7 +48,7 @@ pub struct LeaveRequest {
     pub dry_run: bool,
 }
 
-impl Replication {
+impl Datacenters {
     /// Marks a datacenter as leaving, or cancels that. A repeated call returns the progress.
     ///
     /// # Errors
@@ -65,12 +64,12 @@ impl Replication {
             )));
         }
         let others = self
-            .inner
-            .sources
+            .peers
+            .sources()
             .all()
             .into_iter()
-            .filter(|source| source.id() != row.id && self.inner.state_of(source.id()) == DatacenterState::Member);
-        let has_others = others.count() > 0 || row.id != self.inner.own();
+            .filter(|source| source.id() != row.id && self.local.state_of(source.id()) == DatacenterState::Member);
+        let has_others = others.count() > 0 || row.id != self.local.own();
         if !has_others && !request.cancel {
             return Err(refused("it is the last member of the cluster".to_owned()));
         }
@@ -82,7 +81,7 @@ impl Replication {
         if !request.dry_run && !request.cancel {
             // The counts in the replication status are final only after all writes have ended. So check for running
             // writes before reading the status.
-            leaving = self.inner.nodes_that_write(row.id).await;
+            leaving = self.nodes_that_write(row.id).await;
         }
         self.leaving(name, row.id, leaving).await
     }
@@ -93,7 +92,7 @@ impl Replication {
         id: DatacenterId,
         mut waits_for: Vec<String>,
     ) -> Result<LeavingDatacenter, ReplicationError> {
-        let screen = self.status().await; // renews the reports of the others
+        let screen = self.inspection.status().await; // renews the reports of the others
         let exposure = screen.exposure.iter().find(|row| row.datacenter == name);
         let missing = exposure.map_or(0, |row| row.missing.iter().map(|to| to.bytes).sum::<u64>());
         let (writes_left, bytes_left) =
@@ -124,7 +123,7 @@ impl Replication {
                 "{name} is the home of bucket {first}{more}; choose another home: meridian bucket set {first} --home …"
             ));
         }
-        let state = self.inner.state_of(id).name().to_owned();
+        let state = self.local.state_of(id).name().to_owned();
         Ok(LeavingDatacenter { name: name.to_owned(), state, writes_left, bytes_left, mirrored_bytes, waits_for })
     }
 
@@ -135,43 +134,43 @@ impl Replication {
         datacenter: DatacenterId,
         waits_for: &mut Vec<String>,
     ) -> Result<u64, ReplicationError> {
-        let mut leaving = self.inner.leaving_datacenters();
+        let mut leaving = self.peers.leaving_datacenters();
         leaving.insert(datacenter); // in a dry run it is still a member
         let forgotten = self.forgotten_datacenters().await?;
-        let reports = join_all(forgotten.into_iter().map(|owner| self.inner.survivors_of(owner))).await;
+        let reports = join_all(forgotten.into_iter().map(|owner| self.peers.survivors_of(owner))).await;
         let silent: BTreeMap<_, _> = reports.iter().flat_map(|(_, reasons)| reasons).collect();
-        waits_for.extend(silent.into_iter().map(|(id, why)| format!("{} does not respond: {why}", self.name_of(*id))));
+        waits_for
+            .extend(silent.into_iter().map(|(id, why)| format!("{} does not respond: {why}", self.peers.name_of(*id))));
         Ok(reports.iter().map(|(survivors, _)| survivors.bytes_to_hand_over(&leaving)).sum())
     }
 
     /// The bytes that the other datacenters mirror to `datacenter`, according to their own reports.
     async fn mirrored_in(&self, datacenter: DatacenterId) -> u64 {
-        let own = crate::status::report::own_report(&self.inner).await;
-        let reports = self.inner.observed.cached.lock();
+        let own = self.reporter.own_report().await;
+        let reports = self.peers.reports();
         // The last report of a forgotten datacenter is still cached. Its mirrors are counted by `inherited_by`.
-        let others = reports.iter().filter(|(other, _)| **other != datacenter && self.inner.sources.contains(**other));
+        let others =
+            reports.iter().filter(|(other, _)| **other != datacenter && self.peers.sources().contains(**other));
         let others = others.map(|(_, report)| report);
-        let all = others.chain((self.inner.own() != datacenter).then_some(&own));
+        let all = others.chain((self.local.own() != datacenter).then_some(&own));
         let to = u32::from(datacenter.get());
         all.flat_map(|report| &report.mirrored_to).filter(|bytes| bytes.datacenter == to).map(|to| to.bytes).sum()
     }
-}
 
-impl Inner {
     /// Returns one message for each node of the leaving datacenter that may still commit a client's write.
     async fn nodes_that_write(&self, leaving: DatacenterId) -> Vec<String> {
         let finishes = |node: &str| format!("{node} is finishing the writes that it has accepted");
-        if leaving == self.own() {
+        if leaving == self.local.own() {
             // Checking this node is enough here. The last steps of the removal always run in another datacenter, which
             // queries all nodes of the leaving datacenter.
-            let is_done = self.departures.takes_no_writes();
-            return if is_done { Vec::new() } else { vec![finishes(self.config.datacenter_name.as_str())] };
+            let is_done = self.peers.departures().takes_no_writes();
+            return if is_done { Vec::new() } else { vec![finishes(self.local.config.datacenter_name.as_str())] };
         }
-        let Some(source) = self.sources.get(leaving) else { return Vec::new() };
+        let Some(source) = self.peers.sources().get(leaving) else { return Vec::new() };
         let source = &source;
         let requests = source.links_in_turn().into_iter().map(|link| async move {
-            let (mut client, request) = (link.client(), DatacentersRequest { caller: self.config.local.caller() });
-            let deadline = self.config.limits.call_deadline;
+            let (mut client, request) = (link.client(), DatacentersRequest { caller: self.local.caller() });
+            let deadline = self.local.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
             let name = source.node_name(link.node).unwrap_or_default();
             match reply {

@@ -1,5 +1,5 @@
 //! Checks whether a datacenter may be declared lost. This is allowed only if it is unreachable from every node of the
-//! other members (the other datacenters of the cluster).
+//! other members.
 //!
 //! Declaring a datacenter lost is final, and a single member can't distinguish a broken link from a lost datacenter. So
 //! every other member must confirm the loss. A member does not have to confirm if the same request names that member as
@@ -15,11 +15,11 @@ use meridian_wire::replication::DatacentersRequest;
 use meridian_wire::replication::replication_client::ReplicationClient;
 use tonic::transport::Channel;
 
-use crate::driver::Inner;
+use crate::datacenters::Datacenters;
 use crate::error::reason_of;
-use crate::peers::sources::Source;
+use crate::peers::Source;
 
-impl Inner {
+impl Datacenters {
     /// Returns the reason why the datacenter `name` must not be declared lost, or `None` if there is no such reason.
     /// The datacenters in `also_lost` are not queried.
     pub(crate) async fn reason_to_keep(
@@ -28,9 +28,9 @@ impl Inner {
         also_lost: &BTreeSet<DatacenterId>,
     ) -> Option<String> {
         // A datacenter to which this node has not sent any request yet counts as responding.
-        let responds = |id| self.sources.get(id).is_some_and(|source| !source.is_silent());
+        let responds = |id| self.peers.sources().get(id).is_some_and(|source| !source.is_silent());
         if let Some(other) = also_lost.iter().find(|other| **other != lost && responds(**other)) {
-            let other = self.sources.get(*other).map(|source| source.peer.name.to_string()).unwrap_or_default();
+            let other = self.peers.sources().get(*other).map(|source| source.peer.name.to_string()).unwrap_or_default();
             return Some(format!("{other} is also named as lost, but it responds; leave it out"));
         }
         if responds(lost) {
@@ -39,18 +39,17 @@ impl Inner {
                     .to_owned(),
             );
         }
-        let siblings = self.siblings.iter().map(|sibling| async move {
-            // Siblings are the other nodes of the local datacenter. If a sibling does not respond, assume that it can't
-            // reach `lost`.
+        let siblings = self.peers.siblings().iter().map(|sibling| async move {
+            // If a sibling does not respond, assume that it can't reach `lost`.
             let reaches = self.may_reach(sibling.client(), lost).await.unwrap_or(false);
             reaches.then(|| format!("it responds to node {}, but not to this node", sibling.name))
         });
         if let Some(reason) = join_all(siblings).await.into_iter().flatten().next() {
             return Some(reason);
         }
-        let others = self.sources.all().into_iter().filter(|other| {
+        let others = self.peers.sources().all().into_iter().filter(|other| {
             let id = other.id();
-            id != lost && !also_lost.contains(&id) && self.state_of(id) != DatacenterState::Lost
+            id != lost && !also_lost.contains(&id) && self.local.state_of(id) != DatacenterState::Lost
         });
         let requests = others.map(|other| async move { self.reason_of_member((name, lost), &other).await });
         join_all(requests).await.into_iter().flatten().next()
@@ -83,7 +82,7 @@ impl Inner {
         datacenter: DatacenterId,
     ) -> Result<bool, String> {
         let (request, deadline) =
-            (DatacentersRequest { caller: self.config.local.caller() }, self.config.limits.call_deadline);
+            (DatacentersRequest { caller: self.local.caller() }, self.local.config.limits.call_deadline);
         let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
         let reply = reply.map_err(|status| reason_of(&status))?;
         Ok(!reply.silent.contains(&u32::from(datacenter.get())))

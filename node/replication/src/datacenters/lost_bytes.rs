@@ -1,5 +1,5 @@
-//! Decides which chunks (pieces of an object's bytes) are lost with a datacenter, or with the disks of this one.
-//! Forgetting, removing and rebuilding all search for the versions that have such a chunk (`forgetting`).
+//! Decides which chunks are lost with a datacenter, or with the disks of this one. Forgetting, removing and rebuilding
+//! all search for the versions that have such a chunk (`forgetting`).
 //!
 //! A datacenter holds more than its own volumes. It may have the only mirror of a volume whose datacenter was forgotten
 //! earlier. So the volumes of all forgotten datacenters are always checked too.
@@ -9,12 +9,11 @@
 
 use std::collections::BTreeMap;
 
-use meridian_control::VolumeState;
 use meridian_index::{ChunkRef, DatacenterState, queries};
 use meridian_types::{DatacenterId, NeedleKey, PartitionId, VolumeId};
 
-use crate::ReplicationError;
-use crate::driver::{Inner, Replication};
+use crate::datacenters::Datacenters;
+use crate::error::ReplicationError;
 
 /// How much is left of the volumes of some datacenters.
 #[derive(Debug, Default)]
@@ -47,7 +46,7 @@ impl LostBytes {
     }
 }
 
-impl Replication {
+impl Datacenters {
     /// The bytes that are lost without `datacenter`. `lengths` are the surviving lengths of its own volumes.
     pub(crate) async fn lost_with(
         &self,
@@ -63,12 +62,12 @@ impl Replication {
     /// The bytes that were lost with the disks of this datacenter. Call this during a rebuild, after the volumes have
     /// been registered again.
     pub(crate) async fn lost_with_disks(&self, name: &str) -> Result<LostBytes, ReplicationError> {
-        let control = &self.inner.control;
+        let control = &self.local.control;
         let first_new = control.rebuild().and_then(|record| control.first_key_since(record.incarnation));
         let first_new = first_new.ok_or_else(|| Self::conflict(name, "it is not being rebuilt"))?;
         let mut lost = self.lost_inheritance(name, None).await?;
         let lengths = control.volumes().into_iter().map(|record| (record.id, record.sealed_length.unwrap_or(u64::MAX)));
-        lost.add(self.inner.own(), Some(first_new), lengths);
+        lost.add(self.local.own(), Some(first_new), lengths);
         Ok(lost)
     }
 
@@ -76,9 +75,9 @@ impl Replication {
     async fn lost_inheritance(&self, name: &str, gone: Option<DatacenterId>) -> Result<LostBytes, ReplicationError> {
         let mut lost = LostBytes::default();
         for owner in self.forgotten_datacenters().await?.into_iter().filter(|owner| Some(*owner) != gone) {
-            let (survivors, reasons) = self.inner.survivors_without(owner, gone).await;
+            let (survivors, reasons) = self.peers.survivors_without(owner, gone).await;
             if let Some((silent, reason)) = reasons.into_iter().next() {
-                return Err(Self::conflict(name, format!("{} does not respond: {reason}", self.name_of(silent))));
+                return Err(Self::conflict(name, format!("{} does not respond: {reason}", self.peers.name_of(silent))));
             }
             lost.add(owner, None, survivors.volume_lengths());
         }
@@ -86,26 +85,8 @@ impl Replication {
     }
 
     pub(crate) async fn forgotten_datacenters(&self) -> Result<Vec<DatacenterId>, ReplicationError> {
-        let rows = queries::datacenters(&self.read(PartitionId::CATALOG).await?)?;
+        let rows = queries::datacenters(&self.local.view(PartitionId::CATALOG, "read a partition").await?)?;
         Ok(rows.into_iter().filter(|row| row.state == DatacenterState::Forgotten).map(|row| row.id).collect())
-    }
-}
-
-impl Inner {
-    /// Whether a chunk lies beyond the final length of its volume, for example because the volume was sealed after its
-    /// replicas were lost. `None` if this node does not know the volume. False for the volumes of forgotten
-    /// datacenters, because their lost versions have been reverted.
-    pub(crate) fn is_beyond_end(&self, chunk: &ChunkRef) -> Option<bool> {
-        let volume = chunk.fid.volume;
-        let end = match self.sources.get(volume.datacenter()) {
-            Some(source) => source.known_volumes.lock().end_of(volume)?,
-            None if volume.datacenter() == self.own() => match self.control.volume(volume)? {
-                record if record.state == VolumeState::Dropped => 0,
-                record => record.sealed_length.unwrap_or(u64::MAX),
-            },
-            None => u64::MAX,
-        };
-        Some(chunk.end_offset > end)
     }
 }
 

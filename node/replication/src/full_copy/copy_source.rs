@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::driver::Inner;
+use crate::full_copy::FullCopy;
 
 /// The maximum number of views that are kept for other datacenters, over all partitions.
 const VIEWS_MAX: usize = 64;
@@ -75,7 +75,6 @@ impl CopyViews {
         self.0.lock().retain(|_, held| held.used.elapsed() < VIEW_IDLE_MAX);
     }
 
-    /// Releases all views, because the store is about to close.
     pub fn clear(&self) {
         self.0.lock().clear();
     }
@@ -93,88 +92,98 @@ pub(crate) fn hash_of(entries: &[Bytes]) -> EntryHash {
     entries.iter().fold(EntryHash::START, |hash, entry| hash.chain(entry))
 }
 
-/// Reads one part of a partition for the datacenter `reader`.
-pub(crate) async fn copy_part(
-    inner: &Inner,
-    reader: DatacenterId,
-    request: CopyPartitionRequest,
-) -> Result<CopyPartitionReply, Status> {
-    let partition = fields::partition("partition", request.partition)?;
-    if inner.clock.is_given_up() {
-        return Err(Status::failed_precondition(
-            "the other datacenters have declared this datacenter lost, and they have newer rows",
-        ));
-    }
-    if !inner.meta.is_here(partition) {
-        return Err(Status::failed_precondition(format!("partition {partition} has no replica on this node")));
-    }
-    let (name, view) = match request.view {
-        0 => {
-            let view = match inner.meta.read(partition).await {
-                Ok(ReadView::Here(view)) => view,
-                Ok(ReadView::There(_)) => {
-                    return Err(Status::failed_precondition(format!("partition {partition} has left this node")));
+impl FullCopy {
+    /// Reads one part of a partition for the datacenter `reader`.
+    pub(crate) async fn copy_part(
+        &self,
+        reader: DatacenterId,
+        request: CopyPartitionRequest,
+    ) -> Result<CopyPartitionReply, Status> {
+        let partition = fields::partition("partition", request.partition)?;
+        if self.local.clock.is_given_up() {
+            return Err(Status::failed_precondition(
+                "the other datacenters have declared this datacenter lost, and they have newer rows",
+            ));
+        }
+        if !self.local.meta.is_here(partition) {
+            return Err(Status::failed_precondition(format!("partition {partition} has no replica on this node")));
+        }
+        let (name, view) = match request.view {
+            0 => {
+                let view = match self.local.meta.read(partition).await {
+                    Ok(ReadView::Here(view)) => view,
+                    Ok(ReadView::There(_)) => {
+                        return Err(Status::failed_precondition(format!("partition {partition} has left this node")));
+                    }
+                    Err(error) => return Err(Status::unavailable(error.to_string())),
+                };
+                let copy = queries::copy_row(&view).map_err(|error| Status::internal(error.to_string()))?;
+                if copy.is_some_and(|copy| copy.is_incomplete()) {
+                    let reason = format!("this datacenter is still receiving its own copy of partition {partition}");
+                    return Err(Status::unavailable(reason));
                 }
-                Err(error) => return Err(Status::unavailable(error.to_string())),
-            };
-            let copy = queries::copy_row(&view).map_err(|error| Status::internal(error.to_string()))?;
-            if copy.is_some_and(|copy| copy.is_incomplete()) {
-                let reason = format!("this datacenter is still receiving its own copy of partition {partition}");
-                return Err(Status::unavailable(reason));
+                (self.views.hold(reader, partition, view.clone()), view)
             }
-            (inner.copy_views.hold(reader, partition, view.clone()), view)
+            name => {
+                let view = self.views.get(reader, partition, name);
+                (name, view.ok_or_else(|| Status::not_found("the view was released; request a new one"))?)
+            }
+        };
+        let (own, size_max) = (self.local.own(), (request.size_max as usize).min(LOG_BATCH_SIZE_MAX));
+        let after = request.after;
+        let read = tokio::task::spawn_blocking(move || {
+            let (rows, through) = queries::copied_rows(&view, &after, size_max)?;
+            Ok::<_, IndexError>(Part { rows, through, logs: queries::copied_logs(&view, own)? })
+        });
+        let part = read.await.map_err(|error| Status::internal(error.to_string()))?;
+        let Part { rows, through, logs } = part.map_err(|error| Status::internal(error.to_string()))?;
+        if through == COPY_END {
+            self.views.release(name);
         }
-        name => {
-            let view = inner.copy_views.get(reader, partition, name);
-            (name, view.ok_or_else(|| Status::not_found("the view was released; request a new one"))?)
-        }
-    };
-    let (own, size_max) = (inner.own(), (request.size_max as usize).min(LOG_BATCH_SIZE_MAX));
-    let after = request.after;
-    let read = tokio::task::spawn_blocking(move || {
-        let (rows, through) = queries::copied_rows(&view, &after, size_max)?;
-        Ok::<_, IndexError>(Part { rows, through, logs: queries::copied_logs(&view, own)? })
-    });
-    let part = read.await.map_err(|error| Status::internal(error.to_string()))?;
-    let Part { rows, through, logs } = part.map_err(|error| Status::internal(error.to_string()))?;
-    if through == COPY_END {
-        inner.copy_views.release(name);
+        let entries: Vec<Bytes> = rows.into_iter().flat_map(|row| [row.key, row.value]).collect();
+        let hash = hash_of(&entries);
+        let mut rows = PartitionBatch { partition: request.partition, ..PartitionBatch::default() };
+        pack_entries(entries, request.accept_zstd)
+            .map_err(|error| Status::internal(error.to_string()))?
+            .fill(&mut rows);
+        let logs = logs.into_iter().map(|log| CopiedLog {
+            position: Some(log.cursor.position.into()),
+            applied_through: log.cursor.applied_through.raw(),
+            last: log.last.raw(),
+        });
+        Ok(CopyPartitionReply {
+            view: name,
+            rows: Some(rows),
+            through,
+            logs: logs.collect(),
+            hash: hash.0.to_vec().into(),
+        })
     }
-    let entries: Vec<Bytes> = rows.into_iter().flat_map(|row| [row.key, row.value]).collect();
-    let hash = hash_of(&entries);
-    let mut rows = PartitionBatch { partition: request.partition, ..PartitionBatch::default() };
-    pack_entries(entries, request.accept_zstd).map_err(|error| Status::internal(error.to_string()))?.fill(&mut rows);
-    let logs = logs.into_iter().map(|log| CopiedLog {
-        position: Some(log.cursor.position.into()),
-        applied_through: log.cursor.applied_through.raw(),
-        last: log.last.raw(),
-    });
-    Ok(CopyPartitionReply { view: name, rows: Some(rows), through, logs: logs.collect(), hash: hash.0.to_vec().into() })
-}
 
-/// Makes all live nodes of this datacenter assume that `member` has no data, until `member` reports again.
-pub(crate) async fn count_as_empty(inner: &Inner, member: DatacenterId, node_only: bool) -> Result<(), Status> {
-    if !inner.stable.lock().count_as_empty(member) {
-        let reason = format!("datacenter {member} is not known as a member on node {} yet", inner.config.local.node);
-        return Err(Status::failed_precondition(reason));
+    /// Makes all live nodes of this datacenter assume that `member` has no data, until `member` reports again.
+    pub(crate) async fn count_as_empty(&self, member: DatacenterId, node_only: bool) -> Result<(), Status> {
+        if !self.stable.count_as_empty(member) {
+            let reason = format!("datacenter {member} is not known as a member on node {} yet", self.local.node());
+            return Err(Status::failed_precondition(reason));
+        }
+        self.peers.known_copies().forget(member); // the copies that it reported earlier may be lost
+        if node_only {
+            return Ok(());
+        }
+        let requests = self.peers.siblings().iter().map(|sibling| async move {
+            let mut client = sibling.client();
+            let (caller, datacenter) = (self.local.caller(), u32::from(member.get()));
+            let request = CountAsEmptyRequest { caller, datacenter, node_only: true };
+            let deadline = self.local.config.limits.sibling_deadline;
+            let reply = call(deadline, request, |request| async move { client.count_as_empty(request).await }).await;
+            // A node that is down can be ignored. After a restart, that node assumes that a member has no data until
+            // the member has reported.
+            (reply.is_err() && self.local.control.is_live(sibling.node)).then(|| sibling.name.to_string())
+        });
+        let silent: Vec<String> = join_all(requests).await.into_iter().flatten().collect();
+        if !silent.is_empty() {
+            return Err(Status::unavailable(format!("node {} does not respond", silent.join(", "))));
+        }
+        Ok(())
     }
-    inner.known_copies.forget(member); // the copies that it reported earlier may be lost
-    if node_only {
-        return Ok(());
-    }
-    let requests = inner.siblings.iter().map(|sibling| async move {
-        let mut client = sibling.client();
-        let (caller, datacenter) = (inner.config.local.caller(), u32::from(member.get()));
-        let request = CountAsEmptyRequest { caller, datacenter, node_only: true };
-        let deadline = inner.config.limits.sibling_deadline;
-        let reply = call(deadline, request, |request| async move { client.count_as_empty(request).await }).await;
-        // A node that is down can be ignored. After a restart, that node assumes that a member has no data until the
-        // member has reported.
-        (reply.is_err() && inner.control.is_live(sibling.node)).then(|| sibling.name.to_string())
-    });
-    let silent: Vec<String> = join_all(requests).await.into_iter().flatten().collect();
-    if !silent.is_empty() {
-        return Err(Status::unavailable(format!("node {} does not respond", silent.join(", "))));
-    }
-    Ok(())
 }

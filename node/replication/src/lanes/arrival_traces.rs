@@ -11,12 +11,12 @@ use std::time::Duration;
 use meridian_replicator::{Batch, LogEntry};
 use meridian_traces::{Span, Tracer};
 use meridian_types::{PartitionId, Timestamp};
+use meridian_workers::Workers;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::Replication;
-use crate::driver::Inner;
-use crate::peers::sources::Source;
+use crate::lanes::Lanes;
+use crate::peers::Source;
 
 /// The maximum number of open "bytes arrive" spans. Further writes get no such span.
 const WAITS_MAX: usize = 64;
@@ -38,11 +38,11 @@ impl Default for ArrivalTraces {
     }
 }
 
-impl Replication {
+impl Lanes {
     /// Starts recording spans for sampled writes that arrive from other datacenters. Calls after the first have no
     /// effect.
     pub fn trace_arrivals(&self, tracer: Tracer) {
-        let _ = self.inner.arrival_traces.tracer.set(tracer);
+        let _ = self.arrival_traces.tracer.set(tracer);
     }
 }
 
@@ -68,15 +68,15 @@ pub(crate) struct Arrivals(Vec<(Span, Timestamp)>);
 impl Arrivals {
     /// Call this after the batch has been applied. Ends the spans of the batch, and begins a "bytes arrive" span for
     /// each write.
-    pub fn applied(self, inner: &Arc<Inner>, source: &Arc<Source>) {
+    pub fn applied(self, lanes: &Arc<Lanes>, source: &Arc<Source>, workers: &Workers) {
         for (span, written) in self.0 {
-            let Ok(place) = Arc::clone(&inner.arrival_traces.places).try_acquire_owned() else { continue };
+            let Ok(place) = Arc::clone(&lanes.arrival_traces.places).try_acquire_owned() else { continue };
             let mut bytes = span.parent().child("bytes arrive");
-            let (inner, source) = (Arc::clone(inner), Arc::clone(source));
-            tokio::spawn(async move {
+            let (lanes, source) = (Arc::clone(lanes), Arc::clone(source));
+            workers.task("span of arriving bytes", async move {
                 let began = Instant::now();
-                while inner.watermarks(&source).1 < written {
-                    if began.elapsed() > BYTES_WAIT || *inner.stopping.borrow() {
+                while lanes.watermarks.of(&source).1 < written {
+                    if began.elapsed() > BYTES_WAIT || lanes.local.is_stopping() {
                         bytes.fail("the bytes have not arrived in time");
                         break;
                     }

@@ -1,8 +1,7 @@
 //! The blob lane replicates the bytes of objects. It runs one task per source datacenter. The task polls the source's
 //! list of volumes, and starts fetching the volumes that this datacenter mirrors.
 //!
-//! W_data is the time up to which this datacenter has both the metadata and the bytes of the source's writes.
-//! `replicator::DataWatermark` computes it, and `mirror_fetch` fetches the bytes. The bytes of an object are
+//! `replicator::DataWatermark` computes W_data, and `mirror_fetch` fetches the bytes. The bytes of an object are
 //! transferred as soon as they are written, without waiting for the object to be committed. After a restart a mirror
 //! continues at the durable length of its file.
 //!
@@ -26,14 +25,12 @@ use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, ReplicaCode, T
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeHeader};
 use meridian_wire::replication::{VolumeInfo, VolumesReply, VolumesRequest};
 use meridian_wire::{call, fields};
-use tokio::task::JoinSet;
+use meridian_workers::{Health, Workers};
 
-use crate::driver::Inner;
+use crate::lanes::Lanes;
 use crate::lanes::mirror_fetch::{MirrorFetch, Reached, Targets};
 use crate::lanes::sealed_volumes::SealedVolumes;
-use crate::peers::link_limits::Backoff;
-use crate::peers::relay::{MirrorRelay, RELAY_WAIT, Way};
-use crate::peers::sources::{LaneState, Source, SourceFacts};
+use crate::peers::{LaneState, MirrorRelay, RELAY_WAIT, Source, SourceFacts, Way};
 
 /// A snapshot of the lengths of this node's volume files.
 type Lengths = BTreeMap<VolumeId, u64>;
@@ -73,21 +70,16 @@ impl RemoteVolume {
 /// The pause between requests for a forgotten datacenter's volume list. That list changes only when a mirror changes.
 const ADOPTED_PAUSE: Duration = Duration::from_secs(5);
 
-/// Follows one source's volumes until the driver stops.
-pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
-    let limits = inner.config.limits.clone();
+/// Follows one source's volumes until it is stopped.
+pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers, health: Health) {
+    let limits = lanes.local.config.limits.clone();
     let targets = Targets::default();
-    let mut fetches = JoinSet::new();
+
     let (mut known_version, mut sealed) = (0, SealedVolumes::default());
     let mut previous_via = source.id();
-    let mut backoff = Backoff::new(limits.backoff_min, limits.backoff_max);
+    let mut backoff = limits.backoff().with_jitter();
     loop {
-        while let Some(ended) = fetches.try_join_next() {
-            if let Err(error) = ended {
-                tracing::error!(%error, "a mirror's fetch ended early; the next report starts it again");
-            }
-        }
-        let via = match inner.way_to(&source) {
+        let via = match lanes.peers.way_to(&source) {
             Way::Direct => Arc::clone(&source),
             Way::Relay(relay) => relay,
             Way::Nowhere => {
@@ -98,22 +90,21 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         let is_relayed = via.id() != source.id();
         if std::mem::replace(&mut previous_via, via.id()) != via.id() {
             // A different datacenter is queried now. Discard the version number of the volume list, and the token (a
-            // hash) that identifies the set of sealed volumes, which are closed for appends. Both are valid only in the
-            // datacenter that sent them.
+            // hash) that identifies the set of sealed volumes. Both are valid only in the datacenter that sent them.
             (known_version, sealed) = (0, SealedVolumes::default());
             if !is_relayed {
                 source.set_mirror_relay(None);
             }
         }
-        let sealed_known = sealed.known(&inner, &source);
+        let sealed_known = sealed.known(&lanes, &source);
         let wait = if is_relayed { RELAY_WAIT } else { limits.long_poll };
         let request = VolumesRequest {
-            caller: inner.config.local.caller(),
+            caller: lanes.local.caller(),
             known_version,
             wait_ms: wait.as_millis() as u32,
-            durable_through: inner.own_lag(&via),
+            durable_through: lanes.watermarks.own_lag(&via),
             sealed_known,
-            map_known: inner.control.map_version(source.id()),
+            map_known: lanes.local.control.map_version(source.id()),
             origin: if is_relayed { u32::from(source.id().get()) } else { 0 },
         };
         let link = via.link();
@@ -122,37 +113,38 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         // Read the lengths before the request. While the response is in transit, the mirrors may grow beyond the
         // lengths in the response. If the lengths were read afterwards, the source would wrongly seem to have lost
         // bytes.
-        let had: Lengths = inner.volumes.growing_lengths();
+        let had: Lengths = lanes.local.volumes.growing_lengths();
         let reply = call(deadline, request, |request| async move { client.list_volumes(request).await }).await;
         let problem = match reply {
             Ok(reply) if is_relayed && reply.origin != u32::from(source.id().get()) => {
-                source.choice.lock().relay_failed(inner.monotonic_ms(), via.id());
+                source.choice.lock().relay_failed(lanes.local.monotonic_ms(), via.id());
                 known_version = 0;
                 format!("{} runs an older release, which relays nothing", via.peer.name)
             }
             Ok(reply) => {
-                take_map(&inner, &source, &mut fetches, &reply.cluster_map);
+                take_map(&lanes, &source, &workers, &reply.cluster_map);
                 if is_relayed {
                     let relay = MirrorRelay::new(Arc::clone(&via), &reply.volumes);
                     source.set_mirror_relay(Some(relay.and(source.mirror_relay().as_deref())));
                 }
                 let queried_node = (!is_relayed).then_some(link.node);
-                match take_report(&inner, &source, &targets, &reply, (queried_node, &had, sealed_known)).await {
+                match take_report(&lanes, &source, &targets, &reply, (queried_node, &had, sealed_known)).await {
                     Ok((volumes, is_whole)) => {
                         via.responded(&link);
                         source.known_volumes.lock().take(&reply);
                         known_version = reply.version;
                         backoff.reset();
+                        health.succeeded();
                         let is_listed = is_whole && sealed_known != reply.sealed_token;
                         let listed = is_listed.then_some(reply.sealed_token);
-                        sealed.take(&inner, source.id(), &volumes, listed).await;
-                        let is_adopted = inner.departures.adopted.contains(source.id());
+                        sealed.take(&lanes, source.id(), &volumes, listed).await;
+                        let is_adopted = lanes.peers.adopted().contains(source.id());
                         if is_adopted {
-                            create_adopted(&inner, source.id(), &reply.volumes).await;
+                            create_adopted(&lanes, source.id(), &reply.volumes).await;
                         }
-                        let others = if is_relayed { held_only(&inner, &reply.volumes) } else { Vec::new() };
+                        let others = if is_relayed { held_only(&lanes, &reply.volumes) } else { Vec::new() };
                         for volume in volumes.iter().chain(&others) {
-                            start_fetch(&inner, &source, &targets, &mut fetches, volume);
+                            start_fetch(&lanes, &source, &targets, &workers, volume);
                         }
                         if is_adopted {
                             tokio::time::sleep(ADOPTED_PAUSE).await; // a forgotten datacenter writes nothing new
@@ -165,30 +157,31 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
             Err(status) => {
                 via.failed(link.node);
                 if is_relayed {
-                    source.choice.lock().relay_failed(inner.monotonic_ms(), via.id());
+                    source.choice.lock().relay_failed(lanes.local.monotonic_ms(), via.id());
                 }
                 known_version = 0; // if the source has restarted, the old version number is invalid
                 via.reason_of(link.node, &status)
             }
         };
         sealed = SealedVolumes::default();
+        health.failed(&problem);
         source.update(|facts| facts.blob_lane = LaneState::Failing { reason: problem });
-        if is_relayed || !matches!(inner.way_to(&source), Way::Relay(_)) {
+        if is_relayed || !matches!(lanes.peers.way_to(&source), Way::Relay(_)) {
             backoff.pause().await;
         }
     }
 }
 
 /// Stores the cluster map that a source has sent, so that this datacenter learns of the source's new nodes.
-fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes: &[u8]) {
+fn take_map(lanes: &Arc<Lanes>, source: &Source, workers: &Workers, bytes: &[u8]) {
     if bytes.is_empty() {
         return;
     }
     match DatacenterMap::decode(bytes) {
         Ok(map) if map.datacenter == source.id() => {
-            let inner = Arc::clone(inner);
-            tasks.spawn(async move {
-                if let Err(error) = inner.control.learn_map(map).await {
+            let lanes = Arc::clone(lanes);
+            workers.task("storing a cluster map", async move {
+                if let Err(error) = lanes.local.control.learn_map(map).await {
                     tracing::debug!(%error, "can't store the cluster map of another datacenter yet");
                 }
             });
@@ -203,7 +196,7 @@ fn take_map(inner: &Arc<Inner>, source: &Source, tasks: &mut JoinSet<()>, bytes:
 /// mirrors were created. A mirror that can't be created now is shown in the status and retried with the next report. It
 /// does not delay other mirrors.
 async fn take_report(
-    inner: &Arc<Inner>,
+    lanes: &Arc<Lanes>,
     source: &Source,
     targets: &Targets,
     reply: &VolumesReply,
@@ -215,14 +208,15 @@ async fn take_report(
     // marks such volumes as `unreported`. Skip these volumes here.
     let listed = reply.volumes.iter().filter(|info| !is_relayed || !info.unreported);
     let mut volumes = listed.map(check).collect::<Result<Vec<_>, String>>()?;
-    let kept = keep_longer_mirrors(inner, &mut volumes);
+    let kept = keep_longer_mirrors(lanes, &mut volumes);
     // `mirror_moves` counts how often mirrors were moved to this node. Read the count before `share_mirrors` reads the
     // assignments of mirrors to nodes. Every counted move is then visible in the assignments.
-    let mirror_moves = inner.control.mirror_moves(source.id());
-    let unassigned = share_mirrors(inner, &mut volumes).await?;
+    let mirror_moves = lanes.local.control.mirror_moves(source.id());
+    let unassigned = share_mirrors(lanes, &mut volumes).await?;
     let (mut made, mut failed) = (Vec::new(), BTreeMap::new());
-    for volume in volumes.iter().filter(|volume| volume.mirrored_here && inner.volumes.state(volume.id).is_none()) {
-        match create_mirror(inner, volume).await {
+    for volume in volumes.iter().filter(|volume| volume.mirrored_here && lanes.local.volumes.state(volume.id).is_none())
+    {
+        match create_mirror(lanes, volume).await {
             Ok(()) => made.push(volume.id),
             Err(error) => {
                 tracing::warn!(volume = %volume.id, %error, "a mirror can't be made");
@@ -233,9 +227,9 @@ async fn take_report(
     let elsewhere = || volumes.iter().filter(|volume| !volume.mirrored_here).map(|volume| volume.id);
     elsewhere().for_each(|volume| targets.leave(volume));
     let dropped = volumes.iter().filter(|volume| volume.dropped && !kept.contains(&volume.id)).map(|volume| volume.id);
-    let dropped: Vec<VolumeId> = dropped.filter(|volume| inner.volumes.role(*volume).is_some()).collect();
+    let dropped: Vec<VolumeId> = dropped.filter(|volume| lanes.local.volumes.role(*volume).is_some()).collect();
     if !dropped.is_empty()
-        && let Err(error) = inner.control.drop_mirrors(&dropped).await
+        && let Err(error) = lanes.local.control.drop_mirrors(&dropped).await
     {
         tracing::warn!(%error, "can't delete the mirrors of dropped volumes; will retry");
     }
@@ -255,7 +249,8 @@ async fn take_report(
             // watermark (`old-mirror-counts`). If W_data restarted from that watermark, the old mirror would be deleted
             // before this node had fetched the bytes. So W_data restarts from zero. In a datacenter of one node, W_data
             // restarts from the committed watermark, because the single node still has all data up to the watermark.
-            let mut committed = inner.control.watermarks().into_iter().filter(|_| inner.siblings.is_empty());
+            let mut committed =
+                lanes.local.control.watermarks().into_iter().filter(|_| lanes.peers.siblings().is_empty());
             let committed = committed.find(|report| report.source == source.id());
             facts.watermark.restart(committed.map_or(Timestamp::ZERO, |report| report.data));
         }
@@ -271,7 +266,7 @@ async fn take_report(
             // secondaries have responded.
             let knows = queried_node == Some(volume.primary) && !volume.unsettled;
             let had = if knows { had.get(&volume.id).copied().unwrap_or(0) } else { 0 };
-            take_mirror_state(inner, facts, volume, had);
+            take_mirror_state(lanes, facts, volume, had);
         }
         elsewhere().for_each(|volume| facts.left(volume));
         for volume in &made {
@@ -290,10 +285,10 @@ async fn take_report(
 /// Returns the dropped volumes whose mirror on this node has live needles and is longer than the volume was. Marks them
 /// as still mirrored here. The source had lost the additional bytes when it dropped the volume, so it could not know
 /// whether they are still needed.
-fn keep_longer_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> BTreeSet<VolumeId> {
+fn keep_longer_mirrors(lanes: &Lanes, volumes: &mut [RemoteVolume]) -> BTreeSet<VolumeId> {
     let mut kept = BTreeSet::new();
     for volume in volumes.iter_mut().filter(|volume| volume.dropped) {
-        let mirror = inner.volumes.state(volume.id);
+        let mirror = lanes.local.volumes.state(volume.id);
         if mirror.is_some_and(|mirror| mirror.needles > 0 && volume.is_shorter_than(mirror.committed)) {
             volume.mirrored_here = true;
             kept.insert(volume.id);
@@ -304,12 +299,12 @@ fn keep_longer_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> BTreeSet<
 
 /// Creates mirror files for the volumes of a forgotten datacenter, if the mirrors are assigned to this node. The
 /// headers are taken from the relay's mirrors.
-async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[VolumeInfo]) {
+async fn create_adopted(lanes: &Arc<Lanes>, origin: DatacenterId, volumes: &[VolumeInfo]) {
     let is_due = |info: &&VolumeInfo| info.unreported && info.held_bytes > 0 && !info.code.is_empty();
     for info in volumes.iter().filter(is_due) {
         let created = match check_volume(info, origin, true) {
-            Ok(volume) if inner.is_adopted_here(volume.id) && inner.volumes.state(volume.id).is_none() => {
-                create_mirror(inner, &volume).await
+            Ok(volume) if lanes.peers.is_adopted_here(volume.id) && lanes.local.volumes.state(volume.id).is_none() => {
+                create_mirror(lanes, &volume).await
             }
             checked => checked.map(drop),
         };
@@ -322,11 +317,11 @@ async fn create_adopted(inner: &Arc<Inner>, origin: DatacenterId, volumes: &[Vol
 /// Returns the volumes for which the relay has no report from the source. A volume is included only if both the relay
 /// and this node have a mirror of it. These volumes are fetched up to the length of the relay's mirror, because the
 /// volumes of a forgotten datacenter survive only in mirrors.
-fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
+fn held_only(lanes: &Lanes, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
     let unreported = volumes.iter().filter(|info| info.unreported && info.held_bytes > 0);
     let known = unreported.filter_map(|info| {
         let volume = VolumeId::from_raw(info.volume).ok()?;
-        let header = inner.volumes.state(volume).filter(|state| state.mirror)?.header;
+        let header = lanes.local.volumes.state(volume).filter(|state| state.mirror)?.header;
         Some(RemoteVolume {
             id: volume,
             generation: header.generation,
@@ -350,25 +345,26 @@ fn held_only(inner: &Inner, volumes: &[VolumeInfo]) -> Vec<RemoteVolume> {
 /// Assigns each unassigned mirror to a node of this datacenter. Afterwards `mirrored_here` is set only for the mirrors
 /// that are assigned to this node. Returns the mirrors that could not be assigned. Every node counts the bytes of such
 /// a mirror as missing when it computes W_data (closed-before-watermark).
-async fn share_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> Result<BTreeSet<VolumeId>, String> {
-    if inner.siblings.is_empty() {
+async fn share_mirrors(lanes: &Lanes, volumes: &mut [RemoteVolume]) -> Result<BTreeSet<VolumeId>, String> {
+    if lanes.peers.siblings().is_empty() {
         return Ok(BTreeSet::new());
     }
     let without = |volumes: &[RemoteVolume]| -> Vec<VolumeId> {
-        let missing =
-            volumes.iter().filter(|volume| volume.mirrored_here && inner.control.mirror_node(volume.id).is_none());
+        let missing = volumes
+            .iter()
+            .filter(|volume| volume.mirrored_here && lanes.local.control.mirror_node(volume.id).is_none());
         missing.map(|volume| volume.id).collect()
     };
     let missing = without(volumes);
     if !missing.is_empty()
-        && let Err(error) = inner.control.assign_mirrors(&missing).await
+        && let Err(error) = lanes.local.control.assign_mirrors(&missing).await
     {
         tracing::warn!(%error, "mirrors are not assigned to nodes yet");
     }
     let unassigned = without(volumes).into_iter().collect();
     for volume in volumes.iter_mut().filter(|volume| volume.mirrored_here) {
-        volume.mirrored_here = inner.control.mirror_node(volume.id) == Some(inner.config.local.node);
-        volume.fetched_again = volume.mirrored_here && inner.control.is_fetched_again(volume.id);
+        volume.mirrored_here = lanes.local.control.mirror_node(volume.id) == Some(lanes.local.node());
+        volume.fetched_again = volume.mirrored_here && lanes.local.control.is_fetched_again(volume.id);
     }
     Ok(unassigned)
 }
@@ -376,8 +372,8 @@ async fn share_mirrors(inner: &Inner, volumes: &mut [RemoteVolume]) -> Result<BT
 /// Updates the watermark with this node's progress on a volume. Before that, it parks the ranges that are damaged or
 /// that the source has lost. A parked range is recorded as missing, and holds the watermark back. `had` is the length
 /// of the mirror before the request.
-fn take_mirror_state(inner: &Inner, facts: &mut SourceFacts, volume: &RemoteVolume, had: u64) {
-    let Some(state) = inner.volumes.state(volume.id) else { return };
+fn take_mirror_state(lanes: &Lanes, facts: &mut SourceFacts, volume: &RemoteVolume, had: u64) {
+    let Some(state) = lanes.local.volumes.state(volume.id) else { return };
     if !state.mirror || state.header.generation != volume.generation {
         return;
     }
@@ -398,11 +394,11 @@ fn take_mirror_state(inner: &Inner, facts: &mut SourceFacts, volume: &RemoteVolu
     facts.watermark.have(volume.id, volume.generation, state.committed);
 }
 
-async fn create_mirror(inner: &Arc<Inner>, volume: &RemoteVolume) -> Result<(), String> {
+async fn create_mirror(lanes: &Arc<Lanes>, volume: &RemoteVolume) -> Result<(), String> {
     let header =
         VolumeHeader { volume: volume.id, generation: volume.generation, epoch: volume.epoch, code: volume.code };
-    let set = Arc::clone(&inner.volumes);
-    tokio::task::spawn_blocking(move || set.create_mirror(header))
+    let files = lanes.files.clone();
+    tokio::task::spawn_blocking(move || files.create_mirror(header))
         .await
         .map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())
@@ -443,14 +439,8 @@ fn volume_report(volume: &RemoteVolume, is_unassigned: bool) -> VolumeReport {
     }
 }
 
-fn start_fetch(
-    inner: &Arc<Inner>,
-    source: &Arc<Source>,
-    targets: &Targets,
-    fetches: &mut JoinSet<()>,
-    volume: &RemoteVolume,
-) {
-    let have = inner.volumes.state(volume.id).map_or(0, |state| state.committed);
+fn start_fetch(lanes: &Arc<Lanes>, source: &Arc<Source>, targets: &Targets, workers: &Workers, volume: &RemoteVolume) {
+    let have = lanes.local.volumes.state(volume.id).map_or(0, |state| state.committed);
     // A relay can serve only the bytes of its own mirror. That mirror may exceed the length that the source last
     // reported.
     let committed = match volume.held {
@@ -461,7 +451,7 @@ fn start_fetch(
     let reached = Reached { committed, sealed: volume.sealed && committed == volume.committed };
     if targets.start(volume.id, have, reached) {
         let fetch = MirrorFetch {
-            inner: Arc::clone(inner),
+            lanes: Arc::clone(lanes),
             source: Arc::clone(source),
             targets: targets.clone(),
             volume: volume.id,
@@ -469,6 +459,6 @@ fn start_fetch(
             primary: source.facts.lock().primaries.get(&volume.id).copied().unwrap_or(volume.primary),
             failed_attempts: AtomicUsize::new(0),
         };
-        fetches.spawn(fetch.run(have));
+        workers.task("fetch of a mirror", fetch.run(have));
     }
 }

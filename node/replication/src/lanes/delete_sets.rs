@@ -1,11 +1,10 @@
 //! Replicates the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
 //! replicas of the volume's own datacenter.
 //!
-//! A delete marks one record (needle) of a volume as deleted. The deletes of a volume are a set that only grows
-//! (`deletes-travel-first`). Each node asks all nodes that hold replicas how many deletes each volume has. It then
-//! fetches the deletes that it has not applied yet. After a restart a node fetches all deletes again, which is
-//! harmless, because applying a delete twice changes nothing. So a copy has every delete soon after a network partition
-//! ends, however long the partition lasted.
+//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node asks all nodes that hold
+//! replicas how many deletes each volume has. It then fetches the deletes that it has not applied yet. After a restart
+//! a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a copy has
+//! every delete soon after a network partition ends, however long the partition lasted.
 //!
 //! Invariants: the deletes of a volume are requested only from the datacenter that owns the volume; a failed fetch is
 //! retried; nothing is fetched while nothing has changed.
@@ -18,11 +17,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 use meridian_replicas::PeerClient;
 use meridian_types::{DatacenterId, FileGeneration, VolumeId};
-use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, decode_deletes};
+use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, VolumeLayout, decode_deletes};
+use meridian_workers::Health;
 
-use crate::driver::Inner;
-use crate::peers::sources::Source;
-use crate::service::bulk_server::{delete_counts_path, deletes_path};
+use crate::lanes::Lanes;
+use crate::peers::{Source, delete_counts_path, deletes_path};
 
 /// The pause between two rounds is this value times the number of queried nodes, and at least `ROUND_MIN`.
 const ROUND_PER_NODE: Duration = Duration::from_millis(20);
@@ -80,21 +79,21 @@ struct Holder {
     taken: BTreeMap<(VolumeId, FileGeneration), u64>,
 }
 
-/// Keeps fetching the deletes of a source datacenter's volumes until the driver stops.
-pub(crate) async fn follow_source(inner: Arc<Inner>, source: Arc<Source>) {
+/// Keeps fetching the deletes of a source datacenter's volumes until it is stopped.
+pub(crate) async fn follow_source(lanes: Arc<Lanes>, source: Arc<Source>, health: Health) {
     let links = || source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect();
-    follow(&inner, source.id(), links).await;
+    follow(&lanes, source.id(), links, health).await;
 }
 
-/// Keeps fetching deletes from the other nodes of this datacenter until the driver stops.
-pub(crate) async fn follow_siblings(inner: Arc<Inner>) {
-    let links = || inner.siblings.iter().map(|sibling| Arc::clone(&sibling.bulk)).collect();
-    follow(&inner, inner.own(), links).await;
+/// Keeps fetching deletes from the other nodes of this datacenter until it is stopped.
+pub(crate) async fn follow_siblings(lanes: Arc<Lanes>, health: Health) {
+    let links = || lanes.peers.siblings().iter().map(|sibling| Arc::clone(&sibling.bulk)).collect();
+    follow(&lanes, lanes.local.own(), links, health).await;
 }
 
 /// Keeps fetching deletes from the nodes of the datacenter `owner`. `links` returns a client for each of the nodes that
 /// are currently to be queried.
-async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<PeerClient>>) {
+async fn follow(lanes: &Lanes, owner: DatacenterId, links: impl Fn() -> Vec<Arc<PeerClient>>, health: Health) {
     let mut holders: Vec<Holder> = Vec::new();
     loop {
         let links = links();
@@ -105,16 +104,16 @@ async fn follow(inner: &Inner, owner: DatacenterId, links: impl Fn() -> Vec<Arc<
             }
         }
         tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * holders.len() as u32)).await;
-        for outcome in join_all(holders.iter_mut().map(|holder| holder.query(inner))).await {
-            if let Err(reason) = outcome {
-                tracing::debug!(%owner, reason, "can't fetch the deletes of volumes; will retry");
-            }
+        let outcomes = join_all(holders.iter_mut().map(|holder| holder.query(lanes))).await;
+        for reason in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
+            tracing::debug!(%owner, reason, "can't fetch the deletes of volumes; will retry");
         }
+        health.note(&outcomes.into_iter().collect::<Result<(), _>>());
     }
 }
 
 impl Holder {
-    async fn query(&mut self, inner: &Inner) -> Result<(), String> {
+    async fn query(&mut self, lanes: &Lanes) -> Result<(), String> {
         let path = delete_counts_path(self.known);
         let bytes = self.bulk.get(&path, COUNTS_SIZE_MAX, DEADLINE).await.map_err(|error| error.to_string())?;
         let (token, counts) = decode_counts(&bytes, self.owner).ok_or("a list of deletes does not decode")?;
@@ -124,11 +123,12 @@ impl Holder {
         let mut failed = None;
         for DeleteCount { volume, generation, count, .. } in counts {
             let taken = self.taken.get(&(volume, generation)).copied().unwrap_or(0);
-            let is_here = || inner.volumes.state(volume).is_some_and(|state| state.header.generation == generation);
+            let is_here =
+                || lanes.local.volumes.state(volume).is_some_and(|state| state.header.generation == generation);
             if taken >= count || !is_here() {
                 continue;
             }
-            match take_deletes(inner, &self.bulk, volume, generation, taken).await {
+            match take_deletes(&*lanes.layout, &self.bulk, volume, generation, taken).await {
                 Ok(_) => {
                     self.taken.insert((volume, generation), count);
                 }
@@ -142,8 +142,8 @@ impl Holder {
 
 /// Fetches the deletes of a volume from another node, except for the first `skip` deletes, and applies them durably.
 /// Returns how many deletes of this volume the other node has.
-pub(crate) async fn take_deletes(
-    inner: &Inner,
+pub async fn take_deletes(
+    layout: &dyn VolumeLayout,
     bulk: &PeerClient,
     volume: VolumeId,
     generation: FileGeneration,
@@ -156,7 +156,7 @@ pub(crate) async fn take_deletes(
         let deletes = decode_deletes(&bytes.map_err(|error| error.to_string())?).ok_or("invalid delete list")?;
         let count = deletes.len();
         if count > 0 {
-            inner.volumes.delete_all(volume, &deletes).await.map_err(|error| error.to_string())?;
+            layout.delete_all(volume, &deletes).await.map_err(|error| error.to_string())?;
         }
         reached += count as u64;
         if count < DELETES_IN_MESSAGE_MAX {

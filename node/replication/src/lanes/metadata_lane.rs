@@ -4,13 +4,13 @@
 //!
 //! One state machine per partition, a `replicator::Stream`, decides what to do and when. This module performs the
 //! stream's effects and passes the results back to the stream. The module stores nothing: after a restart, each stream
-//! starts at its committed cursor, the position up to which the source's log has been applied.
+//! starts at its committed cursor.
 //!
 //! Pulls are pipelined: a stream requests the next entries before the received entries are committed
 //! (`replicator::Stream`).
 //!
-//! While the source does not respond, its log is pulled from another datacenter, called the relay (see the module
-//! `relay`). The source is probed with a `Hello` call (a hello) from time to time.
+//! While the source does not respond, its log is pulled from another datacenter, called the relay (see `peers::relay`).
+//! The source is probed with a `Hello` call (a hello) from time to time.
 //!
 //! Invariants: a stream takes part in at most one pull call at a time, and its batches are proposed in the order in
 //! which they arrived. Each call has a deadline. New calls start only while fewer than `PULLS_MAX` are in flight.
@@ -29,17 +29,14 @@ use meridian_index::RemoteOutcome;
 use meridian_partitions::MetaError;
 use meridian_replicator::{Batch, Cursor, Effect, Event, Stream, StreamState};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
-use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
-use meridian_wire::replication::{
-    HelloReply, HelloRequest, PartitionBatch, PartitionCursor, PullLogsReply, PullLogsRequest, Refusal,
-};
-use meridian_wire::{call, fields, is_forgotten, unpack_entries};
+use meridian_types::{NodeId, PartitionId, Timestamp};
+use meridian_wire::replication::{HelloReply, HelloRequest, PartitionBatch, PullLogsReply, PullLogsRequest, Refusal};
+use meridian_wire::{call, fields, is_forgotten};
+use meridian_workers::{Health, Workers};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::driver::Inner;
-use crate::peers::relay::{RELAY_WAIT, Way};
-use crate::peers::sources::{ClockOffset, LaneState, Source};
-use crate::service::name_of;
+use crate::lanes::Lanes;
+use crate::peers::{ClockOffset, LaneState, RELAY_WAIT, Source, Way, cursor_message, open_batch, request_id_of};
 
 /// How often this node checks which partitions it leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(500);
@@ -96,8 +93,8 @@ enum Greeting {
     },
 }
 
-/// Pulls from one source until the driver stops.
-pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
+/// Pulls from one source until it is stopped.
+pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers, health: Health) {
     let mut lane = MetadataLane {
         is_introduced: false,
         greet_at: Some(Instant::now()),
@@ -109,15 +106,19 @@ pub(crate) async fn run(inner: Arc<Inner>, source: Arc<Source>) {
         proposed_bytes: 0,
         bytes_max: LOG_BATCH_SIZE_MAX,
         running: FuturesUnordered::new(),
-        inner,
+        lanes,
         source,
+        workers,
+        health,
     };
     lane.pull().await;
 }
 
 struct MetadataLane {
-    inner: Arc<Inner>,
+    lanes: Arc<Lanes>,
     source: Arc<Source>,
+    workers: Workers,
+    health: Health,
     /// The source has responded to a hello since this lane started.
     is_introduced: bool,
     /// The earliest time for the next hello. A hello is sent only if `needs_greeting` is true. `None` while a hello is
@@ -161,8 +162,8 @@ impl MetadataLane {
             }
             if self.greet_at.is_some_and(|at| at <= Instant::now()) && self.needs_greeting() {
                 self.greet_at = None;
-                let (inner, source) = (Arc::clone(&self.inner), Arc::clone(&self.source));
-                self.running.push(Box::pin(async move { Completion::Greeted(greet(&inner, &source).await) }));
+                let (lanes, source) = (Arc::clone(&self.lanes), Arc::clone(&self.source));
+                self.running.push(Box::pin(async move { Completion::Greeted(greet(&lanes, &source).await) }));
             }
             tokio::select! {
                 biased;
@@ -182,7 +183,7 @@ impl MetadataLane {
     /// Returns the datacenter to pull from: the source itself, or its relay. If there is no relay, returns `None` for a
     /// source that is forgotten or has not responded to a hello yet.
     fn via(&self) -> Option<Arc<Source>> {
-        match self.inner.way_to(&self.source) {
+        match self.lanes.peers.way_to(&self.source) {
             Way::Relay(relay) => Some(relay),
             Way::Direct => self.is_introduced.then(|| Arc::clone(&self.source)),
             Way::Nowhere => None,
@@ -198,6 +199,7 @@ impl MetadataLane {
         let (reason, pause) = match greeting {
             Greeting::Responded => {
                 self.is_introduced = true;
+                self.health.succeeded();
                 self.greet_at = Some(Instant::now());
                 self.source.update(|facts| facts.metadata_lane = LaneState::Responding);
                 return;
@@ -211,18 +213,19 @@ impl MetadataLane {
         self.greet_at = Some(Instant::now() + pause);
         self.source.update(|facts| {
             if facts.through.is_none() {
+                self.health.failed(&reason);
                 facts.metadata_lane = LaneState::Failing { reason };
             }
         });
     }
 
     fn follow_leadership(&mut self) {
-        let due = self.inner.reason_to_copy();
-        for partition in self.inner.meta.partitions() {
-            let leads = self.inner.meta.serving(partition) && self.inner.may_pull_logs(partition, due);
+        let due = self.lanes.local.reason_to_copy();
+        for partition in self.lanes.local.meta.partitions() {
+            let leads = self.lanes.local.meta.serving(partition) && self.lanes.full_copy.may_pull_logs(partition, due);
             let known = self.streams.get(&partition).is_some_and(|stream| *stream.state() != StreamState::Stopped);
             if leads && !known {
-                match self.inner.cursor(partition, self.source.id()) {
+                match self.lanes.local.cursor(partition, self.source.id()) {
                     Ok(cursor) => self.step(partition, Event::Started { cursor }),
                     Err(error) => tracing::error!(%partition, %error, "can't read a cursor"),
                 }
@@ -234,7 +237,7 @@ impl MetadataLane {
 
     fn step(&mut self, partition: PartitionId, event: Event) {
         let mut effects = Vec::new();
-        let now_ms = self.inner.monotonic_ms();
+        let now_ms = self.lanes.local.monotonic_ms();
         self.streams.entry(partition).or_default().step(now_ms, event, &mut effects);
         for effect in effects {
             match effect {
@@ -267,15 +270,15 @@ impl MetadataLane {
         node: NodeId,
         wanted: BTreeMap<PartitionId, Cursor>,
     ) -> BoxFuture<'static, Completion> {
-        let limits = self.inner.config.limits.clone();
+        let limits = self.lanes.local.config.limits.clone();
         let wait = if self.is_relay(via) { RELAY_WAIT } else { limits.long_poll };
         let request = PullLogsRequest {
-            caller: self.inner.config.local.caller(),
+            caller: self.lanes.local.caller(),
             cursors: wanted.iter().map(|(partition, cursor)| cursor_message(*partition, cursor)).collect(),
             bytes_max: self.bytes_max as u32,
             wait_ms: wait.as_millis() as u32,
             accept_zstd: true,
-            durable_through: self.inner.own_lag(via),
+            durable_through: self.lanes.watermarks.own_lag(via),
         };
         self.last_call += 1;
         self.pulls += 1;
@@ -297,14 +300,14 @@ impl MetadataLane {
     }
 
     fn start_apply(&self, partition: PartitionId, number: u64, batch: Batch) -> BoxFuture<'static, Completion> {
-        let inner = Arc::clone(&self.inner);
-        let source = Arc::clone(&self.source);
+        let lanes = Arc::clone(&self.lanes);
+        let (source, workers) = (Arc::clone(&self.source), self.workers.clone());
         let bytes = batch.size_bytes();
         Box::pin(async move {
-            let arrivals = inner.arrival_traces.begin(partition, &batch);
-            let applied = inner.meta.apply_remote(partition, batch).await;
+            let arrivals = lanes.arrival_traces.begin(partition, &batch);
+            let applied = lanes.local.meta.apply_remote(partition, batch).await;
             match &applied {
-                Ok(RemoteOutcome::Applied(_)) => arrivals.applied(&inner, &source),
+                Ok(RemoteOutcome::Applied(_)) => arrivals.applied(&lanes, &source, &workers),
                 _ => arrivals.failed("the batch was not applied"),
             }
             let event = match applied {
@@ -349,20 +352,21 @@ impl MetadataLane {
     fn take_failure(&mut self, via: &Source, node: NodeId, requested: Vec<PartitionId>, status: &tonic::Status) {
         via.failed(node);
         if self.is_relay(via) {
-            self.source.choice.lock().relay_failed(self.inner.monotonic_ms(), via.id());
+            self.source.choice.lock().relay_failed(self.lanes.local.monotonic_ms(), via.id());
         }
         if status.code() == tonic::Code::DeadlineExceeded {
             self.bytes_max = (self.bytes_max / 2).max(BATCH_BYTES_MIN);
         }
         if is_forgotten(status) {
-            self.inner.refuse_as_forgotten();
+            self.lanes.peers.refuse_as_forgotten();
         } else if status.code() == tonic::Code::Unauthenticated {
             // This node was removed from its datacenter, and may not have learned that yet. Stop it from issuing
             // stamps.
             tracing::error!(source = %via.peer.name, "this node was removed from its datacenter: stop it");
-            self.inner.clock.forbid();
+            self.lanes.local.clock.forbid();
         }
         let reason = via.reason_of(node, status);
+        self.health.failed(&reason);
         self.source.update(|facts| {
             facts.metadata_lane = LaneState::Failing { reason: reason.clone() };
             facts.through = None;
@@ -374,9 +378,10 @@ impl MetadataLane {
     }
 
     fn take_reply(&mut self, via: &Source, requested: Vec<PartitionId>, reply: PullLogsReply) {
+        self.health.succeeded();
         let through = self.is_relay(via).then(|| via.id());
         self.bytes_max = (self.bytes_max * 2).min(LOG_BATCH_SIZE_MAX);
-        let now_ms = self.inner.monotonic_ms();
+        let now_ms = self.lanes.local.monotonic_ms();
         let source_wall = Timestamp::from_raw(reply.source_wall);
         let mut batches: BTreeMap<u32, PartitionBatch> =
             reply.batches.into_iter().map(|batch| (batch.partition, batch)).collect();
@@ -414,13 +419,13 @@ impl MetadataLane {
     /// Schedules a full copy of the partition, because the source's log does not reach back to the cursor. If the
     /// partition has been copied meanwhile, the stream continues from the new cursor.
     fn outdated(&self, partition: PartitionId, via: &Source) -> Event {
-        let committed = self.inner.cursor(partition, self.source.id()).ok();
+        let committed = self.lanes.local.cursor(partition, self.source.id()).ok();
         let pulled = self.streams.get(&partition).and_then(Stream::cursor);
         let has_moved = |cursor: &Cursor| pulled.is_some_and(|old| old.position.sequence < cursor.position.sequence);
         if let Some(cursor) = committed.filter(has_moved) {
             return Event::Started { cursor };
         }
-        self.inner.copy_outdated(partition, via.id());
+        self.lanes.full_copy.copy_outdated(partition, via.id());
         Event::NeedsFullSync
     }
 
@@ -436,7 +441,7 @@ impl MetadataLane {
             // source itself can determine that its log does not match the entries applied here.
             Ok(refusal) if self.is_relay(via) => {
                 if refusal != Refusal::AheadOfSource {
-                    self.source.choice.lock().relay_failed(self.inner.monotonic_ms(), via.id());
+                    self.source.choice.lock().relay_failed(self.lanes.local.monotonic_ms(), via.id());
                 }
                 return Event::PullFailed { reason: format!("{} does not relay it: {}", via.peer.name, detail()) };
             }
@@ -450,22 +455,15 @@ impl MetadataLane {
     }
 }
 
-/// The entries of a batch that `source` has sent.
-pub(crate) fn open_batch(source: DatacenterId, batch: &PartitionBatch) -> Result<Batch, String> {
-    let after = fields::position("after", batch.after.as_ref()).map_err(|error| error.to_string())?;
-    let entries = unpack_entries(batch).map_err(|error| error.to_string())?;
-    Ok(Batch { source, after, entries, closed: Timestamp::from_raw(batch.closed) })
-}
-
-/// Sends one hello, so that the two nodes exchange boot counters before anything is pulled. A boot counter counts the
-/// starts of a node. If it has decreased, the node's disk was restored from an older copy (rollback-detected).
-async fn greet(inner: &Inner, source: &Source) -> Greeting {
+/// Sends one hello, so that the two nodes exchange boot counters before anything is pulled. If a counter has decreased,
+/// the node's disk was restored from an older copy (rollback-detected).
+async fn greet(lanes: &Lanes, source: &Source) -> Greeting {
     let link = source.link();
     let mut client = link.client();
-    let deadline = inner.config.limits.call_deadline;
-    let response = call(deadline, hello(inner), |request| async move { client.hello(request).await }).await;
+    let deadline = lanes.local.config.limits.call_deadline;
+    let response = call(deadline, hello(lanes), |request| async move { client.hello(request).await }).await;
     match response {
-        Ok(reply) => match check_hello(inner, source, &reply).await {
+        Ok(reply) => match check_hello(lanes, source, &reply).await {
             Ok(()) => {
                 source.responded(&link);
                 Greeting::Responded
@@ -474,7 +472,7 @@ async fn greet(inner: &Inner, source: &Source) -> Greeting {
         },
         Err(status) => {
             if is_forgotten(&status) {
-                inner.refuse_as_forgotten();
+                lanes.peers.refuse_as_forgotten();
             }
             source.failed(link.node);
             Greeting::Silent { reason: source.reason_of(link.node, &status) }
@@ -482,53 +480,45 @@ async fn greet(inner: &Inner, source: &Source) -> Greeting {
     }
 }
 
-fn hello(inner: &Inner) -> HelloRequest {
-    let config = &inner.config;
+fn hello(lanes: &Lanes) -> HelloRequest {
+    let config = &lanes.local.config;
     HelloRequest {
         caller: config.local.caller(),
         boot_counter: config.boot_counter,
-        incarnation: inner.own_incarnation().0,
-        partitions: u32::from(inner.meta.partition_count()),
+        incarnation: lanes.local.own_incarnation().0,
+        partitions: u32::from(lanes.local.meta.partition_count()),
         datacenter_name: config.datacenter_name.to_string(),
-        wall: inner.clock.wall().raw(),
-        session: inner.session.0.to_vec().into(),
+        wall: lanes.local.clock.wall().raw(),
+        session: lanes.local.session.0.to_vec().into(),
     }
 }
 
-async fn check_hello(inner: &Inner, source: &Source, reply: &HelloReply) -> Result<(), String> {
+async fn check_hello(lanes: &Lanes, source: &Source, reply: &HelloReply) -> Result<(), String> {
     let id = fields::datacenter("datacenter", reply.datacenter).map_err(|error| error.to_string())?;
     if id != source.id() {
         return Err(format!("it identifies itself as datacenter {id}, expected {}", source.id()));
     }
-    if reply.partitions != u32::from(inner.meta.partition_count()) {
-        let ours = inner.meta.partition_count();
+    if reply.partitions != u32::from(lanes.local.meta.partition_count()) {
+        let ours = lanes.local.meta.partition_count();
         return Err(format!("it has {} partitions, this datacenter has {ours}", reply.partitions));
     }
     if reply.went_back {
         // This node's disk was restored from an older copy. The node did not detect the restore when it started,
         // because the source was unreachable then. From now on, the clock issues no timestamps, so the node writes no
         // log entries and no blobs. Writes resume after a restart, which begins a new log and new volumes.
-        inner.clock.forbid();
+        lanes.local.clock.forbid();
         let (boot_counter, incarnation) = (reply.remembered_boot_counter, reply.remembered_incarnation);
         let incarnation = meridian_types::Incarnation(incarnation);
-        inner.went_back.send_replace(Some(RememberedBoot { boot_counter, incarnation }));
+        lanes.went_back.send_replace(Some(RememberedBoot { boot_counter, incarnation }));
         return Err(format!(
             "it has recorded boot counter {} for this node, and this node's counter is {}: this node's disk went back \
              in time; writes are refused, restart this node",
-            reply.remembered_boot_counter, inner.config.boot_counter
+            reply.remembered_boot_counter, lanes.local.config.boot_counter
         ));
     }
-    let session = name_of("session", &reply.session).map_err(|status| status.message().to_owned())?;
+    let session = request_id_of("session", &reply.session).map_err(|status| status.message().to_owned())?;
     let (node, boot_counter) = (NodeId(reply.node), reply.boot_counter);
     let incarnation = meridian_types::Incarnation(reply.incarnation);
     let record = PeerRecord { datacenter: id, node, boot_counter, session, incarnation };
-    inner.control.register_peer(record).await.map(drop).map_err(|error| error.to_string())
-}
-
-fn cursor_message(partition: PartitionId, cursor: &Cursor) -> PartitionCursor {
-    PartitionCursor {
-        partition: u32::from(partition.0),
-        position: Some(cursor.position.into()),
-        applied_through: cursor.applied_through.raw(),
-    }
+    lanes.local.control.register_peer(record).await.map(drop).map_err(|error| error.to_string())
 }

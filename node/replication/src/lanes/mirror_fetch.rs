@@ -1,17 +1,16 @@
 //! Copies a volume of another datacenter (the source) into its local mirror, range by range, up to the volume's
-//! committed length. A needle (a blob in the volume) counts as replicated only when it is verified and durable. When
-//! the mirror has caught up, the fetch sends a request that waits at the source for the next append. New bytes then
-//! arrive after one network transit instead of a round trip.
+//! committed length. A needle counts as replicated only when it is verified and durable. When the mirror has caught up,
+//! the fetch sends a request that waits at the source for the next append. New bytes then arrive after one network
+//! transit instead of a round trip.
 //!
 //! `blob_lane` decides which volumes are fetched.
 //!
 //! Invariants: Each volume has at most one request in flight. The requests of a link stay within its byte budget
 //! (`LinkBudget`). At most `mirror_waits_max` requests per source wait for bytes that are not written yet. A range that
 //! repeatedly fails its checks is *parked*: it is reported and retried slowly (ask-replicas-before-parking). Meanwhile
-//! the data watermark (W_data), the time up to which this datacenter has all writes of the source with their bytes,
-//! does not advance (closed-before-watermark). After a restart, the node no longer knows which ranges were parked, but
-//! no range is skipped. A mirror is written in order, so the fetch resumes at the failing range and soon parks it
-//! again.
+//! the data watermark (W_data) does not advance (closed-before-watermark). After a restart, the node no longer knows
+//! which ranges were parked, but no range is skipped. A mirror is written in order, so the fetch resumes at the failing
+//! range and soon parks it again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,11 +23,8 @@ use parking_lot::Mutex;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 
-use crate::driver::Inner;
-use crate::lanes::delete_sets;
-use crate::peers::link_limits::Backoff;
-use crate::peers::sources::{Link, Source};
-use crate::service::bulk_server::{RANGE_BYTES_MAX, range_path};
+use crate::lanes::{Lanes, take_deletes};
+use crate::peers::{Link, RANGE_BYTES_MAX, Source, range_path};
 
 /// Deadline of one range. Bytes that arrive before a stall are kept, so a slow link still makes progress.
 const RANGE_DEADLINE: Duration = Duration::from_secs(300);
@@ -125,7 +121,7 @@ enum Next {
 
 /// The fetch of one mirror.
 pub(crate) struct MirrorFetch {
-    pub inner: Arc<Inner>,
+    pub lanes: Arc<Lanes>,
     pub source: Arc<Source>,
     pub targets: Targets,
     pub volume: VolumeId,
@@ -146,10 +142,10 @@ struct FetchFailure {
 impl MirrorFetch {
     pub async fn run(self, mut have: u64) {
         let mut running = Running { targets: self.targets.clone(), volume: self.volume, ended: false };
-        let limits = &self.inner.config.limits;
+        let limits = &self.lanes.local.config.limits;
         let source = Arc::clone(&self.source);
         let mut waiting: Option<SemaphorePermit<'_>> = None;
-        let mut backoff = Backoff::new(limits.backoff_min, limits.backoff_max);
+        let mut backoff = limits.backoff().with_jitter();
         let (mut failed_checks, mut quiet_replies) = (0, 0);
         let mut has_deletes = have > VOLUME_HEADER_SIZE;
         loop {
@@ -210,8 +206,7 @@ impl MirrorFetch {
         }
     }
 
-    /// The node to fetch from next. It belongs to the source, or to the relay if there is one. A relay is a third
-    /// datacenter that serves the source's bytes from its own mirror.
+    /// The node to fetch from next. It belongs to the source, or to the relay if there is one.
     fn link(&self, failed_attempts: usize) -> Arc<Link> {
         match self.source.mirror_relay() {
             Some(relay) => relay.link(self.volume, failed_attempts),
@@ -223,7 +218,7 @@ impl MirrorFetch {
     async fn take_deletes(&self) -> Result<(), FetchFailure> {
         let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
         let link = self.link(failed_attempts);
-        let taken = delete_sets::take_deletes(&self.inner, &link.mirrors, self.volume, self.generation, 0).await;
+        let taken = take_deletes(&*self.lanes.layout, &link.mirrors, self.volume, self.generation, 0).await;
         taken.map(drop).map_err(|reason| {
             self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
             FetchFailure { reason: format!("can't fetch its deletes: {reason}"), corrupt: false }
@@ -283,7 +278,7 @@ impl MirrorFetch {
         if let Some(committed) = range.committed {
             self.targets.raise(self.volume, committed);
         }
-        let append = self.inner.volumes.mirror_append(self.volume, self.generation, have, range.bytes);
+        let append = self.lanes.files.mirror_append(self.volume, self.generation, have, range.bytes);
         let reached = append.await.map_err(|error| {
             let corrupt = matches!(error, VolumeError::CorruptNeedle { .. });
             if corrupt {
@@ -297,7 +292,7 @@ impl MirrorFetch {
 }
 
 /// Dropping this guard marks the fetch as ended. Another fetch of the volume can then start, even if this
-/// one was cancelled or panicked.
+/// one was cancelled.
 struct Running {
     targets: Targets,
     volume: VolumeId,

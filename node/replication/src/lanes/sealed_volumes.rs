@@ -1,8 +1,7 @@
-//! Tracks the sealed volumes of another datacenter, the source. A sealed volume accepts no more appends. There may be
-//! very many sealed volumes, and the long poll for the source's volumes returns several times a second. So the source
-//! lists the sealed volumes only when they have changed. Each reply contains a *token*, a hash of the source's sealed
-//! volumes. This node sends the token back in its next request. If the token is still current, the source omits the
-//! sealed volumes from its reply.
+//! Tracks the sealed volumes of another datacenter, the source. There may be very many sealed volumes, and the long
+//! poll for the source's volumes returns several times a second. So the source lists the sealed volumes only when they
+//! have changed. Each reply contains a *token*, a hash of the source's sealed volumes. This node sends the token back
+//! in its next request. If the token is still current, the source omits the sealed volumes from its reply.
 //!
 //! This node stores mirrors of some sealed volumes. This module also tracks which of these mirrors are still
 //! incomplete. When a mirror becomes complete, that fact is committed in the control group. A complete mirror is not
@@ -17,9 +16,9 @@ use std::time::Duration;
 use meridian_types::{DatacenterId, VolumeId};
 use tokio::time::Instant;
 
-use crate::driver::Inner;
+use crate::lanes::Lanes;
 use crate::lanes::blob_lane::RemoteVolume;
-use crate::peers::sources::Source;
+use crate::peers::Source;
 
 /// How often all sealed volumes are listed again. This is needed because a mirror may have been damaged, or the
 /// transfer of its bytes may have ended early.
@@ -37,11 +36,11 @@ pub(crate) struct SealedVolumes {
 
 impl SealedVolumes {
     /// The token to send to the source. 0 requests the whole list.
-    pub(crate) fn known(&self, inner: &Inner, source: &Source) -> u64 {
+    pub(crate) fn known(&self, lanes: &Lanes, source: &Source) -> u64 {
         let Some((token, at, held)) = self.listed else { return 0 };
         // A full list is needed to find a mirror that was assigned to this node or moved away.
-        let is_as_before = held == mirrors_here(inner, source.id())
-            && source.facts.lock().mirror_moves == inner.control.mirror_moves(source.id());
+        let is_as_before = held == mirrors_here(lanes, source.id())
+            && source.facts.lock().mirror_moves == lanes.local.control.mirror_moves(source.id());
         if is_as_before && at.elapsed() < LIST_INTERVAL { token } else { 0 }
     }
 
@@ -49,32 +48,32 @@ impl SealedVolumes {
     /// `listed` is the reply's token. Otherwise it is `None`.
     pub(crate) async fn take(
         &mut self,
-        inner: &Inner,
+        lanes: &Lanes,
         source: DatacenterId,
         volumes: &[RemoteVolume],
         listed: Option<u64>,
     ) {
         if let Some(token) = listed {
-            self.listed = Some((token, Instant::now(), mirrors_here(inner, source)));
+            self.listed = Some((token, Instant::now(), mirrors_here(lanes, source)));
         }
-        if inner.siblings.is_empty() {
+        if lanes.peers.siblings().is_empty() {
             return; // a single node never moves mirrors, so it need not record which are complete
         }
-        for volume in volumes.iter().filter(|volume| volume.sealed && !inner.control.is_whole_mirror(volume.id)) {
+        for volume in volumes.iter().filter(|volume| volume.sealed && !lanes.local.control.is_whole_mirror(volume.id)) {
             self.growing.insert(volume.id, volume.committed);
         }
         let is_whole = |(volume, length): (&VolumeId, &u64)| {
-            let state = inner.volumes.state(*volume).filter(|state| state.mirror && state.damaged.is_empty());
+            let state = lanes.local.volumes.state(*volume).filter(|state| state.mirror && state.damaged.is_empty());
             state.is_some_and(|state| state.committed >= *length).then_some(*volume)
         };
         let whole: Vec<VolumeId> = self.growing.iter().filter_map(is_whole).collect();
-        match inner.control.complete_mirrors(&whole).await {
+        match lanes.local.control.complete_mirrors(&whole).await {
             Ok(()) => self.growing.retain(|volume, _| !whole.contains(volume)),
             Err(error) => tracing::debug!(%error, "can't commit that mirrors are complete; will retry"),
         }
     }
 }
 
-fn mirrors_here(inner: &Inner, source: DatacenterId) -> usize {
-    inner.control.mirrors_on(inner.config.local.node, source)
+fn mirrors_here(lanes: &Lanes, source: DatacenterId) -> usize {
+    lanes.local.control.mirrors_on(lanes.local.node(), source)
 }

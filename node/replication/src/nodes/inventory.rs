@@ -13,8 +13,8 @@ use meridian_wire::replication::{MirrorCopy, MirrorsReply, MirrorsRequest};
 use meridian_wire::{call, fields};
 use serde::{Deserialize, Serialize};
 
-use crate::driver::{Inner, Replication};
-use crate::{ReplicationError, error::reason_of};
+use crate::error::{ReplicationError, reason_of};
+use crate::nodes::Nodes;
 
 /// One volume of the queried datacenter. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,8 +25,8 @@ pub struct VolumeListing {
     pub state: String,
     pub epoch: u32,
     /// `length` is the length of the file on the primary, the node that orders the volume's appends. It is `None` until
-    /// the primary has reported it. `committed` is the final length if the volume is sealed (closed for appends), and
-    /// otherwise equals `length`.
+    /// the primary has reported it. `committed` is the final length if the volume is sealed, and otherwise equals
+    /// `length`.
     pub length: Option<u64>,
     pub committed: Option<u64>,
     /// The time to live of the volume's blobs, and the time at which the last blob expires. Both are `None` if the
@@ -78,21 +78,20 @@ pub struct NodeListing {
     pub replicas: u64,
     pub primaries: u64,
     pub mirrors: u64,
-    /// The number of partitions that the node leads, including the catalog (the partition of buckets and users). The
-    /// count shows the raft leaders as the queried node currently knows them.
+    /// The number of partitions that the node leads, including the catalog. The count shows the raft leaders as the
+    /// queried node currently knows them.
     pub leads: u64,
 }
 
-impl Replication {
+impl Nodes {
     /// The nodes of this datacenter, by id.
-    pub fn nodes(&self) -> Vec<NodeListing> {
-        let inner = &self.inner;
-        let (volumes, mirrors) = (inner.control.volumes(), inner.control.mirrors());
+    pub fn list(&self) -> Vec<NodeListing> {
+        let (volumes, mirrors) = (self.local.control.volumes(), self.local.control.mirrors());
         let leaders: Vec<NodeId> =
-            inner.meta.partitions().filter_map(|partition| Some(inner.meta.leader(partition)?.0)).collect();
+            self.local.meta.partitions().filter_map(|partition| Some(self.local.meta.leader(partition)?.0)).collect();
         let count =
             |counts: &dyn Fn(&VolumeRecord) -> bool| volumes.iter().filter(|volume| counts(volume)).count() as u64;
-        let map = inner.control.map();
+        let map = self.local.control.map();
         let state = |id: NodeId| {
             let known = map.as_ref().and_then(|map| map.node(id));
             known.map_or(NodeState::Member, |node| node.state).name().to_owned()
@@ -109,14 +108,14 @@ impl Replication {
             s3: node.info.s3,
             rest: node.info.rest,
             boot_counter: node.boot_counter,
-            gossip: if inner.control.is_live(node.id) { "live" } else { "silent" }.to_owned(),
+            gossip: if self.local.control.is_live(node.id) { "live" } else { "silent" }.to_owned(),
             draining: node.draining,
             replicas: count(&|volume| volume.primary == node.id || volume.secondaries.contains(&node.id)),
             primaries: count(&|volume| volume.primary == node.id),
             mirrors: mirrors.values().filter(|holder| **holder == node.id).count() as u64,
             leads: leaders.iter().filter(|leader| **leader == node.id).count() as u64,
         };
-        let mut nodes: Vec<NodeListing> = inner.control.nodes().into_iter().map(listing).collect();
+        let mut nodes: Vec<NodeListing> = self.local.control.nodes().into_iter().map(listing).collect();
         let joining = map.iter().flat_map(|map| &map.nodes).filter(|node| node.state == NodeState::Joining);
         nodes.extend(joining.map(|node| {
             let NodeInfo { name, rack, s3, rest, .. } = node.addresses.info.clone();
@@ -146,8 +145,8 @@ impl Replication {
     /// `NoSuchNode`, or the reason why the control group did not commit the change.
     pub async fn drain(&self, name: &str, draining: bool) -> Result<NodeListing, ReplicationError> {
         let node = self.node_named(name)?;
-        let committed = self.inner.control.drain(node.id, draining).await?;
-        let listed = self.nodes().into_iter().find(|node| node.id == committed.id.0);
+        let committed = self.local.control.drain(node.id, draining).await?;
+        let listed = self.list().into_iter().find(|node| node.id == committed.id.0);
         // Take `draining` from the leader's reply, because this node may not have applied the change yet.
         let listed = listed.map(|node| NodeListing { draining: committed.draining, ..node });
         listed.ok_or(ReplicationError::NoSuchNode { name: name.to_owned(), nodes: String::new() })
@@ -155,7 +154,7 @@ impl Replication {
 
     /// A node of this datacenter by its name or number.
     pub(crate) fn node_named(&self, name: &str) -> Result<NodeRecord, ReplicationError> {
-        let nodes = self.inner.control.nodes();
+        let nodes = self.local.control.nodes();
         let found = nodes.iter().find(|node| node.info.name.as_str() == name || node.id.0.to_string() == name);
         found.cloned().ok_or_else(|| ReplicationError::NoSuchNode {
             name: name.to_owned(),
@@ -165,11 +164,10 @@ impl Replication {
 
     /// Every volume of this datacenter with all its copies, by id.
     pub async fn volumes(&self) -> Vec<VolumeListing> {
-        let inner = &self.inner;
-        let requests = inner.sources.all().into_iter().map(|source| async move {
+        let requests = self.peers.sources().all().into_iter().map(|source| async move {
             let mut client = source.client();
-            let request = MirrorsRequest { caller: inner.config.local.caller(), volume: 0 };
-            let deadline = inner.config.limits.call_deadline;
+            let request = MirrorsRequest { caller: self.local.caller(), volume: 0 };
+            let deadline = self.local.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.list_mirrors(request).await }).await;
             let mirrors = reply.inspect_err(|status| {
                 tracing::debug!(source = %source.peer.name, reason = reason_of(status), "mirrors are not listed");
@@ -178,28 +176,28 @@ impl Replication {
         });
         let mirrors: BTreeMap<_, _> = join_all(requests).await.into_iter().collect();
         let nodes: BTreeMap<NodeId, NodeRecord> =
-            inner.control.nodes().into_iter().map(|node| (node.id, node)).collect();
+            self.local.control.nodes().into_iter().map(|node| (node.id, node)).collect();
         let listing = |record: VolumeRecord| {
             let replicas = [(record.primary, "primary")].into_iter();
             let replicas = replicas.chain(record.secondaries.iter().map(|node| (*node, "secondary")));
             let mut copies: Vec<CopyListing> = replicas
-                .map(|(id, role)| (id, role, inner.space_at(id, record.id)))
+                .map(|(id, role)| (id, role, self.peers.space_at(id, record.id)))
                 .map(|(id, role, space)| CopyListing {
-                    datacenter: inner.config.datacenter_name.to_string(),
+                    datacenter: self.local.config.datacenter_name.to_string(),
                     rack: nodes.get(&id).map(|node| node.info.rack.clone()),
                     node: nodes.get(&id).map(|node| node.info.name.to_string()),
                     role: role.to_owned(),
-                    length: inner.length_at(id, record.id),
+                    length: self.peers.length_at(id, record.id),
                     live_bytes: space.map(|(live, _)| live),
                     occupied_bytes: space.map(|(_, occupied)| occupied),
-                    live: Some(inner.control.is_live(id)),
+                    live: Some(self.local.control.is_live(id)),
                 })
                 .collect();
             copies.extend(record.mirrors.iter().map(|datacenter| {
                 let known = mirrors.get(datacenter).and_then(Option::as_ref);
                 let copy = known.and_then(|known| known.get(&record.id));
                 CopyListing {
-                    datacenter: self.name_of(*datacenter),
+                    datacenter: self.peers.name_of(*datacenter),
                     rack: copy.map(|copy| copy.rack.clone()),
                     node: copy.map(|copy| copy.node.clone()),
                     role: "mirror".to_owned(),
@@ -210,7 +208,7 @@ impl Replication {
                 }
             }));
             let length = copies[0].length;
-            let expiry = inner.control.volume_expiry(record.id);
+            let expiry = self.local.control.volume_expiry(record.id);
             VolumeListing {
                 ttl_ms: expiry.map(|expiry| expiry.ttl_ms),
                 expires_unix_ms: expiry.map(|expiry| expiry.expires.unix_ms()),
@@ -223,85 +221,7 @@ impl Replication {
                 copies,
             }
         };
-        inner.control.volumes().into_iter().map(listing).collect()
-    }
-}
-
-impl Inner {
-    /// The length of the volume's file on `node`, if that node has reported the length.
-    pub(crate) fn length_at(&self, node: NodeId, volume: VolumeId) -> Option<u64> {
-        if node == self.config.local.node {
-            return self.volumes.state(volume).map(|state| state.committed);
-        }
-        self.siblings.get(node)?.volume(volume).map(|state| state.committed)
-    }
-
-    /// Returns the live bytes in the volume's file on `node`, and the disk space that the file occupies.
-    fn space_at(&self, node: NodeId, volume: VolumeId) -> Option<(u64, u64)> {
-        if node == self.config.local.node {
-            return self.volumes.space(volume).map(|space| (space.live_bytes, space.occupied_bytes));
-        }
-        self.siblings.get(node)?.volume(volume).map(|state| (state.live_bytes, state.occupied_bytes))
-    }
-
-    /// Whether a node is known to have no file of a volume.
-    pub(crate) fn is_absent_at(&self, node: NodeId, volume: VolumeId) -> bool {
-        if node == self.config.local.node {
-            return self.volumes.role(volume).is_none();
-        }
-        self.siblings.get(node).is_some_and(|sibling| sibling.is_known() && sibling.volume(volume).is_none())
-    }
-
-    /// The replica code, generation and epoch of the volume's file on `node`, in the types that network messages use.
-    pub(crate) fn header_at(&self, node: NodeId, volume: VolumeId) -> Option<(String, u32, u32)> {
-        if node == self.config.local.node {
-            let header = self.volumes.state(volume)?.header;
-            return Some((header.code.to_string(), header.generation.0, header.epoch.0));
-        }
-        let file = self.siblings.get(node)?.volume(volume)?;
-        Some((file.code?.to_string(), file.generation.0, file.epoch.0))
-    }
-
-    /// Lists this datacenter's mirrors of the volumes of `owner`. `volume` is the id of one volume, or 0 for all.
-    pub(crate) fn mirrors_of(&self, owner: meridian_types::DatacenterId, volume: u32) -> MirrorsReply {
-        let nodes: BTreeMap<NodeId, NodeRecord> =
-            self.control.nodes().into_iter().map(|node| (node.id, node)).collect();
-        // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
-        let own = self.config.local.node;
-        let given: BTreeMap<VolumeId, NodeId> = if self.siblings.is_empty() {
-            let states = self.volumes.states();
-            states.iter().filter(|state| state.mirror).map(|state| (state.header.volume, own)).collect()
-        } else {
-            self.control.mirrors()
-        };
-        let is_requested = |id: VolumeId| id.datacenter() == owner && (volume == 0 || id.get() == volume);
-        let former = self.former_holders();
-        let mirrors = given.into_iter().filter(|(volume, _)| is_requested(*volume)).map(|(volume, holder)| {
-            // While a mirror moves, several nodes have a file of the mirror. The reply names the node with the longest
-            // file. But if one of these nodes has not reported its files yet, the reply names that node instead, with
-            // `live: false`.
-            let files_on: Vec<NodeId> = former.get(&volume).into_iter().flatten().copied().chain([holder]).collect();
-            let known = self.longest_mirror(volume, files_on.iter().copied());
-            let longest = files_on.iter().copied().max_by_key(|node| self.length_at(*node, volume)).unwrap_or(holder);
-            let node = known.err().unwrap_or(longest);
-            let info = nodes.get(&node).map(|node| &node.info);
-            let (live_bytes, occupied_bytes) = self.space_at(node, volume).unwrap_or_default();
-            let (code, generation, epoch) = self.header_at(node, volume).unwrap_or_default();
-            MirrorCopy {
-                volume: volume.get(),
-                node: info.map_or_else(String::new, |info| info.name.to_string()),
-                rack: info.map_or_else(String::new, |info| info.rack.clone()),
-                length_bytes: self.length_at(node, volume).unwrap_or(0),
-                live: known.is_ok() && self.control.is_live(node),
-                live_bytes,
-                occupied_bytes,
-                code,
-                generation,
-                epoch,
-                absent: files_on.iter().all(|node| self.is_absent_at(*node, volume)),
-            }
-        });
-        MirrorsReply { mirrors: mirrors.collect() }
+        self.local.control.volumes().into_iter().map(listing).collect()
     }
 }
 

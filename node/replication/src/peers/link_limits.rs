@@ -1,8 +1,7 @@
-//! Limits the traffic on one link to another datacenter. A link has two channels, called lanes: the blob lane carries
-//! the bytes of volumes, and the metadata lane carries the logs.
+//! Limits the traffic on one link to another datacenter.
 //!
-//! This module limits the bytes in flight on the blob lane (the budget), the bytes per second on both lanes, and the
-//! frequency of retries. Both lanes pull, so the limits apply to what this node requests. The metadata lane has a
+//! This module limits the bytes in flight on the blob lane (the budget), and the bytes per second on both lanes.
+//! Both lanes pull, so the limits apply to what this node requests. The metadata lane has a
 //! separate limit on its bytes in flight (`metadata_lane`), so that a full blob lane never delays metadata.
 //!
 //! Invariants: a reservation larger than the whole budget is granted once the whole budget is free; nothing here blocks
@@ -17,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Limits the bytes that are in flight on the blob lane of one link.
-pub(crate) struct LinkBudget {
+pub struct LinkBudget {
     shares: Semaphore,
     bytes_max: u32,
 }
@@ -42,7 +41,7 @@ impl LinkBudget {
 }
 
 /// The link's limit on bytes per second, if it has one.
-pub(crate) struct LinkRate {
+pub struct LinkRate {
     clock: Arc<HybridClock>,
     cap: Option<Mutex<RateCap>>,
 }
@@ -78,34 +77,6 @@ impl LinkRate {
     }
 }
 
-/// The pauses between attempts. Each pause is twice as long as the one before, up to a limit. Random jitter keeps peers
-/// that failed together from retrying together.
-pub(crate) struct Backoff {
-    min: Duration,
-    max: Duration,
-    next: Duration,
-}
-
-impl Backoff {
-    pub fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, next: min }
-    }
-
-    /// Starts again with the first pause.
-    pub fn reset(&mut self) {
-        self.next = self.min;
-    }
-
-    /// Sleeps for a random time between 50% and 100% of the current pause.
-    pub async fn pause(&mut self) {
-        let pause = self.next;
-        self.next = (pause * 2).min(self.max);
-        let half = pause / 2;
-        let jitter_us = meridian_env::entropy::below(half.as_micros().max(1) as u64);
-        tokio::time::sleep(half + Duration::from_micros(jitter_us)).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,18 +93,5 @@ mod tests {
         assert_eq!(budget.in_use(), 100);
         drop(all);
         assert_eq!(budget.in_use(), 0);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn backoff_doubles_up_to_a_limit_with_jitter_and_resets() {
-        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(300));
-        for expected_ms in [100, 200, 300, 300] {
-            let began = tokio::time::Instant::now();
-            backoff.pause().await;
-            let (took, expected) = (began.elapsed(), Duration::from_millis(expected_ms));
-            assert!(took >= expected / 2 && took <= expected + Duration::from_millis(2), "{took:?} of {expected:?}");
-        }
-        backoff.reset();
-        assert_eq!(backoff.next, Duration::from_millis(100));
     }
 }

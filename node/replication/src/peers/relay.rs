@@ -2,13 +2,11 @@
 //! has them (`any-member-relays`). The unreachable datacenter is called the *source* or *origin*. The datacenter that
 //! passes its data on is the *relay*, and the one that receives the data is the *destination*.
 //!
-//! Replication has two channels, called lanes: one carries the log, and the other carries the bytes of volumes. Both
-//! lanes use the relay that `replicator::RelayChoice` selects. This module covers both ends of a relayed link. On the
-//! relay, it lists the origin's volumes. On the destination, it records which of the relay's nodes has each mirror.
+//! Both lanes use the relay that `replicator::RelayChoice` selects. On the relay, `service::volume_lists` lists the
+//! origin's volumes. On the destination, this module records which of the relay's nodes has each mirror.
 //!
 //! Invariants: a relay passes on only what the origin has reported. This keeps the destination's data watermark
-//! (W_data) correct. W_data is the timestamp up to which the destination has all writes of the origin, including their
-//! bytes. A relay sends only bytes that its own mirror has verified.
+//! (W_data) correct. A relay sends only bytes that its own mirror has verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,17 +14,13 @@ use std::time::Duration;
 
 use meridian_replicator::{RelayCandidate, Route};
 use meridian_types::{DatacenterId, NodeId, Timestamp, VolumeId};
-use meridian_wire::replication::{VolumeInfo, VolumesReply, VolumesRequest};
-use tokio::time::Instant;
+use meridian_wire::replication::{VolumeInfo, VolumesReply};
 
-use crate::driver::Inner;
-use crate::peers::sources::{Link, Source};
+use crate::peers::{Link, Peers, Source};
 
 /// How long a call to a relay waits for new data. The wait is short, so that the lanes quickly return to the origin
 /// when the origin responds again.
 pub(crate) const RELAY_WAIT: Duration = Duration::from_secs(1);
-/// How long a long poll waits for further changes before it sends the volume list.
-const LIST_LINGER: Duration = Duration::from_millis(20);
 
 /// Where the log and the volumes of a source come from now.
 pub(crate) enum Way {
@@ -38,7 +32,7 @@ pub(crate) enum Way {
 }
 
 /// The datacenter that relays the bytes of a source's volumes.
-pub(crate) struct MirrorRelay {
+pub struct MirrorRelay {
     pub through: Arc<Source>,
     /// For each volume, the relay's node that has the mirror.
     holders: BTreeMap<VolumeId, NodeId>,
@@ -75,7 +69,7 @@ impl MirrorRelay {
 
 /// The last known list of the volumes of a source.
 #[derive(Default)]
-pub(crate) struct KnownVolumes {
+pub struct KnownVolumes {
     registry_closed: u64,
     volumes: BTreeMap<u32, VolumeInfo>,
 }
@@ -98,6 +92,11 @@ impl KnownVolumes {
         }
     }
 
+    /// The time up to which the list is complete, as a raw timestamp, and the volumes by id.
+    pub(crate) fn list(&self) -> (u64, BTreeMap<u32, VolumeInfo>) {
+        (self.registry_closed, self.volumes.clone())
+    }
+
     /// The length of a volume as the source last listed it, in bytes. A dropped volume is listed with its last length.
     pub fn length_of(&self, volume: VolumeId) -> Option<u64> {
         self.volumes.get(&volume.get()).map(|info| info.committed_bytes)
@@ -115,7 +114,7 @@ impl KnownVolumes {
     }
 }
 
-impl Inner {
+impl Peers {
     /// Where the log and the volumes of a source come from now.
     pub(crate) fn way_to(&self, source: &Source) -> Way {
         if !source.choice.lock().is_silent() {
@@ -131,7 +130,7 @@ impl Inner {
                 responds: other.responds(),
             })
             .collect();
-        let route = source.choice.lock().route(self.monotonic_ms(), &candidates);
+        let route = source.choice.lock().route(self.local.monotonic_ms(), &candidates);
         match route {
             Route::Direct => Way::Direct,
             Route::Nowhere => Way::Nowhere,
@@ -146,8 +145,8 @@ impl Inner {
     /// neither datacenter can reach the source.
     pub(crate) fn relays_nothing(&self, source: &Source) -> bool {
         let Some(relay) = source.facts.lock().through else { return false };
-        let (from, own) = (u32::from(source.id().get()), u32::from(self.own().get()));
-        let reports = self.observed.cached.lock();
+        let (from, own) = (u32::from(source.id().get()), u32::from(self.local.own().get()));
+        let reports = self.reports();
         let known = reports.get(&relay).into_iter().flat_map(|report| &report.sources);
         known.filter(|known| known.source == from).any(|known| known.through == own)
     }
@@ -155,97 +154,10 @@ impl Inner {
     /// The timestamp up to which `destination` has applied the log of `source` (the metadata watermark, W_meta),
     /// according to the destination's last report. Zero if there is no report.
     fn reported_meta(&self, source: DatacenterId, destination: DatacenterId) -> Timestamp {
-        let reports = self.observed.cached.lock();
+        let reports = self.reports();
         let known = reports.get(&destination).into_iter().flat_map(|report| &report.sources);
         let known = known.filter(|known| known.source == u32::from(source.get())).map(|known| known.meta).max();
         Timestamp::from_raw(known.unwrap_or(0))
-    }
-
-    /// Returns the known volumes of `origin` to a `caller` that can't reach `origin`. Like the listing of this
-    /// datacenter's own volumes, this call is a long poll that waits for a change.
-    pub(crate) async fn relayed_volumes(
-        &self,
-        origin: &Source,
-        caller: DatacenterId,
-        request: &VolumesRequest,
-        wait_max: Duration,
-    ) -> VolumesReply {
-        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(wait_max);
-        let mut moved = origin.moved();
-        while *moved.borrow_and_update() + 1 == request.known_version {
-            let woken = tokio::select! {
-                woken = tokio::time::timeout_at(until, moved.changed()) => woken,
-                () = self.stopping() => break,
-            };
-            match woken {
-                Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
-                Ok(Err(_)) | Err(_) => break,
-            }
-        }
-        // Read the version before the volumes, so that no change is missed.
-        let version = *moved.borrow_and_update() + 1;
-        let (registry_closed, mut volumes) = match self.departures.adopted.contains(origin.id()) {
-            true => (0, BTreeMap::new()), // a forgotten origin: list only the local mirrors
-            false => {
-                let known = origin.known_volumes.lock();
-                (known.registry_closed, known.volumes.clone())
-            }
-        };
-        // Also list the local mirrors that the origin has not listed since this node started. If the origin is lost, it
-        // will never list them.
-        for (volume, node) in self.mirrors_held(origin.id()) {
-            let unreported = || {
-                let (code, generation, epoch) = self.header_at(node, volume).unwrap_or_default();
-                let volume = volume.get();
-                VolumeInfo { volume, code, generation, epoch, unreported: true, ..VolumeInfo::default() }
-            };
-            volumes.entry(volume.get()).or_insert_with(unreported);
-        }
-        let caller = u32::from(caller.get());
-        let mut listed: Vec<VolumeInfo> = volumes.into_values().collect();
-        for info in &mut listed {
-            let holder = VolumeId::from_raw(info.volume).ok().and_then(|volume| self.mirror_here(volume));
-            (info.primary, info.held_bytes) = holder.map_or((0, 0), |(node, length)| (node.0, length));
-            info.mirrored_here = !info.dropped && info.stored_in.contains(&caller);
-        }
-        let is_settled = |info: &VolumeInfo| info.sealed && info.held_bytes >= info.committed_bytes;
-        let sealed_token = crate::service::token(listed.iter().filter(|info| is_settled(info)).map(|info| {
-            [info.volume, info.generation, info.epoch, info.primary, u32::from(info.dropped)].map(u64::from)
-        }));
-        if request.sealed_known == sealed_token {
-            listed.retain(|info| !is_settled(info));
-        }
-        let origin = u32::from(origin.id().get());
-        VolumesReply {
-            version,
-            registry_closed,
-            volumes: listed,
-            sealed_token,
-            cluster_map: bytes::Bytes::new(),
-            origin,
-        }
-    }
-
-    /// The volumes of `owner` that have a mirror in this datacenter, each with the node that stores the mirror.
-    pub(crate) fn mirrors_held(&self, owner: DatacenterId) -> Vec<(VolumeId, NodeId)> {
-        // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
-        let held: Vec<(VolumeId, NodeId)> = if self.siblings.is_empty() {
-            let states = self.volumes.states();
-            let mirrors = states.iter().filter(|state| state.mirror);
-            mirrors.map(|state| (state.header.volume, self.config.local.node)).collect()
-        } else {
-            self.control.mirrors().into_iter().collect()
-        };
-        held.into_iter().filter(|(volume, _)| volume.datacenter() == owner).collect()
-    }
-
-    /// Returns the node of this datacenter that stores the mirror of a volume, and the mirror's verified length.
-    pub(crate) fn mirror_here(&self, volume: VolumeId) -> Option<(NodeId, u64)> {
-        let node = match self.siblings.is_empty() {
-            true => self.volumes.state(volume).filter(|state| state.mirror).map(|_| self.config.local.node)?,
-            false => self.control.mirror_node(volume)?,
-        };
-        Some((node, self.length_at(node, volume)?))
     }
 }
 

@@ -1,6 +1,5 @@
-//! The members (datacenters) of the cluster, as reported by other datacenters. Normally the catalog, the partition that
-//! stores buckets and users, records the members. The reported list is used until this datacenter has copied the
-//! catalog.
+//! The members (datacenters) of the cluster, as reported by other datacenters. Normally the catalog records the
+//! members. The reported list is used until this datacenter has copied the catalog.
 //!
 //! A datacenter that is new or has lost its disks initially knows only the members that `node.toml` names. That file
 //! may be outdated: members may have been forgotten or added after it was written. The catalogs of the other
@@ -13,12 +12,14 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use meridian_index::{DatacenterRow, merge_datacenter};
-use meridian_types::DatacenterId;
+use meridian_index::{DatacenterRow, merge_datacenter, queries};
+use meridian_types::{DatacenterId, PartitionId};
+use meridian_wire::call;
+use meridian_wire::replication::{DatacentersReply, DatacentersRequest};
 use parking_lot::Mutex;
 
-use crate::driver::{Inner, Replication};
-use crate::peers::sources::Source;
+use crate::error::reason_of;
+use crate::peers::{Peers, Source};
 
 /// The merged datacenter rows from all catalogs that this node has read.
 #[derive(Default)]
@@ -45,10 +46,10 @@ impl ReportedMembers {
     }
 }
 
-impl Inner {
+impl Peers {
     /// Whether a datacenter was declared lost or forgotten, according to the local catalog or another member's catalog.
     pub fn is_given_up(&self, datacenter: DatacenterId) -> bool {
-        !self.state_of(datacenter).is_accepted() || self.reported_members.is_given_up(datacenter)
+        !self.local.state_of(datacenter).is_accepted() || self.reported_members.is_given_up(datacenter)
     }
 
     /// Reads the list of members from the catalog of one member.
@@ -59,7 +60,7 @@ impl Inner {
         let rows = self.rows_at(source).await;
         let rows = rows.map_err(|reason| format!("can't get the member list from {}: {reason}", source.peer.name))?;
         self.reported_members.take(&rows);
-        let is_connected = |id| id == self.own() || self.sources.contains(id);
+        let is_connected = |id| id == self.local.own() || self.sources.contains(id);
         match self.reported_members.unconnected(is_connected) {
             Some(name) => Err(format!("{name} joined the cluster later, and this node is not connected to it yet")),
             None => Ok(()),
@@ -71,12 +72,31 @@ impl Inner {
         let others = self.sources.all().into_iter().filter(|source| source.id() != silent);
         join_all(others.map(|source| async move { drop(self.learn_members_from(&source).await) })).await;
     }
-}
 
-impl Replication {
     /// The members that other datacenters reported while this datacenter was copying the catalog.
     pub fn reported_members(&self) -> Vec<DatacenterRow> {
-        self.inner.reported_members.0.lock().values().cloned().collect()
+        self.reported_members.0.lock().values().cloned().collect()
+    }
+
+    /// The datacenter rows of the local catalog, as a reply to another datacenter.
+    pub(crate) fn datacenters_reply(&self) -> Result<DatacentersReply, String> {
+        let view = self.local.meta.local_view(PartitionId::CATALOG).map_err(|error| error.to_string())?;
+        let rows = queries::datacenters(&view).map_err(|error| error.to_string())?;
+        let silent = self.sources.all().into_iter().filter(|source| source.is_silent());
+        Ok(DatacentersReply {
+            rows: rows.iter().map(|row| row.encode().into()).collect(),
+            takes_no_writes: self.departures.takes_no_writes(),
+            silent: silent.map(|source| u32::from(source.id().get())).collect(),
+        })
+    }
+
+    /// The rows that another datacenter has.
+    pub(crate) async fn rows_at(&self, source: &Source) -> Result<Vec<DatacenterRow>, String> {
+        let (mut client, caller) = (source.client(), self.local.caller());
+        let (request, deadline) = (DatacentersRequest { caller }, self.local.config.limits.call_deadline);
+        let reply = call(deadline, request, |request| async move { client.datacenters(request).await }).await;
+        let reply = reply.map_err(|status| reason_of(&status))?;
+        reply.rows.iter().map(|row| DatacenterRow::decode(row).map_err(|error| error.to_string())).collect()
     }
 }
 

@@ -6,8 +6,7 @@
 //! can be outdated but never wrong.
 //!
 //! Invariants: the state of a volume comes from its primary; a node is queried only for what is on its own disks; the
-//! location of a volume is looked up in the control group (the raft group that manages the datacenter), and never
-//! guessed.
+//! location of a volume is looked up in the control group, and never guessed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,17 +16,16 @@ use meridian_control::VolumeRecord;
 use meridian_replicas::PeerClient;
 use meridian_types::{Epoch, FileGeneration, NodeId, NodeName, ReplicaCode, Timestamp, VolumeId};
 use meridian_wire::comparison::comparison_client::ComparisonClient;
+use meridian_wire::replication::NodeVolumesReply;
 use meridian_wire::replication::replication_client::ReplicationClient;
-use meridian_wire::replication::{NodeVolumesReply, VolumesRequest};
 use meridian_wire::tls::{Identity, server_name};
-use meridian_wire::{call, comparison_client, fields, replication_client};
+use meridian_wire::{comparison_client, fields, replication_client};
 use parking_lot::{Mutex, RwLock};
 use tonic::transport::Channel;
 
-use crate::driver::Inner;
-use crate::error::reason_of;
-use crate::peers::sources::ClockOffset;
-use crate::{PeerNode, ReplicationConfig, ReplicationError};
+use crate::config::{PeerNode, ReplicationConfig};
+use crate::error::ReplicationError;
+use crate::peers::ClockOffset;
 
 /// A volume's file on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +52,7 @@ impl NodeVolume {
 }
 
 /// The files on a node.
-type Volumes = BTreeMap<VolumeId, NodeVolume>;
+pub(crate) type Volumes = BTreeMap<VolumeId, NodeVolume>;
 
 /// One other node of this datacenter.
 pub struct Sibling {
@@ -68,8 +66,8 @@ pub struct Sibling {
     /// Readings of the node's wall clock. A delayed response, such as one from a frozen process, makes the clock seem
     /// behind. So the greatest of several readings is used.
     clock: Mutex<ClockOffset>,
-    /// Set when a request gets no response. Reads then try other nodes first. `follow` clears the flag when it receives
-    /// the next response.
+    /// Set when a request gets no response. Reads then try other nodes first. The next list of its volumes
+    /// clears the flag.
     failing: AtomicBool,
 }
 
@@ -109,9 +107,8 @@ impl Sibling {
         self.volumes.lock().as_ref()?.get(&volume).copied()
     }
 
-    /// Stores a report. If `is_whole` is true, the report lists all files. Otherwise it may omit sealed files (files
-    /// that are closed for appends).
-    fn take(&self, listed: Volumes, is_whole: bool) -> Change {
+    /// Stores a report. If `is_whole` is true, the report lists all files. Otherwise it may omit sealed files.
+    pub(crate) fn take(&self, listed: Volumes, is_whole: bool) -> Change {
         let mut volumes = self.volumes.lock();
         let Some(known) = volumes.as_mut().filter(|_| !is_whole) else {
             let has_grown = volumes.as_ref().is_some_and(|before| committed(before) != committed(&listed));
@@ -136,10 +133,17 @@ impl Sibling {
         self.clock.lock().offset_ms(now_ms, wall_unix_ms)
     }
 
-    fn read_clock(&self, now_ms: u64, wall: Timestamp) {
+    /// Records a response, which carried the node's clock `wall`.
+    pub(crate) fn responded(&self, now_ms: u64, wall: Timestamp) {
+        self.failing.store(false, Ordering::Relaxed);
         if wall > Timestamp::ZERO {
             self.clock.lock().read(now_ms, wall.unix_ms());
         }
+    }
+
+    /// Discards the clock readings, because the node's clock may be reset before it responds again.
+    pub(crate) fn forget_clock(&self) {
+        *self.clock.lock() = ClockOffset::default();
     }
 
     pub fn failed(&self) {
@@ -158,10 +162,10 @@ impl Sibling {
 
 /// What a report of a node has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Change {
-    is_any: bool,
+pub(crate) struct Change {
+    pub is_any: bool,
     /// The node's committed bytes have changed since its previous report. Always false for its first report.
-    has_grown: bool,
+    pub has_grown: bool,
 }
 type ById = BTreeMap<NodeId, Arc<Sibling>>;
 
@@ -174,7 +178,7 @@ impl Siblings {
     ///
     /// # Errors
     /// An address or a name is not valid. The set of nodes is then unchanged.
-    pub fn set(
+    pub(super) fn set(
         &self,
         nodes: &[PeerNode],
         config: &ReplicationConfig,
@@ -213,7 +217,7 @@ impl Siblings {
     }
 
     /// Whether `sibling` is still a node of this datacenter.
-    fn includes(&self, sibling: &Arc<Sibling>) -> bool {
+    pub(crate) fn includes(&self, sibling: &Arc<Sibling>) -> bool {
         self.get(sibling.node).is_some_and(|known| Arc::ptr_eq(&known, sibling))
     }
 
@@ -224,69 +228,11 @@ impl Siblings {
     }
 }
 
-/// Follows the volumes on one other node until that node is removed or the driver stops.
-pub(crate) async fn follow(inner: Arc<Inner>, sibling: Arc<Sibling>) {
-    let mut sealed_known = 0;
-    let limits = inner.config.limits.clone();
-    let (mut known_version, mut pause) = (0, limits.backoff_min);
-    while inner.siblings.includes(&sibling) {
-        let wait_ms = limits.long_poll.as_millis() as u32;
-        // The request leaves `durable_through` at zero. That field reports replication lag, and is used only in
-        // requests between datacenters.
-        let caller = inner.config.local.caller();
-        let request = VolumesRequest { caller, known_version, wait_ms, sealed_known, ..VolumesRequest::default() };
-        let mut client = sibling.client();
-        let deadline = limits.long_poll + limits.call_grace;
-        let reply = call(deadline, request, |request| async move { client.node_volumes(request).await }).await;
-        let reason =
-            match reply.map_err(|status| reason_of(&status)).and_then(|reply| check(&reply).map(|v| (reply, v))) {
-                Ok((reply, volumes)) => {
-                    (known_version, pause) = (reply.version, limits.backoff_min);
-                    sibling.failing.store(false, Ordering::Relaxed);
-                    sibling.read_clock(inner.monotonic_ms(), Timestamp::from_raw(reply.wall));
-                    take_lags(&inner, &reply);
-                    let is_whole = reply.sealed_token == 0 || reply.sealed_token != sealed_known;
-                    let change = sibling.take(volumes, is_whole);
-                    sealed_known = reply.sealed_token;
-                    if change.is_any {
-                        inner.volumes_moved.send_modify(|version| *version += 1);
-                    }
-                    if change.has_grown {
-                        // Advance this node's closed timestamps (the times up to which it promises to stamp nothing
-                        // more) soon. Other datacenters count the new bytes as replicated only after every node here
-                        // has advanced the closed timestamps of its volumes and partitions.
-                        inner.siblings_moved.store(true, Ordering::Relaxed);
-                        inner.meta.close_soon();
-                    }
-                    continue;
-                }
-                Err(reason) => reason,
-            };
-        tracing::debug!(node = %sibling.name, reason, "can't list the volumes of a node of this datacenter");
-        sibling.failed();
-        // Discard the clock readings, because the node's clock may be reset before it responds again.
-        *sibling.clock.lock() = ClockOffset::default();
-        (known_version, sealed_known) = (0, 0); // versions of an earlier start of the node are meaningless
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(limits.backoff_max);
-    }
-}
-
 fn committed(volumes: &Volumes) -> u64 {
     volumes.values().map(|volume| volume.committed).sum()
 }
 
-/// Applies the replication lags that a sibling forwards. Another datacenter reports its lag only to the node that it
-/// pulls from. That node forwards the lag, because every node must slow its writers when the lag is large.
-fn take_lags(inner: &Inner, reply: &NodeVolumesReply) {
-    for lag in &reply.lags {
-        if let Ok(destination) = fields::datacenter("datacenter", lag.datacenter) {
-            inner.apply_lag(destination, lag.durable_through);
-        }
-    }
-}
-
-fn check(reply: &NodeVolumesReply) -> Result<Volumes, String> {
+pub(crate) fn listed_volumes(reply: &NodeVolumesReply) -> Result<Volumes, String> {
     let checked = reply.volumes.iter().map(|volume| {
         let state = NodeVolume {
             generation: FileGeneration(volume.generation),

@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use meridian_types::DatacenterId;
+use meridian_workers::Workers;
 use parking_lot::RwLock;
-use tokio::task::AbortHandle;
 
-use crate::peers::sources::Source;
+use crate::peers::Source;
 
 /// The sources by datacenter.
 #[derive(Default)]
-pub(crate) struct SourceMap(RwLock<BTreeMap<DatacenterId, Entry>>);
+pub struct SourceMap(RwLock<BTreeMap<DatacenterId, Entry>>);
 
 struct Entry {
     source: Arc<Source>,
-    /// The tasks that pull from the source.
-    tasks: Vec<AbortHandle>,
+    /// The workers that pull from the source.
+    workers: Workers,
 }
 
 impl SourceMap {
@@ -45,22 +45,16 @@ impl SourceMap {
         self.0.read().is_empty()
     }
 
-    /// Adds a source. `start` starts the tasks that pull from it. The map is not locked during `start`, so these tasks
-    /// can use it at once.
-    pub fn add(&self, source: Arc<Source>, start: impl FnOnce(&Arc<Source>) -> Vec<AbortHandle>) {
-        let id = source.id();
-        self.0.write().insert(id, Entry { source: Arc::clone(&source), tasks: Vec::new() });
-        let tasks = start(&source);
-        match self.0.write().get_mut(&id) {
-            Some(entry) => entry.tasks = tasks,
-            None => tasks.iter().for_each(AbortHandle::abort), // the source was removed while its tasks started
-        }
+    /// Adds a source. Returns a new group inside `workers`, for the workers that pull from the source.
+    pub(super) fn add(&self, source: &Arc<Source>, workers: &Workers) -> Workers {
+        let workers = workers.group();
+        self.0.write().insert(source.id(), Entry { source: Arc::clone(source), workers: workers.clone() });
+        workers
     }
 
-    /// Ends the tasks of a source and removes it. Returns whether the source existed.
-    pub fn remove(&self, datacenter: DatacenterId) -> bool {
+    /// Removes a source and stops its workers.
+    pub(crate) fn remove(&self, datacenter: DatacenterId) {
         let removed = self.0.write().remove(&datacenter);
-        removed.iter().flat_map(|entry| &entry.tasks).for_each(AbortHandle::abort);
-        removed.is_some()
+        removed.inspect(|entry| entry.workers.stop());
     }
 }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
-use meridian_env::HybridClock;
+use meridian_env::{Backoff, HybridClock};
 use meridian_replicas::PeerClient;
 use meridian_replicator::{DataWatermark, RangeSize, RelayChoice, StreamState};
 use meridian_topology::{Group, Member, partition_groups};
@@ -24,9 +24,11 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore, watch};
 use tonic::transport::Channel;
 
-use crate::peers::link_limits::{Backoff, LinkBudget, LinkRate};
-use crate::peers::relay::{KnownVolumes, MirrorRelay};
-use crate::{PeerDatacenter, PeerNode, ReplicationError, ReplicationLimits};
+use crate::config::{PeerDatacenter, PeerNode, ReplicationLimits};
+use crate::error::ReplicationError;
+use crate::peers::MirrorRelay;
+use crate::peers::link_limits::{LinkBudget, LinkRate};
+use crate::peers::relay::KnownVolumes;
 
 /// One node of another datacenter.
 pub struct Link {
@@ -66,9 +68,7 @@ pub struct Source {
     nodes: RwLock<Arc<SourceNodes>>,
     dialing: Dialing,
     preferred: AtomicUsize,
-    /// For each partition, the number of pulls that were refused because the partition's replicas have moved. This
-    /// number selects the next node to try.
-    refusals: Mutex<BTreeMap<PartitionId, usize>>,
+
     pub facts: Mutex<SourceFacts>,
     pub budget: LinkBudget,
     pub rate: LinkRate,
@@ -76,15 +76,13 @@ pub struct Source {
     pub range_size: Mutex<RangeSize>,
     /// Limits the number of mirror requests that wait at the source for bytes that are not written yet.
     pub waits: Semaphore,
-    /// Incremented when a change of `facts` may have moved a watermark, the time up to which the source's changes have
-    /// arrived here.
+    /// Incremented when a change of `facts` may have moved a watermark.
     moved: watch::Sender<u64>,
     /// Wakes the mirror fetches that are in back-off.
     retry: Notify,
     /// The duration of the last successful status request to the source; `u32::MAX` before the first one.
     pub round_trip_ms: AtomicU32,
-    /// Decides whether the source's log and volumes are pulled directly or through a relay. A relay is another
-    /// datacenter that serves the source's data when the source does not respond.
+    /// Decides whether the source's log and volumes are pulled directly or through a relay.
     pub choice: Mutex<RelayChoice>,
     /// The relay from which mirrors are fetched while the source does not respond.
     mirror_relay: RwLock<Option<Arc<MirrorRelay>>>,
@@ -98,6 +96,9 @@ struct SourceNodes {
     links: Vec<Arc<Link>>,
     /// The replicas of each partition in the source datacenter.
     groups: Vec<Group>,
+    /// For each partition, the number of pulls that were refused because the partition's replicas have moved. This
+    /// number selects the next node to try.
+    refusals: Mutex<BTreeMap<PartitionId, usize>>,
 }
 
 /// The settings that are needed to connect to a node of the source.
@@ -131,8 +132,7 @@ pub struct SourceFacts {
     pub streams: BTreeMap<PartitionId, StreamState>,
     /// For each partition, the sequence number of the last log entry, as reported by the source.
     pub heads: BTreeMap<PartitionId, u64>,
-    /// Metadata and bytes are replicated on separate channels, called lanes. These two fields record whether the last
-    /// call on each lane got a response.
+    /// These two fields record whether the last call on each lane got a response.
     pub metadata_lane: LaneState,
     pub blob_lane: LaneState,
     pub clock: ClockOffset,
@@ -271,10 +271,10 @@ impl Source {
         let facts = SourceFacts { watermark: DataWatermark::new(committed), ..SourceFacts::default() };
         Ok(Self {
             peer,
-            nodes: RwLock::new(Arc::new(SourceNodes { links, groups })),
+            nodes: RwLock::new(Arc::new(SourceNodes { links, groups, refusals: Mutex::default() })),
             dialing,
             preferred: AtomicUsize::new(0),
-            refusals: Mutex::default(),
+
             facts: Mutex::new(facts),
             budget: LinkBudget::new(limits.link_bytes_max),
             rate: LinkRate::new(clock, limits.link_bytes_per_second_max),
@@ -305,8 +305,7 @@ impl Source {
         };
         let links = nodes.iter().map(link).collect::<Result<Vec<_>, ReplicationError>>()?;
         if !links.is_empty() {
-            *self.nodes.write() = Arc::new(SourceNodes { links, groups });
-            self.refusals.lock().clear();
+            *self.nodes.write() = Arc::new(SourceNodes { links, groups, refusals: Mutex::default() });
         }
         Ok(())
     }
@@ -367,7 +366,7 @@ impl Source {
         let Some(group) = nodes.groups.get(usize::from(partition.0)).filter(|_| !partition.is_catalog()) else {
             return self.link(); // every node has the catalog
         };
-        if let Some(refusals) = self.refusals.lock().get(&partition) {
+        if let Some(refusals) = nodes.refusals.lock().get(&partition) {
             let first = refusals % nodes.links.len();
             let mut in_turn = nodes.links[first..].iter().chain(&nodes.links[..first]);
             return Arc::clone(in_turn.find(|link| !link.is_failing()).unwrap_or(&nodes.links[first]));
@@ -390,7 +389,7 @@ impl Source {
         if partition.is_catalog() {
             self.prefer_another();
         } else {
-            *self.refusals.lock().entry(partition).or_default() += 1;
+            *self.nodes().refusals.lock().entry(partition).or_default() += 1;
         }
     }
 

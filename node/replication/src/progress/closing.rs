@@ -1,63 +1,93 @@
-//! Advances the closed timestamps of this datacenter. A closed timestamp T is a promise that nothing in this datacenter
-//! will be stamped at or below T any more (closed-before-watermark).
+//! Advances the closed timestamps of this datacenter (closed-before-watermark).
 //!
-//! To close a volume or a partition at T means to make this promise for it. Each node closes its own volumes, the
-//! leader of the control group (the raft group that manages the datacenter) closes the registry of volumes, and `Meta`
-//! closes the partitions. `close_now` closes the volumes, the registry and the partitions at one timestamp, "now",
-//! which is above every write that any node has acknowledged.
+//! To close a volume or a partition at T means to promise that nothing in it will be stamped at or below T any more.
+//! Each node closes its own volumes, the leader of the control group closes the registry of volumes, and `Meta` closes
+//! the partitions. `close_now` closes the volumes, the registry and the partitions at one timestamp, "now", which is
+//! above every write that any node has acknowledged.
 //!
 //! Invariants: "now" is above the stamp of every write that was acknowledged before the call. The volumes of an
-//! unreachable node are not closed, so the data watermark (W_data) waits for that node. W_data is the time up to which
-//! another datacenter has all writes of this one, including their bytes.
+//! unreachable node are not closed, so the data watermark (W_data) waits for that node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use meridian_types::Timestamp;
+use meridian_volume::GrowingFiles;
 use meridian_wire::call;
 use meridian_wire::replication::CloseNodeRequest;
+use meridian_workers::{Next, WorkError, Worker};
 
-use crate::ReplicationError;
-use crate::driver::Inner;
-use crate::error::reason_of;
+use crate::error::{ReplicationError, reason_of};
+use crate::local::Local;
+use crate::peers::Peers;
+use crate::progress::{Lags, VolumeChanges};
 
-impl Inner {
+/// Advances the closed timestamps.
+pub(crate) struct Closing {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    changes: Arc<VolumeChanges>,
+    lags: Arc<Lags>,
+    files: GrowingFiles,
+    /// A write that waits for remote acknowledgement advances this datacenter's closed timestamp. This field holds the
+    /// last timestamp that such a write has set. The lock is held while the timestamp is advanced.
+    closed_for_acks: tokio::sync::Mutex<Timestamp>,
+}
+
+impl Closing {
+    pub(super) fn new(
+        local: &Arc<Local>,
+        peers: &Arc<Peers>,
+        changes: &Arc<VolumeChanges>,
+        lags: &Arc<Lags>,
+        files: GrowingFiles,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            changes: Arc::clone(changes),
+            lags: Arc::clone(lags),
+            files,
+            closed_for_acks: tokio::sync::Mutex::new(Timestamp::ZERO),
+        })
+    }
+
     /// Closes the partitions, volumes and registry of this datacenter at "now", and returns that timestamp. From then
-    /// on, every new mutation, needle (blob in a volume) or volume gets a later stamp. Everything that was acknowledged
-    /// before the call is stamped at or below the timestamp (stamps-only-rise, closed-before-watermark).
+    /// on, every new mutation, needle or volume gets a later stamp. Everything that was acknowledged before the call is
+    /// stamped at or below the timestamp (stamps-only-rise, closed-before-watermark).
     pub async fn close_now(&self) -> Result<Timestamp, ReplicationError> {
-        let datacenter = self.own();
-        let own = self.clock.next_waiting().await?;
+        let datacenter = self.local.own();
+        let own = self.local.clock.next_waiting().await?;
         // Take the greatest clock reading of all nodes in this datacenter. Another node's clock may be ahead, and "now"
         // must also cover the writes that this other node acknowledged.
         let now = self.query_siblings(Timestamp::ZERO).await.into_iter().fold(own, Timestamp::max);
-        self.clock.observe(now);
+        self.local.clock.observe(now);
         self.close_own_volumes(now);
-        let partitions = self.meta.close_all(now);
-        let registry = self.control.close_registry(now);
+        let partitions = self.local.meta.close_all(now);
+        let registry = self.local.control.close_registry(now);
         let (meta, registry, _) = futures::join!(partitions, registry, self.query_siblings(now));
         meta.map_err(|source| ReplicationError::Meta { what: "close the partitions", datacenter, source })?;
         registry?;
-        self.volumes_moved.send_modify(|version| *version += 1);
+        self.changes.notify_datacenters();
         Ok(now)
     }
 
     /// Closes the volumes of this node.
     pub fn close_own_volumes(&self, at: Timestamp) {
-        self.volumes.close_through(at);
-        self.node_volumes_moved.send_modify(|version| *version += 1);
-        self.volumes_moved.send_modify(|version| *version += 1);
+        self.files.close_through(at);
+        self.changes.notify_siblings();
+        self.changes.notify_datacenters();
     }
 
     /// Requests that all other nodes of this datacenter close their volumes at `at`. If `at` is zero, only reads their
     /// clocks.
     async fn query_siblings(&self, at: Timestamp) -> Vec<Timestamp> {
-        let requests = self.siblings.iter().map(|sibling| async move {
+        let requests = self.peers.siblings().iter().map(|sibling| async move {
             let mut client = sibling.client();
-            let request = CloseNodeRequest { caller: self.config.local.caller(), timestamp: at.raw() };
-            let deadline = self.config.limits.sibling_deadline;
+            let request = CloseNodeRequest { caller: self.local.caller(), timestamp: at.raw() };
+            let deadline = self.local.config.limits.sibling_deadline;
             match call(deadline, request, |request| async move { client.close_node(request).await }).await {
                 Ok(reply) => Some(Timestamp::from_raw(reply.timestamp)),
                 Err(status) => {
@@ -70,50 +100,86 @@ impl Inner {
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
+
+    /// Advances this datacenter's closed timestamp to at least `through`. Only then can the other datacenters know that
+    /// they have all writes up to `through`.
+    pub async fn close_for_ack(&self, through: Timestamp) {
+        let mut closed = self.closed_for_acks.lock().await;
+        if *closed >= through {
+            return;
+        }
+        match self.close_now().await {
+            Ok(now) => *closed = now,
+            // This is not fatal: the timestamp is also advanced periodically, and the caller has a deadline.
+            Err(error) => tracing::debug!(%error, "can't advance the closed timestamp for a remote acknowledgement"),
+        }
+    }
 }
 
 /// Closes this node's volumes and the registry, so that idle periods do not appear as lag (closed-before-watermark).
 /// This happens soon after any node of the datacenter has written bytes, and at longer intervals while there are no
 /// writes.
-pub(crate) async fn close_periodically(inner: Arc<Inner>) {
-    let limits = &inner.config.limits;
-    // A change of this total counts as activity. Sealing a volume changes the total too.
-    let mut bytes = inner.volumes.growing_bytes();
-    let mut closed_at = Instant::now();
-    loop {
-        tokio::time::sleep(limits.close_interval).await;
-        if inner.sources.is_empty() {
-            continue; // no other datacenter needs a closed timestamp
+pub(crate) struct PeriodicClosing {
+    closing: Arc<Closing>,
+    /// A change of this total counts as activity. Sealing a volume changes the total too.
+    bytes: u64,
+    closed_at: Instant,
+}
+
+impl PeriodicClosing {
+    pub fn new(closing: &Arc<Closing>) -> Self {
+        Self { closing: Arc::clone(closing), bytes: closing.local.volumes.growing_bytes(), closed_at: Instant::now() }
+    }
+
+    async fn close_if_due(&mut self) {
+        let closing = &self.closing;
+        if closing.peers.sources().is_empty() {
+            return; // no other datacenter needs a closed timestamp
         }
-        let bytes_now = inner.volumes.growing_bytes();
+        let bytes_now = closing.local.volumes.growing_bytes();
         // Also close when only other nodes have written. W_data is the minimum over all nodes, so an idle node would
         // appear as lag, and writers would be slowed.
-        let others_moved = inner.siblings_moved.swap(false, Ordering::Relaxed);
+        let others_moved = closing.changes.siblings_moved.swap(false, Ordering::Relaxed);
         // Writes are delayed while a destination datacenter lags behind, and the delay ends only with the destination's
         // next report. The destination reports only after it has received something new, such as a closed timestamp. So
         // keep closing while writes are delayed.
-        let has_moved = bytes_now != bytes || others_moved || inner.write_delay().is_some();
-        if !has_moved && closed_at.elapsed() < limits.close_interval_idle {
-            continue;
+        let has_moved = bytes_now != self.bytes || others_moved || closing.lags.write_delay().is_some();
+        if !has_moved && self.closed_at.elapsed() < closing.local.config.limits.close_interval_idle {
+            return;
         }
-        (bytes, closed_at) = (bytes_now, Instant::now());
-        let now = match inner.clock.next_waiting().await {
+        (self.bytes, self.closed_at) = (bytes_now, Instant::now());
+        let now = match closing.local.clock.next_waiting().await {
             Ok(now) => now,
             Err(error) => {
                 tracing::warn!(%error, "the volumes can't be closed");
-                continue;
+                return;
             }
         };
         if has_moved {
-            inner.bytes_moved_at.store(now.raw(), Ordering::Relaxed);
-            inner.meta.close_soon();
+            closing.changes.bytes_moved_at.store(now.raw(), Ordering::Relaxed);
+            closing.local.meta.close_soon();
         }
-        inner.close_own_volumes(now);
+        closing.close_own_volumes(now);
         // Only one node needs to close the registry. The control leader can do so without a round trip.
-        if inner.control.is_leader()
-            && let Err(error) = inner.control.close_registry(now).await
+        if closing.local.control.is_leader()
+            && let Err(error) = closing.local.control.close_registry(now).await
         {
             tracing::debug!(%error, "can't close the volume registry");
         }
+    }
+}
+
+impl Worker for PeriodicClosing {
+    fn name(&self) -> String {
+        "closed timestamps".to_owned()
+    }
+
+    fn first_pause(&self) -> Option<Duration> {
+        Some(self.closing.local.config.limits.close_interval)
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        self.close_if_due().await;
+        Ok(Next::After(self.closing.local.config.limits.close_interval))
     }
 }

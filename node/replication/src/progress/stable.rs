@@ -9,6 +9,7 @@
 //! (silent-member-counts-zero); the times are committed in a partition only if they allow the partition to remove
 //! something.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -16,19 +17,20 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use meridian_env::entropy;
 use meridian_index::{GUARD_LOCKS_LEVEL, Operation, queries};
-use meridian_partitions::Meta;
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
 use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Timestamp};
 use meridian_wire::call;
 use meridian_wire::replication::{StatusReply, StatusRequest};
+use meridian_workers::Workers;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationConfig;
-use crate::datacenters::DATACENTERS_LEVEL;
-use crate::driver::{Inner, Replication};
 use crate::error::reason_of;
-use crate::status::report::recent_report;
+use crate::local::Local;
+use crate::peers::Peers;
 
+/// The first feature level that includes datacenter rows.
+pub(crate) const DATACENTERS_LEVEL: FeatureLevel = FeatureLevel(2);
 /// Time between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a member may take to respond; the next round requests its report again.
@@ -54,51 +56,165 @@ pub struct StableStatus {
     pub tombstones: u64,
 }
 
-/// Creates this node's `StableView`. Its initial times are the greatest stable times committed in the partitions of
-/// this node.
-pub(crate) fn view(config: &ReplicationConfig, meta: &Meta) -> StableView {
-    let views = meta.partitions().filter_map(|partition| meta.local_view(partition).ok());
-    let committed = views.filter_map(|view| queries::stable(&view).ok());
-    let times = committed.fold(StableTimes::default(), StableTimes::max);
-    let members = config.peers.iter().map(|peer| peer.id).chain([config.local.datacenter]);
-    StableView::new(members, times)
+/// The stable times and the feature level of the cluster, as far as this node knows.
+pub struct Stable {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    /// How far replication has progressed in every member datacenter.
+    progress: Mutex<StableView>,
+    /// The feature level that each other datacenter has reported.
+    feature_levels: Mutex<BTreeMap<DatacenterId, FeatureLevel>>,
+    responses: Responses,
 }
 
-/// Runs until the driver stops.
-pub(crate) async fn run(inner: Arc<Inner>) {
-    loop {
-        tokio::time::sleep(ROUND_INTERVAL).await;
-        follow_members(&inner).await;
-        inner.control.set_cluster_level(log_feature_level(&inner));
-        let times = inner.stable.lock().times();
-        let led = inner.meta.partitions().filter(|partition| inner.meta.serving(*partition));
+impl Stable {
+    /// The initial times are the greatest stable times committed in the partitions of this node.
+    pub(super) fn new(local: &Arc<Local>, peers: &Arc<Peers>) -> Arc<Self> {
+        let views = local.meta.partitions().filter_map(|partition| local.meta.local_view(partition).ok());
+        let committed = views.filter_map(|view| queries::stable(&view).ok());
+        let times = committed.fold(StableTimes::default(), StableTimes::max);
+        let members = local.config.peers.iter().map(|peer| peer.id).chain([local.own()]);
+        let progress = Mutex::new(StableView::new(members, times));
+        let (local, peers) = (Arc::clone(local), Arc::clone(peers));
+        Arc::new(Self { local, peers, progress, feature_levels: Mutex::default(), responses: Responses::default() })
+    }
+
+    pub fn times(&self) -> StableTimes {
+        self.progress.lock().times()
+    }
+
+    /// The stable times, with the source and the destination of the link that holds them back.
+    pub fn times_and_slowest_link(&self) -> (StableTimes, Option<(DatacenterId, DatacenterId)>) {
+        let view = self.progress.lock();
+        (view.times(), view.held_by())
+    }
+
+    /// The time up to which all of `members` have applied the log of `origin`.
+    pub fn applied_by(&self, members: &[DatacenterId], origin: DatacenterId) -> Timestamp {
+        self.progress.lock().applied_by(members, origin)
+    }
+
+    /// Those of `members` that are not away.
+    pub fn present(&self, members: &[DatacenterId]) -> Vec<DatacenterId> {
+        self.responses.present(members, self.local.monotonic_ms())
+    }
+
+    pub(crate) fn add_member(&self, member: DatacenterId) {
+        self.progress.lock().add_member(member);
+    }
+
+    pub(crate) fn remove_member(&self, member: DatacenterId) {
+        self.progress.lock().remove_member(member);
+        self.feature_levels.lock().remove(&member);
+    }
+
+    /// Assumes that `member` has no data until it reports again. Returns false if it is not a member.
+    pub(crate) fn count_as_empty(&self, member: DatacenterId) -> bool {
+        self.progress.lock().count_as_empty(member)
+    }
+
+    /// The stable time for object data, as far as this node knows. Every write up to this time is durable in every
+    /// member that has to store the write.
+    pub fn durable_everywhere(&self) -> Timestamp {
+        self.times().data
+    }
+
+    /// The stable times, as far as this node knows.
+    pub fn status(&self) -> StableStatus {
+        let (times, held_by) = self.times_and_slowest_link();
+        let views = self.local.meta.partitions().filter_map(|partition| self.local.meta.local_view(partition).ok());
+        let states = views.filter_map(|view| queries::state(&view).ok());
+        StableStatus {
+            stable_meta: times.meta.raw(),
+            stable_data: times.data.raw(),
+            settled: times.settled.raw(),
+            held_by: held_by.map(|(from, to)| (self.peers.name_of(from), self.peers.name_of(to))),
+            tombstones: states.map(|state| state.tombstones).sum(),
+        }
+    }
+
+    /// The highest feature level that all datacenters understand. Entries of a replication log must not use the formats
+    /// of a higher level.
+    pub fn log_feature_level(&self) -> FeatureLevel {
+        let levels = self.feature_levels.lock().clone();
+        let others = self.peers.sources().ids().into_iter().map(|other| {
+            let reported = levels.get(&other).copied();
+            // A datacenter that is listed in the catalog understands at least the feature level `DATACENTERS_LEVEL`. Do
+            // not rely on its report, because a new datacenter may not be running yet, or may report the lowest level
+            // while it starts.
+            if self.local.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
+        });
+        let reported = FeatureLevel::in_force(others.chain([Some(self.local.control.feature_level())]));
+        // A node that restarts during a cut gets no reports. But a partition guards locks only after all datacenters
+        // have reported that level, and a level never falls.
+        let was_reached = || {
+            let mut views =
+                self.local.meta.partitions().filter_map(|partition| self.local.meta.local_view(partition).ok());
+            views.any(|view| matches!(queries::guards_locks(&view), Ok(true)))
+        };
+        if reported < GUARD_LOCKS_LEVEL && was_reached() { GUARD_LOCKS_LEVEL } else { reported }
+    }
+
+    /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
+    /// have reported. Datacenters that have not reported are ignored. If they counted and two datacenters were lost,
+    /// each of the two would block the change of the other's row.
+    pub(crate) fn understands_rows(&self, changed: DatacenterId) -> bool {
+        let levels = self.feature_levels.lock();
+        let mut others = levels.iter().filter(|(other, _)| **other != changed);
+        self.local.control.feature_level() >= DATACENTERS_LEVEL && others.all(|(_, level)| *level >= DATACENTERS_LEVEL)
+    }
+
+    /// Starts the rounds. `own_report` returns a report of this node that is at most the given number of milliseconds
+    /// old.
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        workers: &Workers,
+        own_report: impl Fn(u64) -> Arc<StatusReply> + Send + Sync + 'static,
+    ) {
+        let (stable, own_report) = (Arc::clone(self), Arc::new(own_report));
+        workers.every("stable times", ROUND_INTERVAL, move || {
+            let (stable, own_report) = (Arc::clone(&stable), Arc::clone(&own_report));
+            async move {
+                stable.round(&*own_report).await;
+                Ok(())
+            }
+        });
+    }
+
+    async fn round(&self, own_report: &OwnReport) {
+        follow_members(self, own_report).await;
+        self.local.control.set_cluster_level(self.log_feature_level());
+        let times = self.times();
+        let led = self.local.meta.partitions().filter(|partition| self.local.meta.serving(*partition));
         let led: Vec<PartitionId> = led.collect();
-        join_all(led.iter().map(|partition| guard_locks(&inner, *partition))).await;
-        join_all(led.iter().map(|partition| commit(&inner, *partition, times))).await;
+        join_all(led.iter().map(|partition| guard_locks(self, *partition))).await;
+        join_all(led.iter().map(|partition| commit(self, *partition, times))).await;
     }
 }
+
+type OwnReport = dyn Fn(u64) -> Arc<StatusReply> + Send + Sync;
 
 /// Tells a partition that all datacenters understand the guards of locks (locks-outlive-unseen-removals). The partition
 /// stores this, because a node that restarts during a cut can't learn the feature levels of the others.
-async fn guard_locks(inner: &Inner, partition: PartitionId) {
+async fn guard_locks(stable: &Stable, partition: PartitionId) {
     let is_due = !partition.is_catalog()
-        && log_feature_level(inner) >= GUARD_LOCKS_LEVEL
-        && inner.meta.local_view(partition).is_ok_and(|view| matches!(queries::guards_locks(&view), Ok(false)));
+        && stable.log_feature_level() >= GUARD_LOCKS_LEVEL
+        && stable.local.meta.local_view(partition).is_ok_and(|view| matches!(queries::guards_locks(&view), Ok(false)));
     if !is_due {
         return;
     }
-    let proposal = inner.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
+    let proposal = stable.local.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
     if !matches!(tokio::time::timeout(ROUND_INTERVAL, proposal).await, Ok(Ok(_))) {
         tracing::debug!(%partition, "the partition does not guard locks yet; the next round tries again");
     }
 }
 
-async fn follow_members(inner: &Inner) {
-    let requests = inner.sources.all().into_iter().map(|source| async move {
+async fn follow_members(stable: &Stable, own_report: &OwnReport) {
+    let requests = stable.peers.sources().all().into_iter().map(|source| async move {
         // The reported progress is committed, so it is the same on every node of a datacenter. One node's report is
         // therefore enough.
         let request = StatusRequest {
-            caller: inner.config.local.caller(),
+            caller: stable.local.caller(),
             node_only: true,
             age_ms_max: REPORT_AGE_MS_MAX,
             with_files: false,
@@ -108,16 +224,16 @@ async fn follow_members(inner: &Inner) {
         let reply = call(REPORT_DEADLINE, request, |request| async move { client.status(request).await }).await;
         if reply.is_ok() {
             source.round_trip_ms.store(began.elapsed().as_millis() as u32, Ordering::Relaxed);
-            inner.log_cuts.responded(source.id(), inner.monotonic_ms());
+            stable.responses.responded(source.id(), stable.local.monotonic_ms());
         }
         (source.id(), reply)
     });
     let replies = join_all(requests).await;
-    let own = member_report(inner.own(), &recent_report(inner, u64::from(REPORT_AGE_MS_MAX)));
+    let own = member_report(stable.local.own(), &own_report(u64::from(REPORT_AGE_MS_MAX)));
     // Read the list of datacenters after the reports. A datacenter that joins after this read starts by copying all
     // rows, and that copy contains every write that the reports cover. So nothing is removed that the new datacenter
     // still needs (silent-member-counts-zero).
-    let known = match inner.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
+    let known = match stable.local.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
         Ok(Ok(rows)) => rows,
         Ok(Err(error)) => {
             return tracing::error!(%error, "can't read the list of datacenters; the stable times do not advance");
@@ -131,19 +247,19 @@ async fn follow_members(inner: &Inner) {
         match reply {
             Ok(reply) => {
                 let level = u16::try_from(reply.feature_level).unwrap_or(u16::MAX);
-                inner.feature_levels.lock().insert(member, FeatureLevel(level));
+                stable.feature_levels.lock().insert(member, FeatureLevel(level));
                 reports.push(member_report(member, &reply));
             }
             Err(status) => tracing::debug!(%member, reason = reason_of(&status), "a member did not respond"),
         }
     }
     let (members, forgotten): (Vec<_>, Vec<_>) = known.iter().partition(|row| row.state.takes_part());
-    let mut stable = inner.stable.lock();
-    stable.round(members.iter().map(|row| row.id), reports);
-    // Remove the forgotten (permanently removed) datacenters from the view in every round. An earlier round may have
-    // added such a datacenter to the view again while the links to that datacenter were being removed.
-    let others = forgotten.iter().filter(|row| row.id != inner.own());
-    others.for_each(|row| stable.remove_member(row.id));
+    let mut view = stable.progress.lock();
+    view.round(members.iter().map(|row| row.id), reports);
+    // Remove the forgotten datacenters from the view in every round. An earlier round may have added such a datacenter
+    // to the view again while the links to that datacenter were being removed.
+    let others = forgotten.iter().filter(|row| row.id != stable.local.own());
+    others.for_each(|row| view.remove_member(row.id));
 }
 
 /// Converts a member's reply to a report. A source datacenter with an invalid id is omitted, so the member's progress
@@ -158,10 +274,10 @@ fn member_report(member: DatacenterId, reply: &StatusReply) -> MemberReport {
     MemberReport { member, stamped_through: Timestamp::from_raw(reply.stamped_through), sources: sources.collect() }
 }
 
-async fn commit(inner: &Inner, partition: PartitionId, times: StableTimes) {
+async fn commit(stable: &Stable, partition: PartitionId, times: StableTimes) {
     for _ in 0..COMMANDS_IN_ROUND_MAX {
-        let Ok(view) = inner.meta.local_view(partition) else { return };
-        match queries::is_stable_due(&view, inner.own(), times) {
+        let Ok(view) = stable.local.meta.local_view(partition) else { return };
+        match queries::is_stable_due(&view, stable.local.own(), times) {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => {
@@ -169,7 +285,7 @@ async fn commit(inner: &Inner, partition: PartitionId, times: StableTimes) {
                 return;
             }
         }
-        match inner.meta.stable(partition, times).await {
+        match stable.local.meta.stable(partition, times).await {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => {
@@ -180,54 +296,26 @@ async fn commit(inner: &Inner, partition: PartitionId, times: StableTimes) {
     }
 }
 
-fn log_feature_level(inner: &Inner) -> FeatureLevel {
-    let levels = inner.feature_levels.lock().clone();
-    let others = inner.sources.ids().into_iter().map(|other| {
-        let reported = levels.get(&other).copied();
-        // A datacenter that is listed in the catalog understands at least the feature level `DATACENTERS_LEVEL`. Do not
-        // rely on its report, because a new datacenter may not be running yet, or may report the lowest level while it
-        // starts.
-        if inner.has_row(other) { Some(reported.unwrap_or_default().max(DATACENTERS_LEVEL)) } else { reported }
-    });
-    let reported = FeatureLevel::in_force(others.chain([Some(inner.control.feature_level())]));
-    // A node that restarts during a cut gets no reports. But a partition guards locks only after all datacenters have
-    // reported that level, and a level never falls.
-    let was_reached = || {
-        let mut views = inner.meta.partitions().filter_map(|partition| inner.meta.local_view(partition).ok());
-        views.any(|view| matches!(queries::guards_locks(&view), Ok(true)))
-    };
-    if reported < GUARD_LOCKS_LEVEL && was_reached() { GUARD_LOCKS_LEVEL } else { reported }
-}
+/// A member that has not responded for this long counts as *away*.
+const AWAY_MS_MIN: u64 = 30_000;
 
-impl Replication {
-    /// The stable time for object data, as far as this node knows. Every write up to this time is durable in every
-    /// member that has to store the write.
-    pub fn durable_everywhere(&self) -> Timestamp {
-        self.inner.stable.lock().times().data
+/// When each member has last responded to this node, by this node's monotonic clock.
+#[derive(Default)]
+struct Responses(Mutex<BTreeMap<DatacenterId, u64>>);
+
+impl Responses {
+    fn responded(&self, member: DatacenterId, now_ms: u64) {
+        self.0.lock().insert(member, now_ms);
     }
 
-    /// The highest feature level that all datacenters understand. Entries of a replication log must not use the formats
-    /// of a higher level.
-    pub fn log_feature_level(&self) -> FeatureLevel {
-        log_feature_level(&self.inner)
-    }
-
-    /// The stable times, as far as this node knows.
-    pub fn stable(&self) -> StableStatus {
-        let inner = &self.inner;
-        let (times, held_by) = {
-            let view = inner.stable.lock();
-            (view.times(), view.held_by())
-        };
-        let views = inner.meta.partitions().filter_map(|partition| inner.meta.local_view(partition).ok());
-        let states = views.filter_map(|view| queries::state(&view).ok());
-        StableStatus {
-            stable_meta: times.meta.raw(),
-            stable_data: times.data.raw(),
-            settled: times.settled.raw(),
-            held_by: held_by.map(|(from, to)| (self.name_of(from), self.name_of(to))),
-            tombstones: states.map(|state| state.tombstones).sum(),
-        }
+    /// The members that are not away. For a member that has never responded, the time counts from the first call of
+    /// this function.
+    fn present(&self, members: &[DatacenterId], now_ms: u64) -> Vec<DatacenterId> {
+        let mut responded = self.0.lock();
+        responded.retain(|member, _| members.contains(member));
+        let is_present =
+            |member: &DatacenterId| now_ms.saturating_sub(*responded.entry(*member).or_insert(now_ms)) <= AWAY_MS_MIN;
+        members.iter().copied().filter(is_present).collect()
     }
 }
 
@@ -236,6 +324,21 @@ mod tests {
     use meridian_wire::replication::{RebuildStatus, SourceStatus};
 
     use super::*;
+
+    fn dc(id: u8) -> DatacenterId {
+        DatacenterId::new(id).unwrap()
+    }
+
+    #[test]
+    fn a_member_is_away_when_it_has_not_responded_for_a_while() {
+        let cuts = Responses::default();
+        let members = [dc(2), dc(3)];
+        assert_eq!(cuts.present(&members, 1_000), members);
+        cuts.responded(dc(2), AWAY_MS_MIN);
+        assert_eq!(cuts.present(&members, 1_000 + AWAY_MS_MIN), members);
+        assert_eq!(cuts.present(&members, 1_001 + AWAY_MS_MIN), [dc(2)]);
+        assert_eq!(cuts.present(&members[..1], 1_001 + AWAY_MS_MIN), [dc(2)], "datacenter 3 has left the cluster");
+    }
 
     #[test]
     fn a_datacenter_that_is_being_rebuilt_holds_the_stable_times_back() {

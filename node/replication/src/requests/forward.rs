@@ -32,8 +32,8 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
 
-use crate::driver::Replication;
-use crate::peers::sources::Link;
+use crate::local::Local;
+use crate::peers::{Link, Peers};
 
 /// The maximum number of concurrent requests that this node forwards to one datacenter. The limit is high enough for
 /// many clients with slow uploads.
@@ -73,7 +73,7 @@ pub struct ForwardedClient {
 
 /// Limits the requests in flight to each datacenter. Each request holds one slot (a semaphore permit).
 #[derive(Default)]
-pub(crate) struct Forwards(Mutex<BTreeMap<DatacenterId, Arc<Semaphore>>>);
+struct Forwards(Mutex<BTreeMap<DatacenterId, Arc<Semaphore>>>);
 
 impl Forwards {
     fn slot(&self, to: DatacenterId) -> Option<OwnedSemaphorePermit> {
@@ -83,10 +83,21 @@ impl Forwards {
     }
 }
 
-impl Replication {
+/// Forwards S3 requests to other datacenters.
+pub struct Forwarding {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    forwards: Forwards,
+}
+
+impl Forwarding {
+    pub(crate) fn new(local: &Arc<Local>, peers: &Arc<Peers>) -> Arc<Self> {
+        Arc::new(Self { local: Arc::clone(local), peers: Arc::clone(peers), forwards: Forwards::default() })
+    }
+
     /// Whether `datacenter` is a member of the cluster other than this datacenter.
     pub fn is_other_member(&self, datacenter: DatacenterId) -> bool {
-        self.inner.sources.contains(datacenter)
+        self.peers.sources().contains(datacenter)
     }
 
     /// Forwards a request to another datacenter.
@@ -101,14 +112,14 @@ impl Replication {
         request: Request<ForwardBody>,
         client: &ForwardedClient,
     ) -> Result<Response<ForwardBody>, RemoteError> {
-        let Some(source) = self.inner.sources.get(to) else {
+        let Some(source) = self.peers.sources().get(to) else {
             return Err(RemoteError::NotFound { reason: format!("datacenter {to} is not a member of this cluster") });
         };
         let failed = |reason: String| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
-        let Some(slot) = self.inner.forwards.slot(to) else {
+        let Some(slot) = self.forwards.slot(to) else {
             return Err(failed(format!("{FORWARDS_MAX} forwarded requests are already in flight")));
         };
-        let limits = &self.inner.config.limits;
+        let limits = &self.local.config.limits;
         let waits = limits.session_wait + limits.remote_ack_wait;
         let response_wait = if works_long(&request) { WORK_WAIT } else { RESPONSE_WAIT } + waits;
         let progress = Progress::new(response_wait, request.body().is_end_stream());

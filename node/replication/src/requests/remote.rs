@@ -5,6 +5,8 @@
 //! A write freeze succeeds only if every other member datacenter confirms it. Otherwise the error names the unreachable
 //! member.
 
+pub(crate) mod needle_deletes;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,21 +23,21 @@ use meridian_object::{
     WriteFreezeStep,
 };
 use meridian_replicas::{PeerClient, PeerError};
-use meridian_replicator::{KnownCopy, Turn, WritePressure};
+use meridian_replicator::KnownCopy;
 use meridian_types::{
     BucketId, CausalToken, DatacenterId, DatacenterName, FeatureLevel, Fid, LogPosition, PartitionId, Timestamp,
 };
+use meridian_volume::VolumeLayout;
 use meridian_wire::common::PartitionPosition;
 use meridian_wire::replication::{WriteFreezeOutcomeRequest, WriteFreezeRequest};
 use meridian_wire::{FieldError, call};
-use parking_lot::Mutex;
 
-use crate::driver::Replication;
 use crate::error::reason_of;
-use crate::peers::siblings::Sibling;
-use crate::peers::sources::{LaneState, Link, Source};
-use crate::service::bulk_server::{PREFIX_LENGTH_SIZE, is_prefix, needle_path, prefix_path};
-use crate::{full_copy, progress::causal_token, requests::write_freezes};
+use crate::full_copy::FullCopy;
+use crate::local::Local;
+use crate::peers::{LaneState, Link, PREFIX_LENGTH_SIZE, Peers, Sibling, Source, is_prefix, needle_path, prefix_path};
+use crate::progress::{Lags, Progress, Stable, Waits};
+use crate::requests::{RequestCounts, write_freezes};
 
 /// Deadline of one request for bytes that another node stores. A request reads at most one chunk of an object (4 MiB).
 const FETCH_DEADLINE: Duration = Duration::from_secs(20);
@@ -43,45 +45,69 @@ const FETCH_DEADLINE: Duration = Duration::from_secs(20);
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 
 /// How long a read waits for missing bytes to arrive in the local mirror. After this time, the read requests the bytes
-/// from other nodes. The mirror receives its bytes on the blob lane, the replication channel for volume bytes. The wait
-/// is usually enough, because the source datacenter sends the bytes before the row that refers to them.
+/// from other nodes. The mirror receives its bytes on the blob lane. The wait is usually enough, because the source
+/// datacenter sends the bytes before the row that refers to them.
 const MIRROR_HEAD_START: Duration = Duration::from_millis(10);
 
+/// What object operations need from other nodes and datacenters.
+pub struct Remote {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    lags: Arc<Lags>,
+    stable: Arc<Stable>,
+    waits: Arc<Waits>,
+    full_copy: Arc<FullCopy>,
+    counts: Arc<RequestCounts>,
+    layout: Arc<dyn VolumeLayout>,
+}
+
+impl Remote {
+    pub(crate) fn new(
+        local: &Arc<Local>,
+        peers: &Arc<Peers>,
+        progress: &Progress,
+        full_copy: &Arc<FullCopy>,
+        counts: &Arc<RequestCounts>,
+        layout: Arc<dyn VolumeLayout>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            lags: Arc::clone(&progress.lags),
+            stable: Arc::clone(&progress.stable),
+            waits: Arc::clone(&progress.waits),
+            full_copy: Arc::clone(full_copy),
+            counts: Arc::clone(counts),
+            layout,
+        })
+    }
+}
+
 #[async_trait]
-impl RemoteChunks for Replication {
+impl RemoteChunks for Remote {
+    async fn before_append(&self, size: usize) {
+        self.lags.before_append(size).await;
+    }
+
     async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
         tokio::select! {
             biased;
             bytes = self.arrival(fid, range.clone()) => Ok(bytes),
             response = self.fetch_from_holders(fid, range) => {
-                self.inner.observed.count_proxied(self.inner.monotonic_ms(), response.is_ok());
+                self.counts.count_proxied(self.local.monotonic_ms(), response.is_ok());
                 response
             }
-        }
-    }
-
-    async fn before_append(&self, size: usize) {
-        let inner = &self.inner;
-        let turn = inner.pressure.lock().enter(inner.monotonic_ms(), size);
-        let mut waiting = Waiting { pressure: &inner.pressure, turn: Some(turn) };
-        loop {
-            let wait_ms = inner.pressure.lock().wait_ms(inner.monotonic_ms(), &turn);
-            let Some(wait_ms) = wait_ms else {
-                waiting.turn = None;
-                return;
-            };
-            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
     }
 }
 
 #[async_trait]
-impl RemoteBytes for Replication {
+impl RemoteBytes for Remote {
     async fn fetch_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), RemoteError> {
         let limit = size_max as usize + PREFIX_LENGTH_SIZE;
         let response =
             self.query_holders(fid, &prefix_path(fid, size_max), limit, &|bytes| is_prefix(bytes, size_max)).await;
-        self.inner.observed.count_proxied(self.inner.monotonic_ms(), response.is_ok());
+        self.counts.count_proxied(self.local.monotonic_ms(), response.is_ok());
         let mut bytes = response?;
         let length = bytes.get_u32_le();
         Ok((bytes, length))
@@ -92,15 +118,15 @@ impl RemoteBytes for Replication {
     }
 
     fn missing_metadata(&self) -> Option<String> {
-        full_copy::missing_metadata(&self.inner)
+        self.full_copy.missing_metadata()
     }
 
     fn write_refusal(&self) -> Option<String> {
-        self.inner.write_refusal()
+        self.peers.write_refusal()
     }
 
     async fn await_seen(&self, wanted: &CausalToken) -> Result<(), RemoteError> {
-        causal_token::await_seen(&self.inner, wanted).await
+        self.waits.await_seen(wanted).await
     }
 
     async fn await_copies(
@@ -109,11 +135,11 @@ impl RemoteBytes for Replication {
         holders: &BTreeSet<DatacenterId>,
         needed: usize,
     ) -> Result<(), RemoteError> {
-        self.copies(through, holders, needed).await
+        self.waits.copies_among(through, None, holders.clone(), needed).await
     }
 
     fn known_copies(&self) -> Vec<KnownCopy> {
-        self.copies_known()
+        self.waits.copies_known()
     }
 
     async fn await_any_copy(
@@ -121,41 +147,25 @@ impl RemoteBytes for Replication {
         through: Timestamp,
         among: Option<&BTreeSet<DatacenterId>>,
     ) -> Result<(), RemoteError> {
-        self.any_copy(through, among).await
+        self.waits.any_copy(through, among).await
     }
 
     fn count_budget(&self, bucket: BucketId, event: BudgetEvent) {
-        self.count_budget_event(bucket, event);
+        self.counts.budgets.count(bucket, event, self.local.clock.wall());
     }
 }
 
-/// A chunk whose append is delayed in the queue of `WritePressure`, because another datacenter does not keep up. If the
-/// client disconnects, the chunk is removed from the queue.
-struct Waiting<'a> {
-    pressure: &'a Mutex<WritePressure>,
-    turn: Option<Turn>,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        if let Some(turn) = self.turn.take() {
-            self.pressure.lock().leave(&turn);
-        }
-    }
-}
-
-impl Replication {
-    /// Waits until the needle (the stored blob that `fid` identifies) has arrived in the local mirror. Never returns if
-    /// its volume has no mirror here.
+impl Remote {
+    /// Waits until the needle has arrived in the local mirror. Never returns if its volume has no mirror here.
     async fn arrival(&self, fid: Fid, range: Range<u32>) -> Bytes {
-        let volumes = &self.inner.volumes;
+        let volumes = &self.local.volumes;
         let mut changed = volumes.changed();
         loop {
             changed.borrow_and_update();
             if !volumes.state(fid.volume).is_some_and(|state| state.mirror) {
                 return std::future::pending().await;
             }
-            if let Ok(bytes) = volumes.read(fid, range.clone()).await {
+            if let Ok(bytes) = self.layout.read(fid, range.clone()).await {
                 return bytes;
             }
             if changed.changed().await.is_err() {
@@ -167,9 +177,9 @@ impl Replication {
     /// Whether this node has a mirror of the needle's volume and the blob lane works. If so, the needle may already be
     /// in transit.
     fn is_followed(&self, fid: Fid) -> bool {
-        let source = self.inner.sources.get(fid.volume.datacenter());
+        let source = self.peers.sources().get(fid.volume.datacenter());
         let lane_works = source.is_some_and(|source| source.facts.lock().blob_lane == LaneState::Responding);
-        lane_works && self.inner.volumes.state(fid.volume).is_some_and(|state| state.mirror)
+        lane_works && self.local.volumes.state(fid.volume).is_some_and(|state| state.mirror)
     }
 
     async fn fetch_from_holders(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, RemoteError> {
@@ -225,9 +235,9 @@ impl Replication {
 }
 
 #[async_trait]
-impl RemoteBuckets for Replication {
+impl RemoteBuckets for Remote {
     fn feature_level(&self) -> FeatureLevel {
-        self.log_feature_level()
+        self.stable.log_feature_level()
     }
 
     async fn write_freeze(
@@ -238,7 +248,7 @@ impl RemoteBuckets for Replication {
     ) -> Result<Vec<WriteFreezeReport>, RemoteError> {
         // Wait for all calls, even if one fails. When a write freeze is lifted, an unreachable member must not keep the
         // other members frozen.
-        let sources = self.inner.sources.all();
+        let sources = self.peers.sources().all();
         let requests = sources.iter().map(|source| self.write_freeze_at(source, bucket, attempt, step));
         futures::future::join_all(requests).await.into_iter().collect()
     }
@@ -249,33 +259,33 @@ impl RemoteBuckets for Replication {
         attempt: WriteFreezeAttempt,
     ) -> Result<WriteFreezeOutcome, RemoteError> {
         let unreachable = |datacenter: String, reason| RemoteError::Unreachable { datacenter, reason };
-        if self.inner.has_final_log(attempt.datacenter).await {
+        if self.peers.has_final_log(attempt.datacenter).await {
             // The datacenter that started this write freeze is gone, and the local copy of its log is final. So the
             // outcome can be determined locally: an attempt that is not committed by now will never commit.
-            let outcome = meridian_object::write_freeze_outcome(&self.inner.meta, bucket, attempt).await;
+            let outcome = meridian_object::write_freeze_outcome(&self.local.meta, bucket, attempt).await;
             return outcome.map_err(|error| unreachable(format!("{}", attempt.datacenter), error.to_string()));
         }
-        let Some(source) = self.inner.sources.get(attempt.datacenter) else {
+        let Some(source) = self.peers.sources().get(attempt.datacenter) else {
             return Err(unreachable(format!("{}", attempt.datacenter), "it is not a known peer".to_owned()));
         };
         let request = WriteFreezeOutcomeRequest {
-            caller: self.inner.config.local.caller(),
+            caller: self.local.caller(),
             bucket: Bytes::copy_from_slice(&bucket.0),
             attempt: Bytes::copy_from_slice(&attempt.attempt.0),
         };
         let mut client = source.client();
-        let deadline = self.inner.config.limits.call_deadline;
+        let deadline = self.local.config.limits.call_deadline;
         let reply = call(deadline, request, |request| async move { client.fence_outcome(request).await }).await;
         let outcome = reply.and_then(|reply| Ok(write_freezes::outcome_from_wire(&reply)?));
         outcome.map_err(|status| unreachable(source.peer.name.to_string(), reason_of(&status)))
     }
 
     fn members(&self) -> Vec<(DatacenterId, DatacenterName)> {
-        self.other_datacenters()
+        self.peers.other_datacenters()
     }
 
     fn others_count(&self) -> usize {
-        self.inner.sources.ids().len()
+        self.peers.sources().ids().len()
     }
 }
 
@@ -301,20 +311,19 @@ impl Holder {
     }
 }
 
-impl Replication {
+impl Remote {
     /// The nodes to query for a needle, in order. First come the nodes of this datacenter that hold the volume, then
     /// the volume's primary in the datacenter that owns the volume, then the other remote nodes. Datacenters and nodes
     /// that do not respond come last, so that they do not delay the read. Querying a node without the volume is cheap,
     /// because it responds at once.
     fn holders(&self, fid: Fid) -> VecDeque<Holder> {
-        let inner = &self.inner;
-        let volume = inner.control.volume(fid.volume);
-        let replicas = volume.iter().flat_map(|volume| inner.siblings.holders(volume));
-        let former = inner.control.replaced_files().into_iter().filter(|file| file.volume == fid.volume);
-        let mirrors = inner.control.mirror_node(fid.volume).into_iter().chain(former.map(|file| file.node));
-        let mirrors = mirrors.filter_map(|node| inner.siblings.get(node));
+        let volume = self.local.control.volume(fid.volume);
+        let replicas = volume.iter().flat_map(|volume| self.peers.siblings().holders(volume));
+        let former = self.local.control.replaced_files().into_iter().filter(|file| file.volume == fid.volume);
+        let mirrors = self.local.control.mirror_node(fid.volume).into_iter().chain(former.map(|file| file.node));
+        let mirrors = mirrors.filter_map(|node| self.peers.siblings().get(node));
         let (silent, responding): (Vec<_>, Vec<_>) = replicas.chain(mirrors).partition(|sibling| sibling.is_failing());
-        let mut others = inner.sources.all();
+        let mut others = self.peers.sources().all();
         others.sort_by_cached_key(|source| {
             let failing =
                 source.choice.lock().is_silent() || matches!(source.facts.lock().blob_lane, LaneState::Failing { .. });
@@ -341,14 +350,14 @@ impl Replication {
         let unreachable =
             |reason: String| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
         let request = WriteFreezeRequest {
-            caller: self.inner.config.local.caller(),
+            caller: self.local.caller(),
             bucket: Bytes::copy_from_slice(&bucket.0),
             raised: step == WriteFreezeStep::Raise,
             attempt: Bytes::copy_from_slice(&attempt.attempt.0),
             home: write_freezes::step_home(step),
         };
         let mut client = source.client();
-        let deadline = self.inner.config.limits.call_deadline;
+        let deadline = self.local.config.limits.call_deadline;
         let reply = call(deadline, request, |request| async move { client.fence_bucket(request).await })
             .await
             .map_err(|status| unreachable(reason_of(&status)))?;

@@ -1,5 +1,5 @@
-//! A write freeze blocks writes to a bucket while the bucket is deleted or its home moves. This module converts write
-//! freezes to and from their wire messages (freeze-bucket-everywhere, home-takes-all-writes).
+//! Converts write freezes to and from their wire messages (freeze-bucket-everywhere,
+//! home-takes-all-writes).
 //!
 //! Invariant: a missing or unknown outcome in a response is read as `Undecided`, which keeps the write freeze. So no
 //! write freeze is lifted because of an unreadable response.

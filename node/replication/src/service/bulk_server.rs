@@ -1,6 +1,6 @@
-//! The bulk port transfers object bytes between nodes. It serves single needles (blobs in a volume) to nodes that read
-//! an object whose bytes they do not have (proxied reads). It also serves byte ranges of volumes to mirrors. Only nodes
-//! of the cluster may connect.
+//! The bulk port transfers object bytes between nodes. It serves single needles to nodes that read an object whose
+//! bytes they do not have (proxied reads). It also serves byte ranges of volumes to mirrors. Only nodes of the cluster
+//! may connect.
 //!
 //! ```text
 //! GET /v1/needle/FID?from=N&to=N             bytes of a needle's data, verified before they are sent
@@ -46,15 +46,18 @@ use hyper_util::server::graceful::GracefulShutdown;
 use meridian_replicas::{COMMITTED_HEADER, PATH_PREFIX, PeerHandler};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Fid, FileGeneration, VolumeId};
-use meridian_volume::{DELETES_IN_MESSAGE_MAX, VolumeError, VolumeSet, VolumeStatus, encode_deletes};
+use meridian_volume::{
+    DELETES_IN_MESSAGE_MAX, VolumeError, VolumeLayout, VolumeSet, VolumeStates, VolumeStatus, encode_deletes,
+};
 use meridian_wire::tls::Identity;
 use meridian_wire::{Handshakes, Listener, Members};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 
-use crate::lanes::delete_sets::encode_counts;
-use crate::requests::forward::{FORWARD_PREFIX, ForwardBody, ForwardedClient, RESPONDED_HEADER, patient, unwrapped};
+use crate::lanes::encode_counts;
+use crate::peers::{DELETE_COUNTS_PATH, PREFIX_LENGTH_SIZE, RANGE_BYTES_MAX};
+use crate::requests::{FORWARD_PREFIX, ForwardBody, ForwardedClient, RESPONDED_HEADER, patient, unwrapped};
 use crate::service::port_body::PortBody;
 
 /// The maximum number of connections at the bulk port.
@@ -70,8 +73,6 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The longest time that a range request waits for bytes, even if its `wait_ms` is larger.
 pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The largest range of a volume in one response.
-pub const RANGE_BYTES_MAX: usize = NEEDLE_SIZE_MAX + (64 << 10);
 
 /// Serves the bulk port until `shutdown` completes. Only the nodes in `members` are served. A new connection uses the
 /// certificate that is current in `identity` at the time of the connection. A node's connections are closed when the
@@ -84,6 +85,7 @@ pub async fn serve_bulk(
     forwarded: ForwardHandler,
     shutdown: impl Future<Output = ()>,
 ) {
+    let volumes = Volumes { states: VolumeStates::of(&volumes), layout: volumes };
     let mut tls: Option<(u64, TlsAcceptor)> = None;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
@@ -117,7 +119,7 @@ pub async fn serve_bulk(
         }
         let Some((_, acceptor)) = &tls else { continue };
         let handshake = handshakes.begin(acceptor.accept(stream));
-        let (volumes, watcher) = (Arc::clone(&volumes), graceful.watcher());
+        let (volumes, watcher) = (volumes.clone(), graceful.watcher());
         let (stopping, members, identity) = (stop.subscribe(), members.clone(), identity.clone());
         let (replicas, forwarded, slots) = (Arc::clone(&replicas), Arc::clone(&forwarded), Arc::clone(&slots));
         tokio::spawn(async move {
@@ -138,7 +140,7 @@ pub async fn serve_bulk(
                 if is_member {
                     checked.store(version, Ordering::Relaxed);
                 }
-                let (volumes, stopping) = (Arc::clone(&volumes), stopping.clone());
+                let (volumes, stopping) = (volumes.clone(), stopping.clone());
                 let (replicas, certificate) = (Arc::clone(&replicas), certificate.clone());
                 let (forwarded, slots) = (Arc::clone(&forwarded), Arc::clone(&slots));
                 async move {
@@ -165,6 +167,13 @@ pub async fn serve_bulk(
     }
     stop.send_replace(true); // waiting range requests end now
     let _ = tokio::time::timeout(SHUTDOWN_GRACE, graceful.shutdown()).await;
+}
+
+/// What the port may do with the volumes of this node.
+#[derive(Clone)]
+struct Volumes {
+    states: VolumeStates,
+    layout: Arc<dyn VolumeLayout>,
 }
 
 type HttpResponse = Response<Full<Bytes>>;
@@ -210,7 +219,7 @@ fn last_refusal(status: StatusCode, reason: &str) -> Response<PortBody> {
     refusal
 }
 
-async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch::Receiver<bool>) -> HttpResponse {
+async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::Receiver<bool>) -> HttpResponse {
     if request.method() == Method::DELETE {
         return delete(volumes, request.uri().path()).await;
     }
@@ -221,8 +230,8 @@ async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
     let read = match wanted {
-        Wanted::Needle { fid, from, to } => volumes.read(fid, from..to).await.map(|bytes| (bytes, None)),
-        Wanted::Prefix { fid, size } => volumes.read_prefix(fid, size).await.map(|(bytes, length)| {
+        Wanted::Needle { fid, from, to } => volumes.layout.read(fid, from..to).await.map(|bytes| (bytes, None)),
+        Wanted::Prefix { fid, size } => volumes.layout.read_prefix(fid, size).await.map(|(bytes, length)| {
             let mut reply = BytesMut::with_capacity(PREFIX_LENGTH_SIZE + bytes.len());
             reply.put_u32_le(length);
             reply.extend_from_slice(&bytes);
@@ -231,14 +240,14 @@ async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch
         Wanted::Range { volume, generation, offset, length, wait } => {
             await_bytes(volumes, (volume, offset), wait, stopping).await;
             let length = length.min(RANGE_BYTES_MAX);
-            let committed = volumes.state(volume).map(|state| state.committed);
-            volumes.read_raw(volume, generation, offset, length).await.map(|bytes| (bytes, committed))
+            let committed = volumes.states.state(volume).map(|state| state.committed);
+            volumes.layout.stream(volume, generation, offset, length).await.map(|bytes| (bytes, committed))
         }
         Wanted::Deletes { volume, generation, skip } => {
-            let deletes = volumes.deletes(volume, generation, skip, DELETES_IN_MESSAGE_MAX).await;
+            let deletes = volumes.layout.deletes(volume, generation, skip, DELETES_IN_MESSAGE_MAX).await;
             deletes.map(|deletes| (encode_deletes(&deletes), None))
         }
-        Wanted::DeleteCounts { known } => Ok((encode_counts(&volumes.delete_counts(), known), None)),
+        Wanted::DeleteCounts { known } => Ok((encode_counts(&volumes.layout.delete_counts(), known), None)),
     };
     match read {
         Ok((bytes, committed)) => {
@@ -253,11 +262,11 @@ async fn reply(volumes: &VolumeSet, request: &Request<Incoming>, stopping: watch
 }
 
 /// Deletes a needle on this node only.
-async fn delete(volumes: &VolumeSet, path: &str) -> HttpResponse {
+async fn delete(volumes: &Volumes, path: &str) -> HttpResponse {
     let Some(fid) = path.strip_prefix("/v1/needle/").and_then(|fid| fid.parse::<Fid>().ok()) else {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
-    match volumes.delete(fid).await {
+    match volumes.layout.delete(fid).await {
         Ok(()) => Response::new(Full::default()),
         Err(error) => refuse(status_of(&error), &error.to_string()),
     }
@@ -266,18 +275,18 @@ async fn delete(volumes: &VolumeSet, path: &str) -> HttpResponse {
 /// Waits until the volume has bytes at `offset`, until the volume can no longer grow, or until `wait` has passed. The
 /// caller has to check which of these happened.
 async fn await_bytes(
-    volumes: &VolumeSet,
+    volumes: &Volumes,
     (volume, offset): (VolumeId, u64),
     wait: Duration,
     mut stopping: watch::Receiver<bool>,
 ) {
     let until = Instant::now() + wait.min(RANGE_WAIT_MAX);
-    let mut changed = volumes.changed();
+    let mut changed = volumes.states.changed();
     loop {
         changed.borrow_and_update(); // before the check, so that later changes wake us
         let grows =
             |state: VolumeStatus| state.committed == offset && !state.sealed && !state.fenced && state.failed.is_none();
-        if !volumes.state(volume).is_some_and(grows) {
+        if !volumes.states.state(volume).is_some_and(grows) {
             return;
         }
         tokio::select! {
@@ -346,50 +355,6 @@ impl Wanted {
     }
 }
 
-/// The path of a needle's bytes.
-pub fn needle_path(fid: Fid, from: u32, to: u32) -> String {
-    format!("/v1/needle/{fid}?from={from}&to={to}")
-}
-
-/// The path of a needle's size and first bytes.
-pub fn prefix_path(fid: Fid, size: u32) -> String {
-    format!("/v1/prefix/{fid}?size={size}")
-}
-
-/// The path of a needle to delete.
-pub fn delete_path(fid: Fid) -> String {
-    format!("/v1/needle/{fid}")
-}
-
-/// The length of the size field at the start of a response from `/v1/prefix`.
-pub const PREFIX_LENGTH_SIZE: usize = 4;
-
-/// Whether a response from `/v1/prefix` has the right length. After the size field, it must contain the needle's whole
-/// data or `size_max` bytes, whichever is less.
-pub fn is_prefix(reply: &Bytes, size_max: u32) -> bool {
-    let Some((length, data)) = reply.split_first_chunk() else { return false };
-    data.len() == u32::from_le_bytes(*length).min(size_max) as usize
-}
-
-/// The path of a range of a volume's file.
-pub fn range_path(volume: VolumeId, generation: FileGeneration, offset: u64, length: usize, wait: Duration) -> String {
-    let wait_ms = wait.as_millis();
-    format!("/v1/volume/{volume}/{generation}?offset={offset}&length={length}&wait_ms={wait_ms}")
-}
-
-const DELETE_COUNTS_PATH: &str = "/v1/delete-counts";
-
-/// The path that lists the number of deletes of each volume. `known` is the token of the list that the caller already
-/// has.
-pub fn delete_counts_path(known: u64) -> String {
-    format!("{DELETE_COUNTS_PATH}?known={known}")
-}
-
-/// The path of the deletes of a volume.
-pub fn deletes_path(volume: VolumeId, generation: FileGeneration, skip: usize) -> String {
-    format!("/v1/deletes/{volume}/{generation}?skip={skip}")
-}
-
 fn status_of(error: &VolumeError) -> StatusCode {
     match error {
         VolumeError::NoSuchNeedle(_) | VolumeError::NoSuchVolume(_) => StatusCode::NOT_FOUND,
@@ -402,6 +367,7 @@ fn status_of(error: &VolumeError) -> StatusCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peers::{delete_counts_path, deletes_path, is_prefix, needle_path, prefix_path, range_path};
     use futures::StreamExt as _;
     use http_body_util::BodyExt as _;
 
@@ -473,7 +439,7 @@ mod tests {
     #[tokio::test]
     async fn a_forwarded_request_holds_its_slot_until_the_response_ends() {
         let (mut sender, pieces) = futures::channel::mpsc::channel::<Bytes>(1);
-        let pieces = pieces.map(|piece| Ok::<_, crate::requests::forward::BoxError>(http_body::Frame::data(piece)));
+        let pieces = pieces.map(|piece| Ok::<_, crate::requests::BoxError>(http_body::Frame::data(piece)));
         let body = http_body_util::StreamBody::new(pieces).boxed_unsync();
         let held = std::sync::Mutex::new(Some(body));
         let gateway: ForwardHandler = Arc::new(move |_, _| {

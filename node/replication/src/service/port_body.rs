@@ -1,6 +1,5 @@
-//! The body of a response at the bulk port, the HTTP port on which nodes exchange object data. The body is either bytes
-//! in memory, or a stream. The stream is used when this node's S3 gateway responds to a request that another datacenter
-//! has forwarded.
+//! The body of a response at the bulk port. The body is either bytes in memory, or a stream. The stream is used when
+//! this node's S3 gateway responds to a request that another datacenter has forwarded.
 //!
 //! An enum avoids boxing each body. This matters because the responses to replica appends are on the path of every
 //! write.
@@ -12,7 +11,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 
-use crate::requests::forward::{BoxError, ForwardBody};
+use crate::requests::{BoxError, ForwardBody};
 
 pub(crate) enum PortBody {
     Own(Full<Bytes>),

@@ -6,9 +6,8 @@
 //! batch, or if it receives only the winner. So every datacenter is queried, and the result names the datacenters that
 //! were unreachable.
 //!
-//! Invariants: The list is ordered by the loser's stamp (its timestamp and datacenter), oldest first. If a loser has
-//! several records, the record with the newest winner is shown. The result therefore does not depend on which
-//! datacenter the client asks.
+//! Invariants: The list is ordered by the loser's stamp, oldest first. If a loser has several records, the record with
+//! the newest winner is shown. The result therefore does not depend on which datacenter the client asks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +16,9 @@ use meridian_types::{DatacenterId, Stamp, Timestamp};
 use meridian_wire::replication::{Conflict as ConflictMessage, ConflictsReply, ConflictsRequest};
 use meridian_wire::{call, fields};
 
-use crate::ReplicationError;
-use crate::driver::Replication;
-use crate::error::reason_of;
-use crate::status::conflicts::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery, WrittenAt, token_of};
+use crate::error::{ReplicationError, reason_of};
+use crate::status::conflicts::{WrittenAt, token_of};
+use crate::status::{CONFLICTS_PAGE_MAX, Conflict, ConflictPage, ConflictQuery, Inspection};
 
 /// Identifies a conflict: the loser's stamp, the bucket, the key, and the kind of the lost write.
 type Place = (Stamp, String, String, String);
@@ -86,7 +84,7 @@ impl Merged {
     }
 }
 
-impl Replication {
+impl Inspection {
     /// A page of the losers that any datacenter has recorded, oldest first.
     ///
     /// # Errors
@@ -94,16 +92,16 @@ impl Replication {
     /// error: it is listed in the result.
     pub async fn conflicts(&self, query: &ConflictQuery) -> Result<ConflictPage, ReplicationError> {
         let limit = query.limit.clamp(1, CONFLICTS_PAGE_MAX);
-        let requests = self.inner.sources.all().into_iter().map(|source| async move {
+        let requests = self.peers.sources().all().into_iter().map(|source| async move {
             let request = ConflictsRequest {
-                caller: self.inner.config.local.caller(),
+                caller: self.local.caller(),
                 bucket: query.bucket.as_ref().map_or(String::new(), ToString::to_string),
                 since_ms: query.since_ms.unwrap_or(0),
                 after: query.after.clone().unwrap_or_default(),
                 limit: limit as u32,
             };
             let mut client = source.client();
-            let deadline = self.inner.config.limits.call_deadline;
+            let deadline = self.local.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.conflicts(request).await }).await;
             (source, reply)
         });
@@ -182,9 +180,8 @@ impl Replication {
 
     /// Converts `at` back to a stamp. Returns `None` if its datacenter is unknown.
     fn stamp_of(&self, at: &WrittenAt) -> Option<Stamp> {
-        let inner = &self.inner;
-        let own = (inner.config.datacenter_name.to_string() == at.datacenter).then(|| inner.own());
-        let mut others = inner.sources.all().into_iter().chain(inner.departures.adopted.all());
+        let own = (self.local.config.datacenter_name.to_string() == at.datacenter).then(|| self.local.own());
+        let mut others = self.peers.sources().all().into_iter().chain(self.peers.adopted().all());
         let mut other = || others.find(|source| source.peer.name.to_string() == at.datacenter);
         let datacenter = own.or_else(|| other().map(|source| source.id()))?;
         Some(Stamp::new(Timestamp::from_raw(at.timestamp), datacenter))

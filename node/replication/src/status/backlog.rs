@@ -14,9 +14,8 @@ use meridian_wire::comparison::{ArrivedThrough, BacklogRequest};
 use meridian_wire::{call, fields};
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationError;
-use crate::driver::{Inner, Replication};
-use crate::error::reason_of;
+use crate::error::{ReplicationError, reason_of};
+use crate::status::Inspection;
 
 /// The maximum number of writes on a page. A page is longer if the limit would separate writes with the same timestamp.
 pub const BACKLOG_PAGE_MAX: usize = 1000;
@@ -53,7 +52,7 @@ pub struct BacklogPage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MissingWrite {
-    /// `None` for a change of the catalog, which stores buckets, users, groups and datacenters.
+    /// `None` for a change of the catalog.
     pub bucket: Option<String>,
     /// The object's key. For a catalog change, this is the name of the bucket, user, group or datacenter.
     pub key: String,
@@ -70,7 +69,7 @@ pub struct MissingWrite {
 }
 
 /// One node's part of a page.
-pub(crate) struct LedBacklog {
+pub struct LedBacklog {
     pub writes: Vec<MissingWrite>,
     /// Whether more writes follow.
     pub more: bool,
@@ -78,12 +77,13 @@ pub(crate) struct LedBacklog {
     pub partitions: Vec<u32>,
 }
 
-impl Inner {
+impl Inspection {
     /// Returns one page of missing writes from the partitions that this node leads.
-    pub(crate) async fn led_backlog(&self, request: &BacklogRequest) -> Result<LedBacklog, String> {
-        let led: Vec<_> = self.meta.partitions().filter(|partition| self.meta.serving(*partition)).collect();
+    pub async fn led_backlog(&self, request: &BacklogRequest) -> Result<LedBacklog, String> {
+        let led: Vec<_> =
+            self.local.meta.partitions().filter(|partition| self.local.meta.serving(*partition)).collect();
         let partitions = led.iter().map(|partition| u32::from(partition.0)).collect();
-        let (meta, request) = (self.meta.clone(), request.clone());
+        let (meta, request) = (self.local.meta.clone(), request.clone());
         let limit = (request.limit as usize).clamp(1, BACKLOG_PAGE_MAX);
         let read = move || {
             let (mut found, mut complete_through) = (Vec::new(), Timestamp::MAX);
@@ -115,7 +115,7 @@ impl Inner {
     fn missing(&self, write: Unarrived, metadata: u64) -> MissingWrite {
         let Unarrived { stamp, bucket, key, is_delete, bytes } = write;
         MissingWrite {
-            bucket: bucket.map(|bucket| self.bucket_name(bucket)),
+            bucket: bucket.map(|bucket| self.local.bucket_name(bucket)),
             key,
             written_in: self.datacenter_name(stamp.datacenter),
             written_ms: stamp.timestamp.unix_ms(),
@@ -134,9 +134,9 @@ impl Inner {
     }
 
     fn datacenter_name(&self, id: DatacenterId) -> String {
-        match self.sources.get(id) {
+        match self.peers.sources().get(id) {
             Some(source) => source.peer.name.to_string(),
-            None if id == self.own() => self.config.datacenter_name.to_string(),
+            None if id == self.local.own() => self.local.config.datacenter_name.to_string(),
             None => id.to_string(),
         }
     }
@@ -156,13 +156,12 @@ fn page(mut writes: Vec<MissingWrite>, limit: usize) -> (Vec<MissingWrite>, bool
     (writes, is_cut)
 }
 
-impl Replication {
+impl Inspection {
     /// A page of the writes that a datacenter does not have.
     ///
     /// # Errors `NoSuchDatacenter` or `BadToken`. If a node does not respond or can't read a partition, the call still
     /// succeeds, and the node is listed in `BacklogPage::silent`.
     pub async fn backlog(&self, query: &BacklogQuery) -> Result<BacklogPage, ReplicationError> {
-        let inner = &self.inner;
         let after = match &query.after {
             None => 0,
             Some(text) => text.parse().map_err(|_| ReplicationError::BadToken { text: text.clone() })?,
@@ -178,16 +177,12 @@ impl Replication {
             Some(ArrivedThrough { origin: u32::from(origin.id), metadata: cell.meta, data: cell.data })
         });
         let limit = query.limit.clamp(1, BACKLOG_PAGE_MAX);
-        let request = BacklogRequest {
-            caller: inner.config.local.caller(),
-            arrived: arrived.collect(),
-            after,
-            limit: limit as u32,
-        };
-        let requests = inner.siblings.iter().map(|sibling| {
+        let request =
+            BacklogRequest { caller: self.local.caller(), arrived: arrived.collect(), after, limit: limit as u32 };
+        let requests = self.peers.siblings().iter().map(|sibling| {
             let request = request.clone();
             async move {
-                let (mut client, deadline) = (sibling.comparison_client(), inner.config.limits.call_deadline);
+                let (mut client, deadline) = (sibling.comparison_client(), self.local.config.limits.call_deadline);
                 let reply = call(deadline, request, |request| async move { client.backlog(request).await }).await;
                 let listed = reply.map_err(|status| reason_of(&status)).and_then(|reply| {
                     let writes = serde_json::from_str::<Vec<MissingWrite>>(&reply.writes);
@@ -197,9 +192,9 @@ impl Replication {
                 listed.map_err(|reason| format!("{}: {reason}", sibling.name))
             }
         });
-        let (own, others) = futures::join!(inner.led_backlog(&request), join_all(requests));
+        let (own, others) = futures::join!(self.led_backlog(&request), join_all(requests));
         let (mut parts, mut silent) = (Vec::new(), Vec::new());
-        let mut unread: Vec<u32> = inner.meta.partitions().map(|partition| u32::from(partition.0)).collect();
+        let mut unread: Vec<u32> = self.local.meta.partitions().map(|partition| u32::from(partition.0)).collect();
         let own = own.map_err(|reason| format!("this node: {reason}"));
         for part in others.into_iter().chain([own]) {
             match part {

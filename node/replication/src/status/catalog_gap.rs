@@ -12,11 +12,11 @@ use meridian_index::{IndexError, Mutation, queries};
 use meridian_replicator::LogEntry;
 use meridian_store::GroupView;
 use meridian_types::{DatacenterId, PartitionId, Sequence};
-use meridian_wire::replication::{PartitionSequence, StatusReply};
+use meridian_wire::replication::StatusReply;
 
-use crate::driver::{Inner, Replication};
-use crate::peers::sources::Source;
-use crate::status::request_report;
+use crate::peers::Source;
+use crate::report::is_catalog;
+use crate::status::Inspection;
 
 /// The maximum number of changes that are read and named.
 const NAMED_MAX: usize = 8;
@@ -24,17 +24,16 @@ const NAMED_MAX: usize = 8;
 const CONFIRMATION_WAIT_MAX: Duration = Duration::from_secs(3);
 const CONFIRMATION_PAUSE: Duration = Duration::from_millis(50);
 
-impl Replication {
+impl Inspection {
     /// The names of the other datacenters that do not confirm within `CONFIRMATION_WAIT_MAX` that they have applied all
     /// catalog changes that this datacenter has made so far. A datacenter that is known to be unreachable is named
     /// without a wait.
     pub async fn datacenters_without_catalog_changes(&self) -> Vec<String> {
-        let inner: &Inner = &self.inner;
-        let view = tokio::time::timeout(CONFIRMATION_WAIT_MAX, inner.meta.read(PartitionId::CATALOG)).await;
-        let head = view.ok().and_then(Result::ok).and_then(|view| queries::log_head(&view, inner.own()).ok());
+        let view = tokio::time::timeout(CONFIRMATION_WAIT_MAX, self.local.meta.read(PartitionId::CATALOG)).await;
+        let head = view.ok().and_then(Result::ok).and_then(|view| queries::log_head(&view, self.local.own()).ok());
         let last = head.map(|head| head.position.sequence);
-        let checks = inner.sources.all().into_iter().map(|source| async move {
-            let confirmed = tokio::time::timeout(CONFIRMATION_WAIT_MAX, confirms(inner, &source, last)).await;
+        let checks = self.peers.sources().all().into_iter().map(|source| async move {
+            let confirmed = tokio::time::timeout(CONFIRMATION_WAIT_MAX, confirms(self, &source, last)).await;
             (!confirmed.unwrap_or(false)).then(|| source.peer.name.to_string())
         });
         join_all(checks).await.into_iter().flatten().collect()
@@ -42,15 +41,15 @@ impl Replication {
 }
 
 /// Waits until `source` reports that it has applied this datacenter's catalog log up to `last`.
-async fn confirms(inner: &Inner, source: &Source, last: Option<Sequence>) -> bool {
+async fn confirms(inspection: &Inspection, source: &Source, last: Option<Sequence>) -> bool {
     let Some(last) = last else { return false };
     let has_applied = |reply: &StatusReply| {
-        let ours = reply.sources.iter().filter(|known| known.source == u32::from(inner.own().get()));
+        let ours = reply.sources.iter().filter(|known| known.source == u32::from(inspection.local.own().get()));
         ours.flat_map(|known| &known.applied).any(|at| is_catalog(at) && at.sequence >= last.0)
     };
     while !source.is_silent() {
-        if request_report(inner, source, CONFIRMATION_WAIT_MAX, false).await
-            && inner.observed.cached.lock().get(&source.id()).is_some_and(has_applied)
+        if inspection.peers.request_report(source, CONFIRMATION_WAIT_MAX, false).await
+            && inspection.peers.reports().get(&source.id()).is_some_and(has_applied)
         {
             return true;
         }
@@ -84,10 +83,6 @@ pub(crate) fn missing_changes(
         }
     }
     names
-}
-
-pub(crate) fn is_catalog(at: &PartitionSequence) -> bool {
-    at.partition == u32::from(PartitionId::CATALOG.0)
 }
 
 fn entries_after(

@@ -2,16 +2,16 @@
 //! concurrent writes. The newer write wins, and the older one is called the loser. `all_conflicts` combines the records
 //! of all datacenters.
 //!
-//! Invariants: The conflicts of all partitions are ordered by the loser's stamp (its timestamp and datacenter), oldest
-//! first. A page has more conflicts than were requested only if the limit would separate losers with the same stamp.
+//! Invariants: The conflicts of all partitions are ordered by the loser's stamp, oldest first. A page has more
+//! conflicts than were requested only if the limit would separate losers with the same stamp.
 
 use meridian_index::{ConflictRow, LostWrite, queries};
 use meridian_partitions::ReadView;
 use meridian_types::{BucketName, DatacenterId, PartitionId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationError;
-use crate::driver::Replication;
+use crate::error::ReplicationError;
+use crate::status::Inspection;
 
 /// A concurrent write that lost. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -103,14 +103,14 @@ fn stamp_of(token: &str) -> Option<Stamp> {
     Stamp::from_bytes(stamp).ok()
 }
 
-impl Replication {
+impl Inspection {
     /// A page of the losers that this datacenter has recorded, oldest first.
     ///
     /// # Errors
     /// An unknown bucket, an invalid token, or a partition that can't be read.
     pub(crate) async fn own_conflicts(&self, query: &ConflictQuery) -> Result<ConflictPage, ReplicationError> {
         let limit = query.limit.clamp(1, CONFLICTS_PAGE_MAX);
-        let catalog = self.conflicts_view(PartitionId::CATALOG).await?;
+        let catalog = self.local.view(PartitionId::CATALOG, "read conflicts").await?;
         let bucket = match &query.bucket {
             None => None,
             Some(name) => Some(
@@ -136,9 +136,9 @@ impl Replication {
                 *name == wanted.name
             }
         };
-        let (mut rows, now) = (Vec::new(), self.inner.clock.wall());
-        for partition in self.inner.meta.partitions() {
-            let view = self.conflicts_view(partition).await?;
+        let (mut rows, now) = (Vec::new(), self.local.clock.wall());
+        for partition in self.local.meta.partitions() {
+            let view = self.local.view(partition, "read conflicts").await?;
             for row in wanted_rows(&view, after, limit, &is_wanted)? {
                 let is_kept = match &row {
                     ConflictRow::Object { bucket, key, loser, .. } => {
@@ -155,15 +155,9 @@ impl Replication {
         Ok(ConflictPage { conflicts: self.shown(rows, &catalog)?, next, not_asked: Vec::new() })
     }
 
-    async fn conflicts_view(&self, partition: PartitionId) -> Result<ReadView, ReplicationError> {
-        let (what, datacenter) = ("read conflicts", self.inner.own());
-        let view = self.inner.meta.read(partition).await;
-        view.map_err(|source| ReplicationError::Meta { what, datacenter, source })
-    }
-
     pub(crate) fn written_at(&self, stamp: Stamp) -> WrittenAt {
         WrittenAt {
-            datacenter: self.name_of(stamp.datacenter),
+            datacenter: self.peers.name_of(stamp.datacenter),
             at_ms: stamp.timestamp.unix_ms(),
             timestamp: stamp.timestamp.raw(),
         }

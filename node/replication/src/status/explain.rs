@@ -9,9 +9,8 @@ use meridian_wire::call;
 use meridian_wire::replication::{ExplainReply, ExplainRequest};
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationError;
-use crate::driver::{Inner, Replication};
-use crate::error::reason_of;
+use crate::error::{ReplicationError, reason_of};
+use crate::status::Inspection;
 
 /// The state of one key. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,73 +44,35 @@ pub struct VersionAt {
     pub reason: String,
 }
 
-/// This datacenter's version of a key.
-pub(crate) async fn own_version(
-    inner: &Inner,
-    bucket: BucketId,
-    key: &ObjectKey,
-) -> Result<ExplainReply, ReplicationError> {
-    let partition = partition_of(bucket, key, inner.meta.partition_count());
-    let what = "read a key";
-    let view = inner.meta.read(partition).await.map_err(|source| ReplicationError::Meta {
-        what,
-        datacenter: inner.own(),
-        source,
-    })?;
-    let mut reply = ExplainReply { partition: u32::from(partition.0), ..ExplainReply::default() };
-    let Some(row) = queries::object_row(&view, bucket, key)? else { return Ok(reply) };
-    reply.found = true;
-    reply.timestamp = row.stamp.timestamp.raw();
-    reply.origin = u32::from(row.stamp.datacenter.get());
-    match row.kind {
-        VersionKind::Object(body) => {
-            reply.size_bytes = body.size;
-            reply.etag = body.etag;
-            reply.chunks_count = body.chunks.iter().map(|chunk| chunk.count()).sum::<usize>() as u32;
-            let here = body.chunks.iter().filter(|chunk| {
-                let own = inner.volumes.state(chunk.fid.volume).map(|volume| volume.committed);
-                let running = inner.siblings.iter().filter(|sibling| inner.control.is_live(sibling.node));
-                let siblings = running.filter_map(|sibling| sibling.volume(chunk.fid.volume));
-                let committed = siblings.map(|volume| volume.committed).chain(own).max();
-                committed.is_some_and(|committed| committed >= chunk.end_offset)
-            });
-            reply.chunks_here_count = here.map(|chunk| chunk.count()).sum::<usize>() as u32;
-        }
-        VersionKind::DeleteMarker | VersionKind::Tombstone => reply.deleted = true,
-    }
-    Ok(reply)
-}
-
-impl Replication {
+impl Inspection {
     /// Queries every datacenter for its version of a key.
     ///
     /// # Errors
     /// `NoSuchBucket` if this datacenter does not have the bucket. An unreachable datacenter causes no error: the
     /// result marks it as `unreachable`.
     pub async fn explain(&self, bucket: &BucketName, key: &ObjectKey) -> Result<Explanation, ReplicationError> {
-        let inner = &self.inner;
         let what = "read the catalog";
-        let catalog = inner.meta.local_view(PartitionId::CATALOG).map_err(|source| ReplicationError::Meta {
+        let catalog = self.local.meta.local_view(PartitionId::CATALOG).map_err(|source| ReplicationError::Meta {
             what,
-            datacenter: inner.own(),
+            datacenter: self.local.own(),
             source,
         })?;
         let row = queries::bucket(&catalog, bucket)?.filter(|row| row.is_active());
         let id = row.ok_or_else(|| ReplicationError::NoSuchBucket { bucket: bucket.to_string() })?.id;
-        let requests = inner.sources.all().into_iter().map(|source| async move {
+        let requests = self.peers.sources().all().into_iter().map(|source| async move {
             let mut client = source.client();
             let request = ExplainRequest {
-                caller: inner.config.local.caller(),
+                caller: self.local.caller(),
                 bucket: Bytes::copy_from_slice(&id.0),
                 key: key.to_string(),
             };
-            let deadline = inner.config.limits.call_deadline;
+            let deadline = self.local.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.explain(request).await }).await;
             (source.peer.name.to_string(), reply.map_err(|status| reason_of(&status)))
         });
-        let own = own_version(inner, id, key).await?;
+        let own = self.own_version(id, key).await?;
         let partition = own.partition as u16;
-        let mut replies = vec![(inner.config.datacenter_name.to_string(), Ok(own))];
+        let mut replies = vec![(self.local.config.datacenter_name.to_string(), Ok(own))];
         replies.extend(join_all(requests).await);
 
         let greatest =
@@ -159,7 +120,7 @@ impl Replication {
             written_in: u8::try_from(reply.origin)
                 .ok()
                 .and_then(|id| meridian_types::DatacenterId::new(id).ok())
-                .map(|id| self.name_of(id)),
+                .map(|id| self.peers.name_of(id)),
             written_ms: Some(Timestamp::from_raw(reply.timestamp).unix_ms()),
             timestamp: Some(reply.timestamp),
             size: (!reply.deleted).then_some(reply.size_bytes),
@@ -197,4 +158,39 @@ fn verdict(versions: &[VersionAt]) -> String {
 
 fn origin_of(version: &VersionAt) -> &str {
     version.written_in.as_deref().unwrap_or("an unknown datacenter")
+}
+
+impl Inspection {
+    /// This datacenter's version of a key.
+    pub(crate) async fn own_version(
+        &self,
+        bucket: BucketId,
+        key: &ObjectKey,
+    ) -> Result<ExplainReply, ReplicationError> {
+        let partition = partition_of(bucket, key, self.local.meta.partition_count());
+        let view = self.local.view(partition, "read a key").await?;
+        let mut reply = ExplainReply { partition: u32::from(partition.0), ..ExplainReply::default() };
+        let Some(row) = queries::object_row(&view, bucket, key)? else { return Ok(reply) };
+        reply.found = true;
+        reply.timestamp = row.stamp.timestamp.raw();
+        reply.origin = u32::from(row.stamp.datacenter.get());
+        match row.kind {
+            VersionKind::Object(body) => {
+                reply.size_bytes = body.size;
+                reply.etag = body.etag;
+                reply.chunks_count = body.chunks.iter().map(|chunk| chunk.count()).sum::<usize>() as u32;
+                let here = body.chunks.iter().filter(|chunk| {
+                    let own = self.local.volumes.state(chunk.fid.volume).map(|volume| volume.committed);
+                    let running =
+                        self.peers.siblings().iter().filter(|sibling| self.local.control.is_live(sibling.node));
+                    let siblings = running.filter_map(|sibling| sibling.volume(chunk.fid.volume));
+                    let committed = siblings.map(|volume| volume.committed).chain(own).max();
+                    committed.is_some_and(|committed| committed >= chunk.end_offset)
+                });
+                reply.chunks_here_count = here.map(|chunk| chunk.count()).sum::<usize>() as u32;
+            }
+            VersionKind::DeleteMarker | VersionKind::Tombstone => reply.deleted = true,
+        }
+        Ok(reply)
+    }
 }

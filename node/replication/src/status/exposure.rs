@@ -6,9 +6,9 @@
 //! adds what the reported files show (`count-what-exists`).
 //!
 //! Both figures are computed from status reports alone. The datacenter's own report says what it has acknowledged. The
-//! report of each destination (a datacenter that receives its writes) says what has arrived there completely
-//! (status-from-destination). This module does no I/O. Invariants: both figures are upper bounds, but cover only writes
-//! acknowledged before the datacenter made its report; a destination without a report is assumed to have nothing.
+//! report of each destination says what has arrived there completely (status-from-destination). This module does no
+//! I/O. Invariants: both figures are upper bounds, but cover only writes acknowledged before the datacenter made its
+//! report; a destination without a report is assumed to have nothing.
 
 use std::collections::BTreeMap;
 
@@ -114,7 +114,7 @@ mod tests {
     use meridian_wire::replication::{MissingVolumes, VolumeFile};
 
     use super::*;
-    use crate::status::file_reports::census_of;
+    use crate::peers::census_of;
 
     fn dc(id: u8) -> DatacenterId {
         DatacenterId::new(id).unwrap()

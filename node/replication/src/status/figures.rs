@@ -6,8 +6,7 @@
 use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::replication::LinkState;
 
-use crate::driver::Replication;
-use crate::status::report::recent_report;
+use crate::status::Inspection;
 
 /// The maximum age of a report that a scrape reuses. Each round of `stable` makes a report, and rounds are more
 /// frequent than this.
@@ -23,19 +22,12 @@ pub struct Figures {
     pub log_bytes: u64,
     /// The number of recorded conflicts: writes that lost against a concurrent write.
     pub conflicts: u64,
-    /// The number of overwritten or deleted versions and parts whose space has not been reclaimed yet. `reclaim_bytes`
-    /// is their total size. `reclaimed` counts the versions and parts that were reclaimed since the node started.
-    pub reclaim_rows: u64,
-    pub reclaim_bytes: u64,
-    pub reclaimed: u64,
-    /// Bytes of failed writes and expired blobs that were deleted since the node started.
-    pub unused_bytes: u64,
+
     /// Reads that were proxied to other nodes or datacenters since the node started.
     pub proxied_ok: u64,
     pub proxied_failed: u64,
-    /// A loss budget is a bucket's limit on the time span of writes that may be lost with a datacenter. These are three
-    /// counts since the node started: writes that a budget delayed, writes that a budget refused, and writes that were
-    /// acknowledged although the budget was exceeded.
+    /// These are three counts since the node started: writes that a loss budget delayed, writes that a budget refused,
+    /// and writes that were acknowledged although the budget was exceeded.
     pub budget_writes: [u64; 3],
 }
 
@@ -56,37 +48,33 @@ pub struct LinkFigures {
     pub clock_offset_ms: Option<i64>,
 }
 
-impl Replication {
+impl Inspection {
     pub fn figures(&self) -> Figures {
-        let inner = &self.inner;
-        let report = recent_report(inner, REPORT_AGE_MS_MAX);
+        let report = self.reporter.recent_report(REPORT_AGE_MS_MAX);
         let links = report.sources.iter().filter_map(|source| {
             let id = u8::try_from(source.source).ok().and_then(|id| DatacenterId::new(id).ok())?;
             Some(LinkFigures {
-                source: self.name_of(id),
+                source: self.peers.name_of(id),
                 is_up: source.through == 0 && matches!(source.state(), LinkState::Ok | LinkState::CatchingUp),
                 meta: Timestamp::from_raw(source.meta),
                 data: Timestamp::from_raw(source.data),
                 pending_entries: source.pending_entries,
                 pending_bytes: source.pending_bytes,
                 parked: source.parked_ranges_count,
-                clock_offset_ms: inner.sources.get(id).and_then(|source| inner.clock_offset_ms(&source)),
+                clock_offset_ms: self.peers.sources().get(id).and_then(|source| self.peers.clock_offset_ms(&source)),
             })
         });
-        let (proxied_ok, proxied_failed) = inner.observed.proxied_totals();
-        let (reclaim_rows, reclaim_bytes) = inner.reclaim.totals();
+        let (proxied_ok, proxied_failed) = self.counts.proxied_totals();
+
         Figures {
             at: Timestamp::from_raw(report.reported_at),
             links: links.collect(),
             log_bytes: report.log_size_bytes,
             conflicts: report.conflicts_count,
-            reclaim_rows,
-            reclaim_bytes,
-            reclaimed: inner.reclaim.done(),
-            unused_bytes: inner.reclaim.unused_bytes(),
+
             proxied_ok,
             proxied_failed,
-            budget_writes: inner.budget_counts.totals(),
+            budget_writes: self.counts.budgets.totals(),
         }
     }
 }

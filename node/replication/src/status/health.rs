@@ -1,16 +1,15 @@
 //! Derives the health of the replication links from the datacenters' reports. A link leads from a source datacenter to
 //! a destination. Also selects the link that the headline of the replication status describes.
 //!
-//! This module does no I/O. Invariants: the lag is the age of the data watermark (W_data), the time up to which the
-//! destination has all metadata and bytes of the source. The worst link determines the overall health (the verdict),
-//! and the headline names that link's source and destination.
+//! This module does no I/O. Invariants: the lag is the age of the data watermark (W_data). The worst link determines
+//! the overall health (the verdict), and the headline names that link's source and destination.
 
 use std::collections::BTreeMap;
 
 use meridian_wire::replication::{LinkState, SourceStatus};
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationLimits;
+use crate::config::ReplicationLimits;
 use crate::human_format::{short_bytes, short_duration};
 use crate::status::{Exposure, LinkStatus};
 

@@ -1,15 +1,14 @@
 //! Lists *parked* mirrors, and lets an operator retry them at once. A mirror is parked when one of its byte ranges
 //! repeatedly fails its checks (ask-replicas-before-parking).
 //!
-//! A parked range is never skipped. The data watermark (W_data) is the time up to which this datacenter has all writes
-//! of the source, including their bytes. It does not advance past the writes in a parked range until the bytes of the
+//! A parked range is never skipped. W_data does not advance past the writes in a parked range until the bytes of the
 //! range are durable (closed-before-watermark). Invariant: a retry only ends the pause before the next fetch, and
 //! changes no other state.
 
 use serde::{Deserialize, Serialize};
 
-use crate::ReplicationError;
-use crate::driver::Replication;
+use crate::error::ReplicationError;
+use crate::status::Inspection;
 
 /// A mirror that is stalled at a range that fails its checks. Field names are part of the API.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -30,16 +29,16 @@ pub struct RetryRequest {
     pub source: Option<String>,
 }
 
-impl Replication {
+impl Inspection {
     /// The stalled mirrors of this datacenter.
     pub fn parked(&self) -> Vec<ParkedVolume> {
         let mut parked = Vec::new();
-        for source in self.inner.sources.all() {
+        for source in self.peers.sources().all() {
             for (volume, reason) in &source.facts.lock().parked {
                 parked.push(ParkedVolume {
                     source: source.peer.name.to_string(),
                     volume: volume.get(),
-                    offset: self.inner.volumes.state(*volume).map_or(0, |state| state.committed),
+                    offset: self.local.volumes.state(*volume).map_or(0, |state| state.committed),
                     reason: reason.clone(),
                 });
             }
@@ -54,9 +53,9 @@ impl Replication {
     /// The request names an unknown datacenter.
     pub fn retry_parked(&self, request: &RetryRequest) -> Result<Vec<ParkedVolume>, ReplicationError> {
         let named: Vec<String> = request.source.iter().cloned().collect();
-        let named = self.resolve(&named)?;
+        let named = self.peers.resolve(&named)?;
         let mut parked = self.parked();
-        for source in self.inner.sources.all() {
+        for source in self.peers.sources().all() {
             if named.is_empty() || named.iter().any(|(id, _)| *id == source.id()) {
                 source.retry_now();
             }

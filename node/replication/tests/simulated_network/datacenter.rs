@@ -20,6 +20,7 @@ use meridian_types::{DatacenterId, NodeId, ReplicaCode};
 use meridian_volume::{VolumeOptions, VolumeSet};
 use meridian_wire::tls::Identity;
 use meridian_wire::{replication_server, secured, server};
+use meridian_workers::Workers;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
@@ -43,6 +44,7 @@ pub struct Datacenter {
     volumes: Arc<VolumeSet>,
     host: Arc<RaftHost>,
     servers: JoinSet<()>,
+    workers: Workers,
 }
 
 struct NoPeers;
@@ -109,11 +111,12 @@ impl Datacenter {
         let meta = Meta::start(MetaConfig::new(local.datacenter, PARTITIONS, one.clone()), host.clone(), clock.clone());
         let meta = meta.await.unwrap();
         let control = control_config(index, node, one);
-        let workers = meridian_workers::Workers::for_tests();
+        let workers = Workers::for_tests();
         let control = Control::start(control, host.clone(), clock.clone(), replicas.clone(), &workers).await.unwrap();
         let (meta_too, control_too, volumes_too) = (meta.clone(), control.clone(), volumes.clone());
         let replication =
-            Replication::start(config(index), &identity, meta_too, control_too, volumes_too, clock.clone()).unwrap();
+            Replication::start(config(index), &identity, meta_too, control_too, volumes_too, clock.clone(), &workers)
+                .unwrap();
         control.attach_known_lengths(replication.committed_lengths());
         service.set(replication.clone());
         let objects = ObjectsConfig {
@@ -128,17 +131,20 @@ impl Datacenter {
             kms: Arc::new(meridian_object::EveryKey),
             webhooks: Default::default(),
         };
-        let (bytes, buckets) = (Arc::new(replication.clone()), Arc::new(replication.clone()));
+        let (bytes, buckets) = (replication.remote.clone(), replication.remote.clone());
         let objects = Objects::new(objects, meta.clone(), replicas, control.clone(), clock, bytes, buckets);
         while !(meta.ready() && control.ready()) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        Self { objects, replication, meta, control, volumes, host, servers }
+        Self { objects, replication, meta, control, volumes, host, servers, workers }
     }
 
     pub async fn stop(mut self) {
         self.servers.shutdown().await;
+        let lanes = || self.workers.list().iter().filter(|worker| worker.name.contains(" lane from ")).count();
+        assert_eq!(lanes(), 2 * (NAMES.len() - 1), "both lanes of each source run until the end");
         self.replication.shutdown().await;
+        assert_eq!(lanes(), 0);
         self.control.shutdown().await;
         self.meta.shutdown().await;
         self.host.shutdown().await;

@@ -160,7 +160,7 @@ impl Shared {
                 timeout_ms: HEALED_MAX.as_millis() as u64,
             };
             let took = || self.plan_time() - healed;
-            match datacenter.replication.wait(&request).await {
+            match datacenter.replication.progress.waits.wait(&request).await {
                 Ok(report) => assert!(report.met, "{}: {:?}", NAMES[index], report.failures),
                 // A fault may have broken a connection, and the sender may not have detected this yet. Requests over
                 // that connection fail, so retry.
@@ -208,7 +208,7 @@ impl Shared {
 
     async fn note_conflicts(&self, index: usize, datacenter: &Datacenter) {
         let query = ConflictQuery { bucket: None, since_ms: None, after: None, limit: 1000 };
-        let page = datacenter.replication.conflicts(&query).await.unwrap();
+        let page = datacenter.replication.inspection.conflicts(&query).await.unwrap();
         assert!(page.next.is_none() && page.not_asked.is_empty(), "{page:?}");
         let losers = page.conflicts.into_iter().map(|conflict| (conflict.key, conflict.lost_etag));
         self.trace.lock().conflicts[index] = losers.collect();
@@ -220,7 +220,7 @@ impl Shared {
         for strike in plan.strikes.iter().filter(|strike| strike.fault.silences()) {
             let soon = strike.to.saturating_sub(Duration::from_millis(100));
             tokio::time::sleep(soon.saturating_sub(self.plan_time())).await;
-            let status = datacenter.replication.status().await;
+            let status = datacenter.replication.inspection.status().await;
             // A cut link is shown as `Relayed` if the third datacenter relays the changes, and as `Down` otherwise.
             let is_silent = |state| matches!(state, LagState::Down | LagState::Relayed);
             let down = status.links.iter().any(|link| link.to == NAMES[index] && is_silent(link.state));

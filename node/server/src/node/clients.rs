@@ -9,6 +9,7 @@ use meridian_env::RealDisk;
 use meridian_events::{Events, EventsConfig};
 use meridian_import::Imports;
 use meridian_lifecycle::{Lifecycle, LifecycleCounts};
+use meridian_maintenance::Maintenance;
 use meridian_object::{Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
 use meridian_rest::{BlobAuth, NodeMetrics, NodeView, RequestKind, RestConfig};
@@ -37,7 +38,7 @@ const EVENTS_LEVEL: FeatureLevel = FeatureLevel(2);
 pub(super) fn serve(
     config: NodeConfig,
     ports: ClientPorts,
-    (storage, consensus, replication): (&Storage, &Consensus, &Replication),
+    (storage, consensus, replication, maintenance): (&Storage, &Consensus, &Replication, &Maintenance),
     listeners: ClientListeners,
     workers: &NodeWorkers,
 ) -> Result<Arc<View>> {
@@ -57,12 +58,12 @@ pub(super) fn serve(
     let metrics = Arc::new(NodeMetrics::new());
     let users = Arc::new(Users::new(consensus.secrets.keeper().clone(), objects.clone()));
     let tracer = traces::tracer(&config)?;
-    replication.trace_arrivals(tracer.clone());
-    let durable = replication.clone();
+    replication.lanes.trace_arrivals(tracer.clone());
+    let stable = Arc::clone(&replication.progress.stable);
     let s3 = S3Config {
         forward: Some(Arc::new(forwarding::Elsewhere(replication.clone()))),
         door: consensus.forwarded.clone(),
-        durable_everywhere: Some(Arc::new(move || durable.durable_everywhere())),
+        durable_everywhere: Some(Arc::new(move || stable.durable_everywhere())),
         tracer: tracer.clone(),
         ..s3_config(&config, Arc::clone(&users), &metrics, &ports)
     };
@@ -79,6 +80,7 @@ pub(super) fn serve(
         meta: consensus.meta.clone(),
         control: consensus.control.clone(),
         replication: replication.clone(),
+        maintenance: maintenance.clone(),
         storage: storage.clone(),
         figures: Figures::new(Arc::clone(&metrics), lifecycle, ports.clone()),
         gossip: Arc::clone(&consensus.gossip),
@@ -92,6 +94,7 @@ pub(super) fn serve(
     let rest = RestConfig {
         view: Arc::clone(&view) as Arc<dyn NodeView>,
         replication: replication.clone(),
+        maintenance: maintenance.clone(),
         keys: users,
         objects,
         metrics,
@@ -149,8 +152,8 @@ fn objects(
         consensus.replicas.clone(),
         consensus.control.clone(),
         Arc::clone(&storage.clock),
-        Arc::new(replication.clone()),
-        Arc::new(replication.clone()),
+        replication.remote.clone(),
+        replication.remote.clone(),
     ))
 }
 

@@ -15,6 +15,7 @@ use anyhow::{Context, Result};
 use meridian_control::{Control, ControlConfig, Liveness, MissingLimits};
 use meridian_env::{HybridClock, Room};
 use meridian_gossip::{ChitchatMembership, GossipConfig, GossipError, GossipKeys, Member as GossipMember, Membership};
+use meridian_maintenance::ComparisonService;
 use meridian_partitions::{GroupMembers, Meta, MetaConfig};
 use meridian_raft::{HostConfig, RaftHost};
 use meridian_replicas::{ReplicaTimings, Replicas, ReplicasConfig};
@@ -38,7 +39,7 @@ use crate::node::boot::{self, ConfirmedBoot, OwnDisk};
 use crate::node::forwarding;
 use crate::node::listeners::{NodeListeners, unbindable, unusable_identity};
 use crate::node::map_changes::{MapChanges, Seen};
-use crate::node::replication::{ReplicationParts, compare_config, local_node, replication_config, verify_config};
+use crate::node::replication::{ReplicationParts, local_node, maintenance_config, replication_config};
 use crate::node::storage::Storage;
 use crate::node::workers::NodeWorkers;
 use crate::secrets::{self, NodeCertificate, SecretExchange, SecretKeeper};
@@ -93,6 +94,7 @@ impl Consensus {
         let host = RaftHost::new(host_config(&config, members.clone()), store.clone(), links.clone());
         let disk = OwnDisk::new(config.datacenter.id, store.clone(), &identity);
         let service = ReplicationService::new(local_node(&config), members.clone(), Arc::clone(clock), disk.memory());
+        let comparison = ComparisonService::new(&service);
         let links_from = (local_node(&config), members.clone(), timings);
         let secrets = SecretExchange::new(links_from, SecretKeeper::new(&config, &tls)?, certificate);
         let incoming = meridian_wire::secured(meridian_wire::incoming(listeners.grpc), &tls);
@@ -100,7 +102,7 @@ impl Consensus {
         let grpc = meridian_wire::server(members.clone(), &timings)
             .add_service(host.service())
             .add_service(meridian_wire::replication_server(service.clone()))
-            .add_service(meridian_wire::comparison_server(service.clone()))
+            .add_service(meridian_wire::comparison_server(comparison.clone()))
             .add_service(secrets.service())
             .serve_with_incoming_shutdown(incoming, workers.serving.stopped());
         workers.serving.run_to_end("gRPC port", |_| async move {
@@ -173,9 +175,9 @@ impl Consensus {
         }
         workers.serving.run("follow live nodes", |_| follow_liveness(gossip.watch(), control.clone()));
         workers.serving.spawn(Fitness { host: Arc::clone(&host), storage: storage.clone(), unfit_since: None });
-        let (verification, comparison) = (verify_config(config), compare_config(config));
+        let maintenance = maintenance_config(config);
         let identity = Arc::new(Mutex::new(identity));
-        let parts = ReplicationParts { config: replication, service, tls, verification, comparison, identity };
+        let parts = ReplicationParts { config: replication, service, tls, maintenance, comparison, identity };
         Ok((Self { host, gossip, replicas, meta, control, forwarded, secrets, map, links, members }, parts))
     }
 

@@ -19,11 +19,11 @@ pub(crate) struct Elsewhere(pub(crate) Replication);
 #[async_trait]
 impl Forward for Elsewhere {
     fn is_other_member(&self, datacenter: DatacenterId) -> bool {
-        self.0.is_other_member(datacenter)
+        self.0.forwarding.is_other_member(datacenter)
     }
 
     fn stand_in(&self) -> Option<DatacenterId> {
-        self.0.stand_in()
+        self.0.full_copy.stand_in()
     }
 
     async fn forward(
@@ -34,11 +34,11 @@ impl Forward for Elsewhere {
     ) -> Result<Response<ForwardBody>, RemoteError> {
         let address = client.map(|client| client.address.ip());
         let tls = client.and_then(|client| client.tls).map(|version| version.name().to_owned());
-        self.0.forward(to, request, &ForwardedClient { address, tls }).await
+        self.0.forwarding.forward(to, request, &ForwardedClient { address, tls }).await
     }
 
     async fn await_written(&self, origin: DatacenterId, written: WrittenPlaces) {
-        self.0.await_written(origin, written).await;
+        self.0.progress.waits.await_written(origin, written).await;
     }
 }
 

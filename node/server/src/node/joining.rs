@@ -28,11 +28,11 @@ const COMPLETE_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 /// When a raft group has no leader for `JOIN_WAIT_MS_MAX`.
 pub(super) async fn begin(replication: &Replication) -> Result<()> {
-    let Some(reason) = replication.copy_to_begin() else { return Ok(()) };
+    let Some(reason) = replication.full_copy.copy_to_begin() else { return Ok(()) };
     let until = Instant::now() + Duration::from_millis(JOIN_WAIT_MS_MAX);
     let mut has_warned = false;
     loop {
-        match replication.start_copy(reason).await {
+        match replication.full_copy.start_copy(reason).await {
             Ok(()) => return Ok(()),
             Err(error) if Instant::now() >= until => return Err(error).context("begin to copy the other datacenters"),
             Err(error) if !has_warned => {
@@ -64,11 +64,11 @@ impl Worker for Joining {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let Self { replication, own } = self;
-        if replication.own_state() != DatacenterState::Joining {
+        if replication.datacenters.own_state() != DatacenterState::Joining {
             return Ok(Next::Done);
         }
-        if replication.has_copied_all() {
-            replication.set_datacenter_state(own.as_str(), DatacenterState::Member).await?;
+        if replication.full_copy.has_copied_all() {
+            replication.datacenters.set_datacenter_state(own.as_str(), DatacenterState::Member).await?;
             tracing::info!(datacenter = %own, "this datacenter has joined the cluster");
         }
         Ok(Next::After(COMPLETE_LOOK_INTERVAL))

@@ -70,7 +70,7 @@ impl Worker for MapChanges {
         // Update the list of datacenters first, because the control group keeps maps only for datacenters that it
         // knows.
         let has_datacenters =
-            self.learn_datacenters() | self.map.learn_datacenters(self.replication.reported_members());
+            self.learn_datacenters() | self.map.learn_datacenters(self.replication.peers.reported_members());
         let maps = self.control.newer_maps(|datacenter| self.map.version(datacenter));
         if self.map.learn(maps) | has_datacenters | std::mem::take(&mut self.seen.is_first) {
             self.take_over().await.map_err(|error| format!("{error:#}"))?;

@@ -1,14 +1,14 @@
-//! Third phase of a node's start: replication. The node pulls the writes of other datacenters, and serves the writes of
-//! its own datacenter to them.
+//! Third phase of a node's start: replication and maintenance. The node pulls the writes of other datacenters, and
+//! serves the writes of its own datacenter to them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use meridian_gossip::Membership;
+use meridian_maintenance::{CompareConfig, ComparisonService, Maintenance, MaintenanceConfig, VerifyConfig};
 use meridian_replication::{
-    CompareConfig, PeerDatacenter, PeerNode, Replication, ReplicationConfig, ReplicationLimits, ReplicationService,
-    VerifyConfig,
+    PeerDatacenter, PeerNode, Replication, ReplicationConfig, ReplicationLimits, ReplicationService,
 };
 use meridian_wire::tls::Identity as TlsIdentity;
 use meridian_wire::{Dialer, LinkGate, LinkTimings, LocalNode};
@@ -29,13 +29,18 @@ pub(super) struct ReplicationParts {
     pub config: ReplicationConfig,
     pub service: ReplicationService,
     pub tls: TlsIdentity,
-    pub verification: VerifyConfig,
-    pub comparison: CompareConfig,
+    pub maintenance: MaintenanceConfig,
+    pub comparison: ComparisonService,
     pub identity: Arc<Mutex<Identity>>,
 }
 
 impl ReplicationParts {
-    pub fn start(self, storage: &Storage, consensus: &Consensus, workers: &NodeWorkers) -> Result<Replication> {
+    pub fn start(
+        self,
+        storage: &Storage,
+        consensus: &Consensus,
+        workers: &NodeWorkers,
+    ) -> Result<(Replication, Maintenance)> {
         let Consensus { meta, control, gossip, replicas, .. } = consensus;
         let replication = Replication::start(
             self.config,
@@ -44,20 +49,18 @@ impl ReplicationParts {
             control.clone(),
             Arc::clone(&storage.volumes),
             Arc::clone(&storage.clock),
+            &workers.all,
         )?;
         control.attach_known_lengths(replication.committed_lengths());
         replicas.attach_mirrors(replication.mirror_reader());
         let gossip = Arc::clone(gossip);
-        replication.count_live_nodes(Arc::new(move || gossip.live().len() as u32));
+        replication.reporter.count_live_nodes(Arc::new(move || gossip.live().len() as u32));
+        let services = (&self.service, &self.comparison);
+        let maintenance =
+            Maintenance::start(self.maintenance, &replication, replicas, &storage.volumes, services, &workers.serving);
         self.service.set(replication.clone());
         workers.serving.task("record a rollback", mark_rollback(replication.clone(), self.identity));
-        workers.serving.run("reclaim space", |_| replication.clone().reclaim(replicas.clone()));
-        workers.serving.run("rebuild the datacenter", |_| replication.clone().rebuild());
-        workers.serving.run("complete renames", |_| replication.clone().complete_renames());
-        workers.serving.run("delete unused needles", |_| replication.clone().delete_unused_needles(replicas.clone()));
-        workers.serving.run("verify volumes", |_| replication.clone().verify(replicas.clone(), self.verification));
-        workers.serving.run("compare datacenters", |_| replication.clone().compare(self.comparison));
-        Ok(replication)
+        Ok((replication, maintenance))
     }
 }
 
@@ -65,7 +68,7 @@ impl ReplicationParts {
 /// records the report, so that at its next start the node switches to new volumes and starts new replication logs,
 /// called a new incarnation (rollback-detected).
 async fn mark_rollback(replication: Replication, identity: Arc<Mutex<Identity>>) {
-    let remembered = replication.disk_went_back().await;
+    let remembered = replication.lanes.disk_went_back().await;
     let marked = tokio::task::spawn_blocking(move || identity.lock().went_back(remembered)).await;
     if let Ok(Err(error)) = marked {
         tracing::error!(%error, "could not record that this disk went back in time; the next start will not know");
@@ -93,15 +96,13 @@ pub(super) fn peer_datacenter(datacenter: &Datacenter) -> PeerDatacenter {
     PeerDatacenter { id: datacenter.id, name: datacenter.name.clone(), nodes }
 }
 
-/// The settings for the periodic verification of this node's volumes.
-pub(super) fn verify_config(config: &NodeConfig) -> VerifyConfig {
+/// How this node verifies its volumes, and compares its data with other datacenters.
+pub(super) fn maintenance_config(config: &NodeConfig) -> MaintenanceConfig {
     let period = Duration::from_secs(config.timing.verify_days * 24 * 3600);
-    VerifyConfig { file: config.data.join("verification"), period }
-}
-
-/// How this node compares its data with other datacenters.
-pub(super) fn compare_config(config: &NodeConfig) -> CompareConfig {
-    CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD }
+    MaintenanceConfig {
+        verification: VerifyConfig { file: config.data.join("verification"), period },
+        comparison: CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD },
+    }
 }
 
 pub fn replication_config(config: &NodeConfig, boot_counter: u64, timings: LinkTimings) -> ReplicationConfig {

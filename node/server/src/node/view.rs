@@ -9,6 +9,7 @@ use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_M
 use meridian_env::Room;
 use meridian_events::Events;
 use meridian_gossip::{ChitchatMembership, Membership};
+use meridian_maintenance::Maintenance;
 use meridian_object::ObjectError;
 use meridian_partitions::Meta;
 use meridian_replication::{FullCopyProgress, Replication};
@@ -34,6 +35,7 @@ pub(super) struct View {
     pub meta: Meta,
     pub control: Control,
     pub replication: Replication,
+    pub maintenance: Maintenance,
     pub storage: Storage,
     pub figures: Figures,
     pub gossip: Arc<ChitchatMembership>,
@@ -106,10 +108,11 @@ impl NodeView for View {
         if matches!(self.control.node_state(self.config.member.id), Some(NodeState::Leaving | NodeState::Removed)) {
             missing.push("it is leaving its datacenter; it still serves, but move clients to other nodes".to_owned());
         }
-        if let Some(rebuild) = self.replication.rebuild_progress().filter(|_| !self.replication.is_complete()) {
+        let Replication { reporter, full_copy, .. } = &self.replication;
+        if let Some(rebuild) = reporter.rebuild_progress().filter(|_| !full_copy.is_complete()) {
             missing.push(rebuild.text(self.config.datacenter.name.as_str(), self.now_unix_ms()));
         }
-        if let Some(copy) = self.replication.copy_progress().filter(|_| !self.replication.is_complete()) {
+        if let Some(copy) = full_copy.copy_progress().filter(|_| !full_copy.is_complete()) {
             let FullCopyProgress { reason, partitions_done, partitions, waits_for, .. } = copy;
             let waits = if waits_for.is_empty() { String::new() } else { format!("; it waits for {waits_for}") };
             missing.push(format!("{reason}: it has copied {partitions_done} of {partitions} partitions{waits}"));
@@ -216,7 +219,7 @@ impl NodeView for View {
                 })
             })
             .collect();
-        let verification = self.replication.verification().await;
+        let verification = self.maintenance.scrub.verification().await;
         let readiness = self.readiness();
         let own = (self.config.member.id, self.config.member.name.as_str());
         json!({
@@ -233,12 +236,12 @@ impl NodeView for View {
             "volumes": volumes,
             "short_volumes": short_volumes,
             "verification": verification,
-            "rebuilds": self.replication.rebuilds(),
-            "unreachable_datacenters": self.replication.unreachable_datacenters(),
+            "rebuilds": self.replication.reporter.rebuilds(),
+            "unreachable_datacenters": self.replication.peers.unreachable_datacenters(),
             "failing_workers": workers::failing(own, &self.workers, &self.gossip),
-            "stable": self.replication.stable(),
+            "stable": self.replication.progress.stable.status(),
             "feature_level": self.control.feature_level().0,
-            "log_feature_level": self.replication.log_feature_level().0,
+            "log_feature_level": self.replication.progress.stable.log_feature_level().0,
         })
     }
 
@@ -251,7 +254,7 @@ impl NodeView for View {
     }
 
     async fn change_secrets(&self, step: SecretsStep, signed_with: &SecretKey) -> Result<SealedReport, String> {
-        let level = self.replication.log_feature_level();
+        let level = self.replication.progress.stable.log_feature_level();
         let write_ms_max = self.config.timing.write_ms_max;
         let changed = secrets::change(&self.secrets, (level, write_ms_max), step, signed_with).await;
         changed.map_err(|error| format!("{error:#}"))
@@ -286,6 +289,6 @@ impl NodeView for View {
         }
         metrics.gauge("meridian_disk_full", Vec::new()).set(self.disk_full());
         self.figures.show_usage(&self.meta, self.config.rest.bucket_metrics);
-        figures::show(metrics, self.storage.clock.wall(), &self.replication, &self.storage.volumes);
+        figures::show(metrics, self.storage.clock.wall(), &self.replication, &self.maintenance, &self.storage.volumes);
     }
 }

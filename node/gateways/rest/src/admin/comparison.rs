@@ -9,7 +9,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use meridian_http_api::refuse;
-use meridian_replication::{BACKLOG_PAGE_MAX, BacklogQuery, CompareRequest};
+use meridian_maintenance::CompareRequest;
+use meridian_replication::{BACKLOG_PAGE_MAX, BacklogQuery};
 use serde::Deserialize;
 
 use super::{AdminState, refuse_replication};
@@ -22,7 +23,7 @@ pub(crate) fn routes() -> Router<AdminState> {
 }
 
 async fn comparison(State(state): State<AdminState>) -> Response {
-    Json(state.replication.comparison().await).into_response()
+    Json(state.maintenance.comparisons.comparison().await).into_response()
 }
 
 async fn compare(State(state): State<AdminState>, body: Bytes) -> Response {
@@ -30,7 +31,7 @@ async fn compare(State(state): State<AdminState>, body: Bytes) -> Response {
         Ok(request) => request,
         Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     };
-    match state.replication.compare_now(&request).await {
+    match state.maintenance.comparisons.compare_now(&request).await {
         Ok(listing) => Json(listing).into_response(),
         Err(error) => refuse_replication(&error),
     }
@@ -51,7 +52,7 @@ async fn backlog(State(state): State<AdminState>, query: Result<Query<BacklogPar
         Err(unread) => return refuse(StatusCode::BAD_REQUEST, &unread.body_text()),
     };
     let query = BacklogQuery { to, after, limit: limit.unwrap_or(BACKLOG_PAGE_MAX) };
-    match state.replication.backlog(&query).await {
+    match state.replication.inspection.backlog(&query).await {
         Ok(page) => Json(page).into_response(),
         Err(error) => refuse_replication(&error),
     }

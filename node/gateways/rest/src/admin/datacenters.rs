@@ -15,12 +15,12 @@ pub(crate) fn routes() -> Router<AdminState> {
 }
 
 async fn list(State(state): State<AdminState>) -> Response {
-    changed(state.replication.datacenters().await)
+    changed(state.replication.datacenters.list().await)
 }
 
 async fn add(State(state): State<AdminState>, body: Bytes) -> Response {
     match serde_json::from_slice(&body) {
-        Ok(entry) => changed(state.replication.add_datacenter(entry).await),
+        Ok(entry) => changed(state.replication.datacenters.add_datacenter(entry).await),
         Err(error) => refuse(StatusCode::BAD_REQUEST, &error.to_string()),
     }
 }

@@ -22,35 +22,35 @@ pub(crate) fn routes() -> Router<AdminState> {
 
 async fn leave(State(state): State<AdminState>, body: Bytes) -> Response {
     match parse(&body) {
-        Ok(request) => changed(state.replication.leave_datacenter(&request).await),
+        Ok(request) => changed(state.replication.datacenters.leave_datacenter(&request).await),
         Err(refusal) => *refusal,
     }
 }
 
 async fn give_up(State(state): State<AdminState>, body: Bytes) -> Response {
     match parse(&body) {
-        Ok(request) => changed(state.replication.give_up_datacenter(&request).await),
+        Ok(request) => changed(state.replication.datacenters.give_up_datacenter(&request).await),
         Err(refusal) => *refusal,
     }
 }
 
 async fn lost_writes(State(state): State<AdminState>, body: Bytes) -> Response {
     match parse(&body) {
-        Ok(request) => changed(state.replication.lost_writes(&request).await),
+        Ok(request) => changed(state.replication.datacenters.lost_writes(&request).await),
         Err(refusal) => *refusal,
     }
 }
 
 async fn fall_back(State(state): State<AdminState>, body: Bytes) -> Response {
     match parse(&body) {
-        Ok(request) => changed(state.replication.fall_back(&request).await),
+        Ok(request) => changed(state.replication.datacenters.fall_back(&request).await),
         Err(refusal) => *refusal,
     }
 }
 
 async fn forget(State(state): State<AdminState>, body: Bytes) -> Response {
     match parse(&body) {
-        Ok(request) => changed(state.replication.forget_datacenter(&request).await),
+        Ok(request) => changed(state.replication.datacenters.forget_datacenter(&request).await),
         Err(refusal) => *refusal,
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn routes() -> Router<AdminState> {
 
 async fn set_links(State(state): State<AdminState>, body: Bytes) -> Response {
     match read(&body) {
-        Ok(request) => respond(state.replication.set_links(&request).await),
+        Ok(request) => respond(state.replication.drill.set_links(&request).await),
         Err(refusal) => *refusal,
     }
 }
@@ -43,12 +43,12 @@ struct PositionQuery {
 }
 
 async fn position(State(state): State<AdminState>, Query(query): Query<PositionQuery>) -> Response {
-    respond(state.replication.drill_position(&query.of).await)
+    respond(state.replication.drill.drill_position(&query.of).await)
 }
 
 async fn writes(State(state): State<AdminState>, body: Bytes) -> Response {
     match read(&body) {
-        Ok(request) => respond(state.replication.drill_writes(&request).await),
+        Ok(request) => respond(state.replication.drill.drill_writes(&request).await),
         Err(refusal) => *refusal,
     }
 }

@@ -98,7 +98,7 @@ impl History {
     /// Records the state of all links periodically, until the future is dropped.
     pub(crate) async fn follow(&self, replication: &Replication) {
         loop {
-            let status = replication.status().await;
+            let status = replication.inspection.status().await;
             self.record(status.now_ms, &status.links);
             tokio::time::sleep(Duration::from_millis(FINE.interval_ms)).await;
         }

@@ -323,7 +323,7 @@ pub(crate) async fn change_outcome(
     mut outcome: Result<serde_json::Value, ObjectError>,
 ) -> Response {
     if let Ok(fields) = &mut outcome {
-        let behind = state.replication.datacenters_without_catalog_changes().await;
+        let behind = state.replication.inspection.datacenters_without_catalog_changes().await;
         fields["not_confirmed_by"] = behind.into();
     }
     json_outcome(outcome)

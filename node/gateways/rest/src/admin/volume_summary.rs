@@ -44,7 +44,7 @@ pub(crate) fn routes() -> Router<AdminState> {
 }
 
 async fn summary(State(state): State<AdminState>) -> Response {
-    Json(summarized(state.replication.volumes().await)).into_response()
+    Json(summarized(state.replication.nodes.volumes().await)).into_response()
 }
 
 fn is_available(copy: &CopyListing) -> bool {

@@ -1,0 +1,122 @@
+//! Checks that the bytes of every version in a partition can be read, for `meridian replication verify --now`.
+//!
+//! A chunk passes if a running node reports an intact file that reaches to the chunk's end (`count-what-exists`). If
+//! this node has such a file, the chunk's needles must also be in it. Only a doubtful chunk is read, from any copy.
+//!
+//! Invariant: a version is listed only if the files were reported after its row was read, and the row still exists
+//! afterwards. So concurrent writes and deletes cause no findings.
+
+use std::sync::Arc;
+
+use meridian_index::{ChunkRef, ObjectChunks, VersionId, object_chunks};
+use meridian_object::{RemoteBytes, RemoteChunks};
+use meridian_replication::REPORT_DEADLINE;
+use meridian_topology::FileCensus;
+use meridian_types::PartitionId;
+use meridian_volume::{NeedleLists, VolumeStates};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::comparison::Comparisons;
+
+/// The maximum number of versions that a node lists. The check ends when it has found that many.
+pub const UNREADABLE_LISTED_MAX: usize = 1000;
+/// The number of rows that are read from one view of the partition.
+const PAGE_ROWS_MAX: usize = 1000;
+
+/// A version of an object whose bytes can't be read. Field names are part of the API.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnreadableObject {
+    pub bucket: String,
+    pub key: String,
+    /// `None` for an object that was written without versioning.
+    pub version_id: Option<String>,
+    /// The volume of the first chunk that can't be read.
+    pub volume: u32,
+    pub reason: String,
+}
+
+impl Comparisons {
+    /// Returns the unreadable versions in this node's replica of `partition`, at most `found_max`. After each page of
+    /// rows, it pauses for as long as the page took.
+    pub(crate) async fn unreadable_objects(
+        &self,
+        partition: PartitionId,
+        found_max: usize,
+    ) -> Result<Vec<UnreadableObject>, String> {
+        let (mut census, mut found, mut next) = (self.current_files().await?, Vec::new(), Some(Vec::new()));
+        while let Some(from) = next.take().filter(|_| found.len() < found_max) {
+            let view = self.local.meta.local_view(partition).map_err(|error| error.to_string())?;
+            let (volumes, needles) = (self.local.volumes.clone(), self.needles.clone());
+            let (known, began) = (Arc::clone(&census), Instant::now());
+            let read = move || {
+                let (mut versions, next) = object_chunks(&view, &from, PAGE_ROWS_MAX).map_err(|it| it.to_string())?;
+                versions
+                    .retain(|version| !version.chunks.iter().all(|chunk| is_intact(&known, &volumes, &needles, chunk)));
+                Ok::<_, String>((versions, next))
+            };
+            let (doubtful, rest) = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())??;
+            next = rest;
+            tokio::time::sleep(began.elapsed()).await;
+            if !doubtful.is_empty() {
+                census = self.current_files().await?;
+            }
+            for version in doubtful {
+                if found.len() < found_max {
+                    found.extend(self.examine(partition, &census, version).await?);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    async fn current_files(&self) -> Result<Arc<FileCensus>, String> {
+        let census = self.reporter.reachable_files(REPORT_DEADLINE).await;
+        census.map(Arc::new).ok_or_else(|| "a datacenter runs an older release".to_owned())
+    }
+
+    /// Decides about a doubtful version. `None` if it can be read or no longer exists.
+    async fn examine(
+        &self,
+        partition: PartitionId,
+        census: &FileCensus,
+        version: ObjectChunks,
+    ) -> Result<Option<UnreadableObject>, String> {
+        for chunk in &version.chunks {
+            let Err(reason) = self.read_chunk(census, chunk).await else { continue };
+            let view = self.local.meta.local_view(partition).map_err(|error| error.to_string())?;
+            let (now, _) = object_chunks(&view, &version.position, 1).map_err(|error| error.to_string())?;
+            return Ok((now.first() == Some(&version)).then(|| UnreadableObject {
+                bucket: self.local.bucket_name(version.bucket),
+                key: version.key.to_string(),
+                version_id: (version.version != VersionId::Null).then(|| version.version.to_string()),
+                volume: chunk.fid.volume.get(),
+                reason,
+            }));
+        }
+        Ok(None)
+    }
+
+    /// Reads a chunk from any copy. Fails without a request if no running node has a file that is long enough.
+    async fn read_chunk(&self, census: &FileCensus, chunk: &ChunkRef) -> Result<(), String> {
+        let (volume, end_offset) = (chunk.fid.volume, chunk.end_offset);
+        if census.readable_bytes(volume) < end_offset && !census.may_hold(volume, end_offset) {
+            return Err("no node that can be reached has these bytes".to_owned());
+        }
+        for fid in chunk.fids() {
+            if self.layout.read_prefix(fid, u32::MAX).await.is_err() {
+                let (_, length) = self.remote.fetch_prefix(fid, 1).await.map_err(|error| error.to_string())?;
+                self.remote.fetch(fid, 0..length).await.map_err(|error| error.to_string())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a chunk passes without being read. May wait for the disk.
+fn is_intact(census: &FileCensus, volumes: &VolumeStates, needles: &NeedleLists, chunk: &ChunkRef) -> bool {
+    let is_here = volumes.state(chunk.fid.volume).is_some_and(|state| state.committed >= chunk.end_offset);
+    census.readable_bytes(chunk.fid.volume) >= chunk.end_offset
+        && (!is_here || chunk.fids().all(|fid| needles.needle_size(fid).is_ok()))
+}

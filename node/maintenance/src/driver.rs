@@ -1,0 +1,71 @@
+//! Creates the parts of maintenance, connects them to replication, and starts their workers.
+
+use std::sync::Arc;
+
+use meridian_replicas::Replicas;
+use meridian_replication::{MaintenanceReport, Progress, ReclaimListing, Replication, ReplicationService};
+use meridian_volume::{FileChecks, NeedleLists, VolumeSet};
+use meridian_workers::Workers;
+
+use crate::comparison::{CompareConfig, ComparisonService, ComparisonState, ComparisonWorker, Comparisons};
+use crate::needle_objects::NeedleObjects;
+use crate::reclaim::{Reclaim, ReclaimFigures};
+use crate::repair::Repair;
+use crate::scrub::{Scrub, ScrubWorker, VerifyConfig};
+use crate::unused_needles::UnusedNeedles;
+
+/// The running parts of maintenance; clones share them.
+#[derive(Clone)]
+pub struct Maintenance {
+    pub reclaim: Arc<ReclaimFigures>,
+    pub scrub: Arc<Scrub>,
+    pub comparisons: Arc<Comparisons>,
+    pub repair: Arc<Repair>,
+}
+
+/// The settings of the periodic work.
+#[derive(Debug, Clone)]
+pub struct MaintenanceConfig {
+    pub verification: VerifyConfig,
+    pub comparison: CompareConfig,
+}
+
+impl Maintenance {
+    /// Starts the workers, which run until `workers` stops, and lets the two services serve the other nodes.
+    pub fn start(
+        config: MaintenanceConfig,
+        replication: &Replication,
+        replicas: &Replicas,
+        volumes: &Arc<VolumeSet>,
+        (replication_service, comparison_service): (&ReplicationService, &ComparisonService),
+        workers: &Workers,
+    ) -> Self {
+        let Replication { local, peers, reporter, nodes, inspection, .. } = replication;
+        let (needles, checks) = (NeedleLists::of(volumes), FileChecks::of(volumes));
+        let (reclaim, compared) = (Arc::new(ReclaimFigures::default()), Arc::new(ComparisonState::default()));
+        let objects = NeedleObjects::new(local);
+        let scrub = Scrub::new(local, peers, &objects, checks.clone());
+        let comparisons =
+            Comparisons::new(replication, objects, (volumes.clone(), needles.clone(), checks), Arc::clone(&compared));
+        let repair = Repair::new(local, peers, reporter, nodes, &scrub);
+        add_to_reports(replication, Arc::clone(&reclaim), compared);
+        comparison_service.set(&comparisons, inspection);
+        let responder = Arc::clone(&scrub);
+        replication_service.serve_verification(move |request| responder.respond(request));
+
+        Reclaim::start(replication, replicas.clone(), Arc::clone(&reclaim), workers);
+        workers.spawn(UnusedNeedles::new(local, replicas.clone(), needles, Arc::clone(&reclaim)));
+        workers.spawn(ScrubWorker::new(&scrub, replicas.clone(), config.verification));
+        workers.spawn(ComparisonWorker::new(&comparisons, config.comparison));
+        Self { reclaim, scrub, comparisons, repair }
+    }
+}
+
+fn add_to_reports(replication: &Replication, reclaim: Arc<ReclaimFigures>, compared: Arc<ComparisonState>) {
+    let Replication { local, peers, progress: Progress { stable, .. }, reporter, .. } = replication.clone();
+    reporter.report_maintenance(move || {
+        let ((rows, bytes), (compared_ms, differences)) = (reclaim.totals(), compared.totals());
+        let reason = reclaim.reason(&local, &peers, &stable);
+        MaintenanceReport { reclaim: ReclaimListing { rows, bytes, reason }, compared_ms, differences }
+    });
+}

@@ -1,0 +1,29 @@
+//! The background work that keeps a node's data small and intact:
+//!
+//! - `reclaim` deletes the bytes of overwritten and deleted objects, and trims the logs.
+//! - `unused_needles` deletes the bytes of failed writes and of expired blobs.
+//! - `scrub` reads all volumes again to find damage, and repairs it.
+//! - `comparison` compares rows and needles with their copies in other datacenters.
+//! - `repair` shows the operator all of this work, and the copying of lost replicas.
+//!
+//! Invariant: replication does not depend on this crate. This crate asks replication what every datacenter has before
+//! it deletes anything (reclaim-after-all-members).
+
+mod comparison;
+mod driver;
+mod needle_objects;
+mod reclaim;
+mod repair;
+mod scrub;
+mod unused_needles;
+
+pub use comparison::{
+    CompareConfig, CompareRequest, ComparisonListing, ComparisonRun, ComparisonService, Comparisons, DifferenceListing,
+    NodeComparison, UNREADABLE_LISTED_MAX, UnreadableObject,
+};
+pub use driver::{Maintenance, MaintenanceConfig};
+pub use reclaim::ReclaimFigures;
+pub use repair::{CopyProgress, Repair, RepairListing};
+pub use scrub::{
+    DamageListing, NodeVerification, Scrub, VerificationListing, VerificationRun, VerifyConfig, VerifyRequest,
+};

@@ -1,0 +1,596 @@
+//! Reclaims the bytes of overwritten and deleted objects, and the log entries that every member has applied.
+//!
+//! Each partition queues its superseded rows: the versions and parts that were overwritten or deleted. The partition's
+//! leader processes a row when it is *due*: the write that replaced the row has reached every datacenter, and no
+//! running read can still need the row. The time up to which all writes and their bytes have reached every datacenter
+//! is called *stable-data*. The leader deletes the row's needles on all replicas, but only in volumes that this
+//! datacenter owns. Then it drops the processed rows in one committed command. Every datacenter does so with its own
+//! queue; a mirror gets the deletes from the datacenter that owns the volume (`delete_sets`). `meridian-volume` turns
+//! the deleted bytes into free disk space.
+//!
+//! Invariants: A row is dropped only when its needles are deleted durably on every replica. The queue is the only
+//! durable state, so a new leader continues from it. An unreachable volume delays only the rows that have needles in
+//! it. No row of a key is processed while the bytes of the key's current version are lost (`last-readable-stays`).
+//! `ReclaimPace` limits the rate of the work.
+
+mod compaction;
+mod figures;
+mod log_cuts;
+mod pace;
+
+pub use figures::ReclaimFigures;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use meridian_env::entropy;
+use meridian_index::{
+    ChunkRef, IndexError, LiveChunks, Operation, Outcome, ReclaimName, ReclaimRow, Reclaimable, Superseded, VersionId,
+    copy_of_renamed, is_needed_for_fall_back, needle_owners, queries,
+};
+use meridian_partitions::ReadView;
+use meridian_replicas::{KEYS_IN_CALL_MAX, Replicas};
+use meridian_replication::{Local, Peers, Progress, RECLAIM_LEVEL, Remote, Replication, Stable, in_words};
+use meridian_replicator::FinishedReads;
+use meridian_store::GroupView;
+use meridian_types::{BucketId, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
+use meridian_workers::{Health, Next, WorkError, Worker, Workers};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::reclaim::compaction::Compactions;
+use crate::reclaim::pace::{ReclaimPace, Speed};
+
+/// Time between two rounds.
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+/// A round processes a queue for at most this time. Then it trims the logs, and counts the rows that wait.
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(5);
+/// The losers of conflicts are checked again after this many times `reclaim_retry`. A loser is kept so that it can be
+/// restored. If its key has been deleted since the last check, the loser can be reclaimed.
+const RETRIES_IN_LOSERS_INTERVAL: u32 = 2;
+/// A pass reads the queue from its start. A new pass begins at least this often. A write may arrive late and lose a
+/// conflict. Its row is then queued at a position that the current pass has already read, so only a new pass finds the
+/// row.
+const WHOLE_PASS_INTERVAL: Duration = Duration::from_secs(600);
+/// The maximum number of queued rows that one round counts for the status report.
+const ROWS_COUNTED_MAX: usize = 20_000;
+/// The number of entries that each log keeps although every member has applied them. If a datacenter's disk is restored
+/// from a recent copy, that datacenter uses these entries to catch up.
+const LOG_ENTRIES_KEPT: u64 = 1024;
+/// The maximum number of trim commands for one log in one round.
+const TRIMS_IN_ROUND_MAX: usize = 16;
+/// The maximum number of `count_usage` commands for one partition in one round. Each command adds some rows to the
+/// usage figures of their buckets. This is needed only for rows that an earlier release wrote.
+const COUNTS_IN_ROUND_MAX: usize = 64;
+
+/// The progress in one partition.
+struct Queue {
+    /// The last row that was looked at.
+    after: Option<ReclaimName>,
+    /// The earliest time for the next pass, which reads the queue from its start. The next pass does not begin while
+    /// the current pass has due rows left.
+    restart_at: Instant,
+    /// When the queue last had no due rows after `after`.
+    caught_up_at: Instant,
+    /// The volumes that failed in this pass. Their rows are skipped until the next pass.
+    failed: BTreeSet<VolumeId>,
+}
+
+impl Queue {
+    fn new() -> Self {
+        let restart_at = Instant::now() + WHOLE_PASS_INTERVAL;
+        Self { after: None, restart_at, caught_up_at: Instant::now(), failed: BTreeSet::new() }
+    }
+
+    /// Begins the next pass.
+    fn restart(&mut self) {
+        (self.after, self.failed) = Default::default();
+        self.restart_at = Instant::now() + WHOLE_PASS_INTERVAL;
+    }
+}
+
+/// Rows of a queue that are due.
+struct Batch {
+    rows: Vec<Reclaimable>,
+    /// The needles to delete, by volume. Only volumes of this datacenter or of a forgotten datacenter are included.
+    /// Needles that a live row still uses are left out.
+    needles: BTreeMap<VolumeId, Needles>,
+    /// Rows that were left out, because they lost a conflict and can still be restored, or because the current version
+    /// of their key has lost bytes.
+    kept: usize,
+    /// The last row that was read.
+    last: ReclaimName,
+    /// The rows of renamed versions whose copies are missing.
+    missing_copies: Vec<MissingCopy>,
+}
+
+/// A version that was renamed with a copy, of which no volume has all bytes. The copy is lost, or it was deleted.
+struct MissingCopy {
+    /// Restores the old name.
+    restore: Operation,
+    needles: BTreeSet<(VolumeId, NeedleKey)>,
+    /// False if this node only does not know the volume.
+    is_certain: bool,
+}
+
+impl Batch {
+    /// `None` if no row after `after` is due.
+    fn read(
+        reclaim: &Reclaim,
+        view: &GroupView,
+        after: Option<&ReclaimName>,
+        through: Timestamp,
+        rows_max: usize,
+    ) -> Result<Option<Self>, IndexError> {
+        let due = queries::reclaimable_after(view, after, through, rows_max)?;
+        let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
+        let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, reclaim.local.clock.wall());
+        let live = LiveChunks::new(view)?;
+        let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), kept: 0, last, missing_copies: Vec::new() };
+        // A version that is not stable yet may be in a new volume, which this node does not know yet.
+        let is_missing =
+            |stamp: Stamp, chunk: &ChunkRef| reclaim.peers.is_beyond_end(chunk).unwrap_or(stamp.timestamp <= through);
+        for row in due {
+            if is_needed_for_fall_back(view, &row, &is_missing)? {
+                batch.kept += 1;
+                continue;
+            }
+            if has_conflicts
+                && let Superseded::Version(stamp) = row.name().superseded
+                && queries::kept_loser(view, (row.bucket, &row.key), stamp, now)?.is_some()
+            {
+                batch.kept += 1;
+                continue;
+            }
+            if let Some((after, copy)) = copy_of_renamed(view, &row)? {
+                let missing = copy.iter().filter(|chunk| reclaim.peers.is_beyond_end(chunk) != Some(false));
+                let needles: BTreeSet<_> = missing.map(|chunk| (chunk.fid.volume, chunk.fid.key)).collect();
+                let is_certain = copy.iter().any(|chunk| reclaim.peers.is_beyond_end(chunk) == Some(true));
+                let restore = Operation::RestoreCopiedName { bucket: row.bucket, key: row.key.clone(), after };
+                batch.missing_copies.extend((!needles.is_empty()).then_some(MissingCopy {
+                    restore,
+                    needles,
+                    is_certain,
+                }));
+            }
+            batch.add_needles(reclaim, &live, &row)?;
+            batch.rows.push(row);
+        }
+        Ok(Some(batch))
+    }
+
+    fn add_needles(&mut self, reclaim: &Reclaim, live: &LiveChunks<'_>, row: &Reclaimable) -> Result<(), IndexError> {
+        let is_deleted_here = |owner| owner == reclaim.local.own() || reclaim.peers.adopted().contains(owner);
+        let chunks = row.chunks().iter().filter(|chunk| is_deleted_here(chunk.fid.volume.datacenter()));
+        let mut chunks = chunks.peekable();
+        if chunks.peek().is_none() {
+            return Ok(());
+        }
+        let live = live.of(row)?;
+        for chunk in chunks {
+            let of_volume = self.needles.entry(chunk.fid.volume).or_default();
+            of_volume.end_offset = of_volume.end_offset.max(chunk.end_offset);
+            let dead = chunk.fids().filter(|fid| !live.contains(&(fid.volume, fid.key)));
+            match chunk.fid.volume.datacenter() == reclaim.local.own() {
+                true => of_volume.keys.extend(dead.map(|fid| fid.key)),
+                false => of_volume.of_mirror.extend(dead),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Those of the needles `wanted` that an object still uses. Empty unless one of `buckets` may have shared chunks.
+fn shared_needles(
+    views: &[ReadView],
+    buckets: &[BucketId],
+    wanted: &BTreeSet<(VolumeId, NeedleKey)>,
+) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
+    let mut may_share = false;
+    for view in views {
+        for bucket in buckets {
+            may_share |= queries::may_share_chunks(view, *bucket)?;
+        }
+    }
+    if may_share { used_needles(views, wanted) } else { Ok(BTreeSet::new()) }
+}
+
+/// Those of the needles `wanted` that an object uses. Reads every row of `views`.
+fn used_needles(
+    views: &[ReadView],
+    wanted: &BTreeSet<(VolumeId, NeedleKey)>,
+) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
+    let mut used = BTreeSet::new();
+    for view in views {
+        used.extend(needle_owners(view, wanted, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)));
+    }
+    Ok(used)
+}
+
+/// Needles of one volume.
+#[derive(Default)]
+struct Needles {
+    keys: Vec<NeedleKey>,
+    /// Needles of a volume whose datacenter was forgotten. Each remaining datacenter deletes them in its own mirror.
+    of_mirror: Vec<Fid>,
+    end_offset: u64,
+}
+
+pub(crate) struct Reclaim {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    stable: Arc<Stable>,
+    remote: Arc<Remote>,
+    figures: Arc<ReclaimFigures>,
+    replicas: Replicas,
+    /// `next_batch` holds this lock while it waits for the rate limit and while it reads the batch.
+    pace: tokio::sync::Mutex<ReclaimPace>,
+    /// A timestamp for each partition that this node leads. Rows that were superseded at or before this timestamp are
+    /// no longer needed by any read.
+    unread: Mutex<BTreeMap<PartitionId, Timestamp>>,
+    /// Whether all renames that this datacenter began in earlier incarnations are complete. A new incarnation begins
+    /// after the datacenter's disks were lost or restored from an older copy.
+    has_completed_renames: AtomicBool,
+}
+
+impl Reclaim {
+    /// Starts three workers, because a round or a compaction can take a minute, and must not delay `FollowReads`.
+    pub fn start(replication: &Replication, replicas: Replicas, figures: Arc<ReclaimFigures>, workers: &Workers) {
+        let Replication { local, peers, progress: Progress { stable, .. }, remote, .. } = replication.clone();
+        let pace = ReclaimPace::new(Instant::now(), local.meta.request_count()).into();
+        let (unread, has_completed_renames) = Default::default();
+        let reclaim =
+            Arc::new(Self { local, peers, stable, remote, figures, replicas, pace, unread, has_completed_renames });
+        workers.spawn(FollowReads { reclaim: Arc::clone(&reclaim), reads: BTreeMap::new() });
+        workers.spawn(Compactions::new(&reclaim));
+        workers.run("reclaim", |health| reclaim.work(health));
+    }
+
+    /// Never returns.
+    async fn work(self: Arc<Self>, health: Health) {
+        let mut queues = BTreeMap::new();
+        let mut began = Instant::now();
+        loop {
+            tokio::time::sleep_until(began + ROUND_INTERVAL).await;
+            began = Instant::now();
+            // Skip the round only if the feature level is too low, or the control group has no leader. A full disk does
+            // not stop reclaim, because reclaim frees space on it.
+            if self.local.control.feature_level() < RECLAIM_LEVEL || !self.local.control.is_led() {
+                continue;
+            }
+            let led = self.led();
+            queues.retain(|partition, _| led.contains(partition));
+            self.figures.waiting.lock().retain(|partition, _| led.contains(partition));
+            for partition in &led {
+                queues.entry(*partition).or_insert_with(Queue::new);
+            }
+            let rounds = join_all(queues.iter_mut().map(|(partition, queue)| self.round(*partition, queue))).await;
+            health.note(&rounds.into_iter().collect::<Result<(), _>>());
+        }
+    }
+
+    fn led(&self) -> BTreeSet<PartitionId> {
+        self.local.meta.partitions().filter(|partition| self.local.meta.serving(*partition)).collect()
+    }
+
+    async fn round(self: &Arc<Self>, partition: PartitionId, queue: &mut Queue) -> Result<(), String> {
+        let outcome = async {
+            self.separate_tombstones(partition).await?;
+            self.count_usage(partition).await?;
+            if self.has_completed_renames(partition).await? {
+                self.work_off(partition, queue).await?;
+            }
+            self.trim(partition).await?;
+            log_cuts::cut(self, partition).await?;
+            self.count(partition, queue).await
+        };
+        outcome.await.inspect_err(|reason| tracing::debug!(%partition, reason, "reclaim waits for the next round"))
+    }
+
+    async fn separate_tombstones(&self, partition: PartitionId) -> Result<(), String> {
+        let view = self.local.meta.local_view(partition).map_err(in_words)?;
+        if partition.is_catalog() || queries::has_separate_tombstones(&view).map_err(in_words)? {
+            return Ok(());
+        }
+        self.local.meta.separate_tombstones(partition).await.map_err(in_words)
+    }
+
+    /// Updates the usage figures of buckets to include rows from an earlier release. Each call counts a limited number
+    /// of rows.
+    async fn count_usage(&self, partition: PartitionId) -> Result<(), String> {
+        let view = self.local.meta.local_view(partition).map_err(in_words)?;
+        if partition.is_catalog() || queries::is_usage_counted(&view).map_err(in_words)? {
+            return Ok(());
+        }
+        drop(view);
+        for _ in 0..COUNTS_IN_ROUND_MAX {
+            if !self.local.meta.count_usage(partition).await.map_err(in_words)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the renames of this datacenter's earlier incarnations are all complete. The datacenter made these
+    /// renames before it lost log entries. While such a rename is incomplete, two object keys may share the same bytes,
+    /// so no bytes may be deleted (`one-owner-after-a-move`).
+    async fn has_completed_renames(&self, partition: PartitionId) -> Result<bool, String> {
+        let state = queries::state(&self.local.meta.local_view(partition).map_err(in_words)?).map_err(in_words)?;
+        if state.incarnation == Incarnation(0) || self.has_completed_renames.load(Ordering::Relaxed) {
+            return Ok(true);
+        }
+        // Do not check the renames while `unread` is zero, which means that no row is due yet. At that time, a
+        // partition may not have begun to copy its lost rows back from other datacenters, so the check would miss the
+        // renames in those rows.
+        if self.unread(partition) == Timestamp::ZERO {
+            return Ok(false);
+        }
+        let is_complete = !self.has_renames_before(state.incarnation).await?;
+        self.has_completed_renames.fetch_or(is_complete, Ordering::Relaxed);
+        if !is_complete {
+            let problem = "renames from before the loss of disks are being completed";
+            *self.figures.problem.lock() = Some(problem.to_owned());
+        }
+        Ok(is_complete)
+    }
+
+    fn unread(&self, partition: PartitionId) -> Timestamp {
+        self.unread.lock().get(&partition).copied().unwrap_or(Timestamp::ZERO)
+    }
+
+    async fn work_off(self: &Arc<Self>, partition: PartitionId, queue: &mut Queue) -> Result<(), String> {
+        let (until, mut refused) = (Instant::now() + QUEUE_TIME_MAX, Vec::new());
+        while Instant::now() < until {
+            let Some(Batch { rows, mut needles, kept, last, missing_copies }) =
+                self.next_batch(partition, queue).await?
+            else {
+                queue.caught_up_at = Instant::now();
+                if queue.caught_up_at < queue.restart_at {
+                    break;
+                }
+                queue.restart();
+                continue;
+            };
+            if self.restore_old_names(partition, missing_copies, &mut refused).await? {
+                continue;
+            }
+            if kept > 0 {
+                let interval = self.local.config.limits.reclaim_retry * RETRIES_IN_LOSERS_INTERVAL;
+                queue.restart_at = queue.restart_at.min(Instant::now() + interval);
+            }
+            needles.retain(|volume, _| !queue.failed.contains(volume));
+            self.keep_shared(&rows, &mut needles).await?;
+            for (volume, reason) in self.delete(needles).await {
+                queue.failed.insert(volume);
+                queue.restart_at = queue.restart_at.min(Instant::now() + self.local.config.limits.reclaim_retry);
+                tracing::info!(%partition, %volume, reason, "deleted bytes of a volume can't be reclaimed yet");
+                *self.figures.problem.lock() = Some(format!("volume {volume}: {reason}"));
+            }
+            let has_failed = |chunk: &ChunkRef| queue.failed.contains(&chunk.fid.volume);
+            let done: Vec<&Reclaimable> = rows.iter().filter(|row| !row.chunks().iter().any(has_failed)).collect();
+            if !done.is_empty() {
+                let names = done.iter().map(|row| row.name()).collect();
+                self.local.meta.reclaimed(partition, names).await.map_err(in_words)?;
+            }
+            self.figures.dropped(partition, &done);
+            queue.after = Some(last);
+        }
+        if queue.failed.is_empty() {
+            *self.figures.problem.lock() = None;
+        }
+        Ok(())
+    }
+
+    /// Undoes the renames whose new names refer to lost bytes, for example after the loss of a node
+    /// (`last-readable-stays`). Skips those in `refused`, and adds new refusals to it. Returns whether it tried any.
+    ///
+    /// The batch is then out of date even if nothing was undone here: another datacenter may have been faster.
+    async fn restore_old_names(
+        &self,
+        partition: PartitionId,
+        mut copies: Vec<MissingCopy>,
+        refused: &mut Vec<Operation>,
+    ) -> Result<bool, String> {
+        copies.retain(|copy| !refused.contains(&copy.restore));
+        if copies.is_empty() {
+            return Ok(false);
+        }
+        let wanted = copies.iter().flat_map(|copy| &copy.needles).copied().collect();
+        let views = self.all_views().await?;
+        let search = tokio::task::spawn_blocking(move || used_needles(&views, &wanted));
+        let used = search.await.map_err(in_words)?.map_err(in_words)?;
+        copies.retain(|copy| !copy.needles.is_disjoint(&used));
+        for MissingCopy { restore, is_certain, .. } in &copies {
+            if !is_certain {
+                return Err("the volume of a renamed object is not known yet".to_owned());
+            }
+            let proposal = self.local.meta.propose(partition, entropy::request_id(), restore.clone(), Timestamp::ZERO);
+            match proposal.await.map_err(in_words)? {
+                Outcome::Stored { .. } => tracing::warn!(%partition, "a rename was undone, because its copy is lost"),
+                Outcome::NoSuchVersion | Outcome::BucketGone => refused.push(restore.clone()),
+                other => return Err(format!("the old name of a lost copy can't be restored now: {other:?}")),
+            }
+        }
+        Ok(!copies.is_empty())
+    }
+
+    /// Current views of all partitions of objects.
+    async fn all_views(&self) -> Result<Vec<ReadView>, String> {
+        let (meta, mut views) = (&self.local.meta, Vec::new());
+        for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
+            views.push(meta.read(partition).await.map_err(in_words)?);
+        }
+        Ok(views)
+    }
+
+    /// Removes from `needles` those that another key still uses, because a locked version has outlived its rename
+    /// (`one-owner-after-a-move`). Only then are the rows of all partitions searched.
+    async fn keep_shared(&self, rows: &[Reclaimable], needles: &mut BTreeMap<VolumeId, Needles>) -> Result<(), String> {
+        let meta = &self.local.meta;
+        let is_null = |row: &&Reclaimable| matches!(&row.row, ReclaimRow::Version(it) if it.version == VersionId::Null);
+        let buckets: BTreeSet<BucketId> = rows.iter().filter(is_null).map(|row| row.bucket).collect();
+        if buckets.is_empty() || needles.is_empty() {
+            return Ok(());
+        }
+        let catalog = match meta.local_view(PartitionId::CATALOG) {
+            Ok(view) => ReadView::Here(view),
+            Err(_) => meta.read(PartitionId::CATALOG).await.map_err(in_words)?,
+        };
+        let mut lockable = Vec::new();
+        for bucket in buckets {
+            let row = queries::bucket_by_id(&catalog, bucket).map_err(in_words)?;
+            lockable.extend(row.filter(|row| row.settings.object_lock.is_some()).map(|_| bucket));
+        }
+        if lockable.is_empty() {
+            return Ok(());
+        }
+        let views = self.all_views().await?;
+        let wanted = needles.iter().flat_map(|(volume, needles)| {
+            needles.keys.iter().copied().chain(needles.of_mirror.iter().map(|fid| fid.key)).map(|key| (*volume, key))
+        });
+        let wanted = wanted.collect();
+        let search = tokio::task::spawn_blocking(move || shared_needles(&views, &lockable, &wanted));
+        let shared = search.await.map_err(in_words)?.map_err(in_words)?;
+        for (volume, needles) in needles {
+            needles.keys.retain(|key| !shared.contains(&(*volume, *key)));
+            needles.of_mirror.retain(|fid| !shared.contains(&(*volume, fid.key)));
+        }
+        Ok(())
+    }
+
+    /// Reads a partition's state, on a thread that may wait for the disk.
+    async fn read<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        read: impl FnOnce(&GroupView) -> Result<T, IndexError> + Send + 'static,
+    ) -> Result<T, String> {
+        let view = self.local.meta.local_view(partition).map_err(in_words)?;
+        tokio::task::spawn_blocking(move || read(&view)).await.map_err(in_words)?.map_err(in_words)
+    }
+
+    /// Deletes needles on all replicas. Returns the volumes where that failed, with the reasons.
+    async fn delete(&self, needles: BTreeMap<VolumeId, Needles>) -> BTreeMap<VolumeId, String> {
+        let deletes = needles.into_iter().map(|(volume, needles)| self.delete_in(volume, needles));
+        join_all(deletes).await.into_iter().flatten().collect()
+    }
+
+    async fn delete_in(&self, volume: VolumeId, needles: Needles) -> Option<(VolumeId, String)> {
+        for fid in &needles.of_mirror {
+            if let Err(reason) = self.remote.delete_in_mirror(*fid).await {
+                return Some((volume, reason));
+            }
+        }
+        let record = self.local.control.volume(volume)?; // an unknown volume was dropped, so nothing is left to delete
+        // The chunks of a lost write lie beyond the end of the volume. No replica will ever reach their offsets.
+        let end_offset = needles.end_offset.min(record.sealed_length.unwrap_or(u64::MAX));
+        for keys in needles.keys.chunks(KEYS_IN_CALL_MAX) {
+            if let Err(error) = self.replicas.delete_all(volume, keys.to_vec(), end_offset).await {
+                return Some((volume, error.to_string()));
+            }
+        }
+        None
+    }
+
+    /// Reads the next batch of a queue when the rate limit allows it.
+    async fn next_batch(self: &Arc<Self>, partition: PartitionId, queue: &Queue) -> Result<Option<Batch>, String> {
+        let mut pace = self.pace.lock().await;
+        tokio::time::sleep_until(pace.free_at).await;
+        let (began, reclaim) = (Instant::now(), Arc::clone(self));
+        let is_idle = pace.is_idle(began, self.local.meta.request_count());
+        let speed = Speed::of(is_idle, self.local.volumes.has_room(), began - queue.caught_up_at);
+        let (after, through) = (queue.after.clone(), self.unread(partition));
+        let read = move |view: &GroupView| Batch::read(&reclaim, view, after.as_ref(), through, speed.batch_size());
+        let batch = self.read(partition, read).await?;
+        pace.note_batch(speed, began, batch.as_ref().map_or(0, |batch| batch.rows.len() + batch.kept));
+        Ok(batch)
+    }
+
+    /// Removes the log entries that every member has applied (trim-the-released).
+    async fn trim(&self, partition: PartitionId) -> Result<(), String> {
+        let own = self.local.own();
+        let trimmable = {
+            let view = self.local.meta.local_view(partition).map_err(in_words)?;
+            queries::trimmable(&view, own, LOG_ENTRIES_KEPT).map_err(in_words)?
+        };
+        for (origin, through) in trimmable {
+            for _ in 0..TRIMS_IN_ROUND_MAX {
+                if !self.local.meta.trim_log(partition, origin, through).await.map_err(in_words)? {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts what was queued since the last round.
+    async fn count(&self, partition: PartitionId, queue: &Queue) -> Result<(), String> {
+        let (after, is_stuck) = (queue.after.clone(), !queue.failed.is_empty());
+        let counted = self.figures.waiting.lock().get(&partition).and_then(|backlog| backlog.counted.clone());
+        let (rows, bytes, last, is_empty) = self
+            .read(partition, move |view| {
+                let rest = queries::superseded_after(view, after.as_ref(), Timestamp::MAX, 1)?;
+                let rows = queries::superseded_after(view, counted.as_ref(), Timestamp::MAX, ROWS_COUNTED_MAX)?;
+                let bytes = rows.iter().map(Reclaimable::size).sum::<u64>();
+                let last = rows.last().map(Reclaimable::name).or(counted);
+                Ok((rows.len() as u64, bytes, last, rest.is_empty() && !is_stuck))
+            })
+            .await?;
+        let mut waiting = self.figures.waiting.lock();
+        let backlog = waiting.entry(partition).or_default();
+        backlog.counted = last;
+        // A row may be dropped before it is counted. The count is then inexact until the queue is empty.
+        (backlog.rows, backlog.bytes) = if is_empty { (0, 0) } else { (backlog.rows + rows, backlog.bytes + bytes) };
+        Ok(())
+    }
+
+    /// Whether an old name may remain from a rename that this datacenter made before `incarnation`. Also returns true
+    /// while a partition is still being copied from another datacenter, because the renames in that partition are then
+    /// unknown.
+    async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
+        for partition in self.local.meta.partitions().filter(|partition| !partition.is_catalog()) {
+            let view = self.local.meta.read(partition).await.map_err(in_words)?;
+            let is_incomplete = queries::state(&view).map_err(in_words)?.is_incomplete;
+            if is_incomplete || queries::has_renames_before(&view, self.local.own(), incarnation).map_err(in_words)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Keeps `Reclaim::unread` up to date.
+struct FollowReads {
+    reclaim: Arc<Reclaim>,
+    reads: BTreeMap<PartitionId, FinishedReads>,
+}
+
+impl Worker for FollowReads {
+    fn name(&self) -> String {
+        "ends of reads".to_owned()
+    }
+
+    fn first_pause(&self) -> Option<Duration> {
+        Some(ROUND_INTERVAL)
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        let Self { reclaim, reads } = self;
+        let grace_ms = reclaim.local.config.limits.read_grace.as_millis() as u64;
+        let (led, stable_data) = (reclaim.led(), reclaim.stable.times().reclaimable());
+        reads.retain(|partition, _| led.contains(partition));
+        let unread = led.into_iter().filter_map(|partition| {
+            // Use the smaller of stable-data and `closed`, a timestamp that all future local writes to the
+            // partition will exceed. Every future entry has a timestamp above this minimum, so no further row can
+            // be superseded at or before the minimum. In a cluster of one datacenter, stable-data alone does not
+            // give this guarantee.
+            let closed = queries::state(&reclaim.local.meta.local_view(partition).ok()?).ok()?.closed;
+            let reads = reads.entry(partition).or_insert_with(|| FinishedReads::new(grace_ms));
+            Some((partition, reads.advance(reclaim.local.monotonic_ms(), stable_data.min(closed))))
+        });
+        *reclaim.unread.lock() = unread.collect();
+        Ok(Next::After(ROUND_INTERVAL))
+    }
+}

@@ -1,0 +1,192 @@
+//! The layers of this node below replication, and plain questions about them. `Local` holds no state of replication.
+
+use std::sync::Arc;
+
+use meridian_control::{Control, RebuildRecord, RebuildStage};
+use meridian_env::HybridClock;
+use meridian_index::{CopyReason, CopyRow, DatacenterState, queries};
+use meridian_partitions::{Meta, ReadView};
+use meridian_replicator::{Cursor, meta_watermark};
+use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp};
+use meridian_volume::VolumeStates;
+use meridian_wire::LocalNode;
+use meridian_wire::common::Caller;
+use tokio::sync::watch;
+
+use crate::config::ReplicationConfig;
+use crate::error::ReplicationError;
+
+/// This node's configuration, partitions, control group, volumes and clock.
+pub struct Local {
+    pub config: ReplicationConfig,
+    pub meta: Meta,
+    pub control: Control,
+    pub volumes: VolumeStates,
+    pub clock: Arc<HybridClock>,
+    /// Identifies this start of the node (rollback-detected).
+    pub(crate) session: RequestId,
+    /// Set when the node stops: long polls that this node is serving then return immediately.
+    stopping: watch::Sender<bool>,
+}
+
+impl Local {
+    pub(crate) fn new(
+        config: ReplicationConfig,
+        meta: Meta,
+        control: Control,
+        volumes: VolumeStates,
+        clock: Arc<HybridClock>,
+    ) -> Arc<Self> {
+        let (session, stopping) = (meridian_env::entropy::request_id(), watch::Sender::new(false));
+        Arc::new(Self { config, meta, control, volumes, clock, session, stopping })
+    }
+
+    pub fn node(&self) -> NodeId {
+        let LocalNode { node, .. } = self.config.local;
+        node
+    }
+
+    /// Names this node in a request.
+    pub fn caller(&self) -> Option<Caller> {
+        LocalNode::caller(&self.config.local)
+    }
+
+    pub fn own(&self) -> DatacenterId {
+        self.config.local.datacenter
+    }
+
+    /// Monotonic time in milliseconds. This time keeps advancing while the machine is suspended, because the clocks of
+    /// the peers advance too.
+    pub fn monotonic_ms(&self) -> u64 {
+        self.clock.monotonic_ms()
+    }
+
+    /// Returns when the node stops.
+    pub async fn stopping(&self) {
+        let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    pub(crate) fn end_waits(&self) {
+        self.stopping.send_replace(true);
+    }
+
+    pub fn is_known(&self, partition: PartitionId) -> bool {
+        partition.is_catalog() || partition.0 < self.meta.partition_count()
+    }
+
+    /// Whether this node has a replica of the partition and knows the leader of the partition. A replica without a
+    /// leader may be disconnected, so it does not serve pulls.
+    pub(crate) fn is_served(&self, partition: PartitionId) -> bool {
+        self.meta.is_here(partition) && self.meta.leader(partition).is_some()
+    }
+
+    /// A current view of a partition. `what` names the purpose in the error.
+    pub(crate) async fn view(&self, partition: PartitionId, what: &'static str) -> Result<ReadView, ReplicationError> {
+        self.meta.read(partition).await.map_err(|source| ReplicationError::Meta {
+            what,
+            datacenter: self.own(),
+            source,
+        })
+    }
+
+    /// The current incarnation of this datacenter's logs. This number increases when the datacenter begins new logs,
+    /// for example after its disks were restored from an older copy (rollback-detected).
+    pub(crate) fn own_incarnation(&self) -> Incarnation {
+        self.meta
+            .partitions()
+            .filter_map(|partition| self.meta.local_view(partition).ok())
+            .filter_map(|view| queries::state(&view).ok())
+            .map(|state| state.incarnation)
+            .max()
+            .unwrap_or(Incarnation(0))
+    }
+
+    /// The committed position up to which a partition has applied the log of the datacenter `origin`.
+    pub(crate) fn cursor(&self, partition: PartitionId, origin: DatacenterId) -> Result<Cursor, ReplicationError> {
+        let what = "read a cursor";
+        let view = self.meta.local_view(partition).map_err(|source| ReplicationError::Meta {
+            what,
+            datacenter: self.own(),
+            source,
+        })?;
+        Ok(queries::cursor(&view, origin)?)
+    }
+
+    /// W_meta of a source as far as this node knows: the minimum over the catalog and the partitions on this node.
+    pub(crate) fn meta_watermark(&self, origin: DatacenterId) -> Timestamp {
+        let through =
+            self.meta.partitions().filter(|partition| self.meta.is_here(*partition)).map(|partition| {
+                self.cursor(partition, origin).map_or(Timestamp::ZERO, |cursor| cursor.applied_through)
+            });
+        meta_watermark(through)
+    }
+
+    /// The partition that holds W_meta back, and its cursor.
+    pub(crate) fn slowest_partition(&self, origin: DatacenterId) -> Option<(PartitionId, Cursor)> {
+        self.meta
+            .partitions()
+            .filter_map(|partition| Some((partition, self.cursor(partition, origin).ok()?)))
+            .min_by_key(|(_, cursor)| cursor.applied_through)
+    }
+
+    /// The state of `datacenter` according to the local catalog.
+    pub(crate) fn state_of(&self, datacenter: DatacenterId) -> DatacenterState {
+        let row = self.meta.local_view(PartitionId::CATALOG).ok();
+        let row = row.and_then(|view| queries::datacenter(&view, datacenter).ok().flatten());
+        match row {
+            Some(row) => row.state,
+            None if datacenter == self.own() && self.config.joins => DatacenterState::Joining,
+            None => DatacenterState::Member,
+        }
+    }
+
+    /// Whether the catalog has a row of a datacenter. Rows are written only once all datacenters understand them, so a
+    /// datacenter with a row supports at least `DATACENTERS_LEVEL`.
+    pub(crate) fn has_row(&self, datacenter: DatacenterId) -> bool {
+        let view = self.meta.local_view(PartitionId::CATALOG).ok();
+        view.is_some_and(|view| queries::datacenter(&view, datacenter).is_ok_and(|row| row.is_some()))
+    }
+
+    /// The name of a bucket, or its id if the catalog does not know it.
+    pub fn bucket_name(&self, bucket: BucketId) -> String {
+        let catalog = self.meta.local_view(PartitionId::CATALOG).ok();
+        let row = catalog.and_then(|catalog| queries::bucket_by_id(&catalog, bucket).ok().flatten());
+        row.map_or_else(|| format!("{bucket:?}"), |row| row.name.to_string())
+    }
+
+    /// The progress of the most recent full copy of a partition, read from this node's replica.
+    pub(crate) fn copy_row(&self, partition: PartitionId) -> Option<CopyRow> {
+        let view = self.meta.local_view(partition).ok()?;
+        queries::copy_row(&view).ok()?
+    }
+
+    /// Whether a partition is still receiving copied rows. The partition must not pull logs until it has all rows.
+    pub(crate) fn delays_logs(&self, partition: PartitionId) -> bool {
+        self.copy_row(partition).is_some_and(|copy| copy.delays_logs())
+    }
+
+    /// Why this datacenter must copy all rows of the others; `None` if it is neither joining nor being rebuilt.
+    pub(crate) fn reason_to_copy(&self) -> Option<CopyReason> {
+        match self.rebuild() {
+            Some(_) => Some(CopyReason::DisksLost),
+            None => (self.state_of(self.own()) == DatacenterState::Joining).then_some(CopyReason::Joining),
+        }
+    }
+
+    /// The rebuild in progress.
+    pub(crate) fn rebuild(&self) -> Option<RebuildRecord> {
+        self.control.rebuild().filter(|record| record.stage != RebuildStage::Complete)
+    }
+
+    /// The reason to refuse a request for the volume list; `None` if the list is complete. An incomplete list must not
+    /// be sent, because other datacenters would treat the missing volumes as deleted.
+    pub(crate) fn unknown_volumes(&self) -> Option<String> {
+        let record = self.rebuild().filter(|record| record.stage == RebuildStage::Volumes)?;
+        let since = record.began;
+        Some(format!("its disks were lost, and it has not recovered its list of volumes yet (since {since})"))
+    }
+}

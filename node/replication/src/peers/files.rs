@@ -1,0 +1,194 @@
+//! Which node of this datacenter has which file of a volume, and how long the file is. The file of another node is
+//! known from that node's last report.
+//!
+//! Invariant: while a mirror moves, the files of its former holders count too (`old-mirror-counts`).
+
+use std::collections::BTreeMap;
+
+use meridian_control::{NodeRecord, VolumeRecord, VolumeState};
+use meridian_index::ChunkRef;
+use meridian_types::{DatacenterId, NodeId, VolumeId};
+use meridian_wire::replication::{MirrorCopy, MirrorsReply};
+
+use crate::peers::Peers;
+
+impl Peers {
+    /// The length of the volume's file on `node`, if that node has reported the length.
+    pub fn length_at(&self, node: NodeId, volume: VolumeId) -> Option<u64> {
+        if node == self.local.node() {
+            return self.local.volumes.state(volume).map(|state| state.committed);
+        }
+        self.siblings.get(node)?.volume(volume).map(|state| state.committed)
+    }
+
+    /// Returns the live bytes in the volume's file on `node`, and the disk space that the file occupies.
+    pub(crate) fn space_at(&self, node: NodeId, volume: VolumeId) -> Option<(u64, u64)> {
+        if node == self.local.node() {
+            return self.local.volumes.space(volume).map(|space| (space.live_bytes, space.occupied_bytes));
+        }
+        self.siblings.get(node)?.volume(volume).map(|state| (state.live_bytes, state.occupied_bytes))
+    }
+
+    /// Whether a node is known to have no file of a volume.
+    pub(crate) fn is_absent_at(&self, node: NodeId, volume: VolumeId) -> bool {
+        if node == self.local.node() {
+            return self.local.volumes.role(volume).is_none();
+        }
+        self.siblings.get(node).is_some_and(|sibling| sibling.is_known() && sibling.volume(volume).is_none())
+    }
+
+    /// The replica code, generation and epoch of the volume's file on `node`, in the types that network messages use.
+    pub(crate) fn header_at(&self, node: NodeId, volume: VolumeId) -> Option<(String, u32, u32)> {
+        if node == self.local.node() {
+            let header = self.local.volumes.state(volume)?.header;
+            return Some((header.code.to_string(), header.generation.0, header.epoch.0));
+        }
+        let file = self.siblings.get(node)?.volume(volume)?;
+        Some((file.code?.to_string(), file.generation.0, file.epoch.0))
+    }
+
+    /// The volumes of `owner` that have a mirror in this datacenter, each with the node that stores the mirror.
+    pub(crate) fn mirrors_held(&self, owner: DatacenterId) -> Vec<(VolumeId, NodeId)> {
+        // A single-node datacenter records no assignment of mirrors. All mirrors are on its one node.
+        let held: Vec<(VolumeId, NodeId)> = if self.siblings.is_empty() {
+            let states = self.local.volumes.states();
+            let mirrors = states.iter().filter(|state| state.mirror);
+            mirrors.map(|state| (state.header.volume, self.local.node())).collect()
+        } else {
+            self.local.control.mirrors().into_iter().collect()
+        };
+        held.into_iter().filter(|(volume, _)| volume.datacenter() == owner).collect()
+    }
+
+    /// Returns the node of this datacenter that stores the mirror of a volume, and the mirror's verified length.
+    pub(crate) fn mirror_here(&self, volume: VolumeId) -> Option<(NodeId, u64)> {
+        let node = match self.siblings.is_empty() {
+            true => self.local.volumes.state(volume).filter(|state| state.mirror).map(|_| self.local.node())?,
+            false => self.local.control.mirror_node(volume)?,
+        };
+        Some((node, self.length_at(node, volume)?))
+    }
+
+    /// Lists this datacenter's mirrors of the volumes of `owner`. `volume` is the id of one volume, or 0 for all.
+    pub(crate) fn mirrors_of(&self, owner: DatacenterId, volume: u32) -> MirrorsReply {
+        let nodes: BTreeMap<NodeId, NodeRecord> =
+            self.local.control.nodes().into_iter().map(|node| (node.id, node)).collect();
+        let is_requested = |id: VolumeId| volume == 0 || id.get() == volume;
+        let given = self.mirrors_held(owner);
+        let former = self.former_holders();
+        let mirrors = given.into_iter().filter(|(volume, _)| is_requested(*volume)).map(|(volume, holder)| {
+            // While a mirror moves, several nodes have a file of the mirror. The reply names the node with the longest
+            // file. But if one of these nodes has not reported its files yet, the reply names that node instead, with
+            // `live: false`.
+            let files_on: Vec<NodeId> = former.get(&volume).into_iter().flatten().copied().chain([holder]).collect();
+            let known = self.longest_mirror(volume, files_on.iter().copied());
+            let longest = files_on.iter().copied().max_by_key(|node| self.length_at(*node, volume)).unwrap_or(holder);
+            let node = known.err().unwrap_or(longest);
+            let info = nodes.get(&node).map(|node| &node.info);
+            let (live_bytes, occupied_bytes) = self.space_at(node, volume).unwrap_or_default();
+            let (code, generation, epoch) = self.header_at(node, volume).unwrap_or_default();
+            MirrorCopy {
+                volume: volume.get(),
+                node: info.map_or_else(String::new, |info| info.name.to_string()),
+                rack: info.map_or_else(String::new, |info| info.rack.clone()),
+                length_bytes: self.length_at(node, volume).unwrap_or(0),
+                live: known.is_ok() && self.local.control.is_live(node),
+                live_bytes,
+                occupied_bytes,
+                code,
+                generation,
+                epoch,
+                absent: files_on.iter().all(|node| self.is_absent_at(*node, volume)),
+            }
+        });
+        MirrorsReply { mirrors: mirrors.collect() }
+    }
+
+    /// The former holders of each mirror that has moved. They keep their files until the new holder has all bytes.
+    pub(crate) fn former_holders(&self) -> BTreeMap<VolumeId, Vec<NodeId>> {
+        let mut holders: BTreeMap<VolumeId, Vec<NodeId>> = BTreeMap::new();
+        for file in self.local.control.replaced_files() {
+            // A dropped file still counts while it exists, because its node keeps it if it has the last copy of bytes.
+            if !file.dropped || self.length_at(file.node, file.volume).is_some() {
+                holders.entry(file.volume).or_default().push(file.node);
+            }
+        }
+        holders
+    }
+
+    /// Returns the greatest length that a mirror has on any of `nodes`, which are its current and former holders. If
+    /// one of these nodes has not reported yet, returns that node as the error.
+    pub(crate) fn longest_mirror(&self, volume: VolumeId, nodes: impl Iterator<Item = NodeId>) -> Result<u64, NodeId> {
+        let length = |node| self.length_at(node, volume).or_else(|| self.is_absent_at(node, volume).then_some(0));
+        nodes.map(|node| length(node).ok_or(node)).try_fold(0, |longest, length| Ok(length?.max(longest)))
+    }
+
+    /// Whether this node's mirror, which has moved or was dropped, may have the last copy of some bytes.
+    pub(crate) fn has_last_bytes(&self, volume: VolumeId) -> bool {
+        let Some(file) = self.local.volumes.state(volume).filter(|file| file.needles > 0) else { return false };
+        self.is_only_in_former_file(volume, file.committed)
+    }
+
+    /// Whether a former holder's file of `length` bytes may be longer than both the volume and its current mirror.
+    pub(crate) fn is_only_in_former_file(&self, volume: VolumeId, length: u64) -> bool {
+        let holder = self.local.control.mirror_node(volume);
+        let at_source = match self.sources.get(volume.datacenter()) {
+            Some(source) => source.known_volumes.lock().length_of(volume),
+            None if holder.is_none() => return false, // it was dropped before its datacenter was forgotten
+            None => None,
+        };
+        is_longest(length, at_source, holder.and_then(|node| self.length_at(node, volume)))
+    }
+
+    pub(crate) fn is_whole_at(&self, node: NodeId, volume: &VolumeRecord, length: u64) -> bool {
+        if node == self.local.node() {
+            return self.local.volumes.state(volume.id).is_some_and(|file| file.sealed && file.committed >= length);
+        }
+        let file = self.siblings.get(node).and_then(|sibling| sibling.volume(volume.id));
+        file.is_some_and(|file| file.sealed && file.committed >= length)
+    }
+
+    /// Whether a volume has a complete replica in this datacenter. An open volume has one. While a volume is being
+    /// sealed, its replicas may turn out to be lost.
+    pub(crate) fn has_replica(&self, volume: &VolumeRecord) -> bool {
+        match volume.sealed_length {
+            Some(length) => volume.replicas().any(|node| self.is_whole_at(node, volume, length)),
+            None => volume.state != VolumeState::Sealing,
+        }
+    }
+
+    /// Whether a chunk lies beyond the final length of its volume, for example because the volume was sealed after its
+    /// replicas were lost. `None` if this node does not know the volume. False for the volumes of forgotten
+    /// datacenters, because their lost versions have been reverted.
+    pub fn is_beyond_end(&self, chunk: &ChunkRef) -> Option<bool> {
+        let volume = chunk.fid.volume;
+        let end = match self.sources.get(volume.datacenter()) {
+            Some(source) => source.known_volumes.lock().end_of(volume)?,
+            None if volume.datacenter() == self.local.own() => match self.local.control.volume(volume)? {
+                record if record.state == VolumeState::Dropped => 0,
+                record => record.sealed_length.unwrap_or(u64::MAX),
+            },
+            None => u64::MAX,
+        };
+        Some(chunk.end_offset > end)
+    }
+}
+
+/// Whether a file of `length` bytes is longer than the volume at its source and than the volume's current mirror. A
+/// length that is not known counts as zero.
+fn is_longest(length: u64, at_source: Option<u64>, at_holder: Option<u64>) -> bool {
+    length > at_source.max(at_holder).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_file_is_kept_until_the_source_or_the_new_holder_has_all_its_bytes() {
+        assert!(is_longest(900, Some(64), Some(64)), "the source went back in time");
+        assert!(is_longest(900, None, None));
+        assert!(!is_longest(900, Some(64), Some(900)));
+        assert!(!is_longest(900, Some(900), None));
+    }
+}

@@ -1,0 +1,64 @@
+//! Notifies the long polls of other nodes and datacenters when the volumes here change.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use tokio::sync::watch;
+
+use crate::local::Local;
+
+pub(crate) struct VolumeChanges {
+    /// Incremented when this datacenter's volumes or registry change in a way that other datacenters must learn.
+    of_datacenter: watch::Sender<u64>,
+    /// Incremented when a volume of this node changes in a way that the other nodes of this datacenter must learn.
+    of_node: watch::Sender<u64>,
+    /// A raw timestamp at or after the last write to this datacenter's volumes, as far as this node knows.
+    pub(super) bytes_moved_at: AtomicU64,
+    /// Set when another node's volumes have grown since this node last advanced the closed timestamps of its own
+    /// volumes.
+    pub(super) siblings_moved: AtomicBool,
+}
+
+impl VolumeChanges {
+    pub(super) fn new() -> Self {
+        let (of_datacenter, of_node) = (watch::Sender::new(1), watch::Sender::new(1));
+        Self { of_datacenter, of_node, bytes_moved_at: AtomicU64::new(0), siblings_moved: AtomicBool::new(false) }
+    }
+
+    pub(super) fn notify_datacenters(&self) {
+        self.of_datacenter.send_modify(|version| *version += 1);
+    }
+
+    pub(super) fn notify_siblings(&self) {
+        self.of_node.send_modify(|version| *version += 1);
+    }
+
+    /// The version of this datacenter's list of volumes.
+    pub fn of_datacenter(&self) -> watch::Receiver<u64> {
+        self.of_datacenter.subscribe()
+    }
+
+    /// The version of this node's list of volumes.
+    pub fn of_node(&self) -> watch::Receiver<u64> {
+        self.of_node.subscribe()
+    }
+
+    /// Notifies waiting peers as soon as the volume registry or the committed length of a volume changes.
+    pub async fn follow(self: Arc<Self>, local: Arc<Local>) {
+        let mut volumes = local.volumes.changed();
+        let mut registry = local.control.registry_changed();
+        loop {
+            let changed = tokio::select! {
+                changed = volumes.changed() => {
+                    self.notify_siblings();
+                    changed
+                }
+                changed = registry.changed() => changed,
+            };
+            if changed.is_err() {
+                return;
+            }
+            self.notify_datacenters();
+        }
+    }
+}

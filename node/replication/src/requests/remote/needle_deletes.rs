@@ -1,0 +1,102 @@
+//! Forwards a local client's request to delete a needle. The request goes to the datacenter that owns the needle's
+//! volume. The mirrors of the volume in other datacenters fetch the delete later (`delete_sets`).
+//!
+//! Invariant: a delete succeeds only if every node of the owning datacenter has responded, because any of them may hold
+//! a replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use http::StatusCode;
+use meridian_object::RemoteError;
+use meridian_replicas::{PeerClient, PeerError};
+use meridian_types::Fid;
+use meridian_volume::VolumeError;
+
+use crate::peers::{Source, delete_path};
+use crate::requests::Remote;
+
+/// Deadline of one delete at one node.
+const DELETE_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The combined responses of a datacenter's nodes.
+#[derive(Debug, Default)]
+struct DeleteOutcome {
+    /// Some node had the needle.
+    deleted: bool,
+    /// Why a node could not be reached.
+    failed: Option<String>,
+}
+
+impl Remote {
+    pub(crate) async fn delete_needle_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
+        let owner = fid.volume.datacenter();
+        if self.peers.adopted().contains(owner) {
+            return self.delete_at_survivors(fid).await;
+        }
+        let source = self.peers.sources().get(owner);
+        let source = source.ok_or_else(|| RemoteError::NotFound { reason: format!("no datacenter {owner}") })?;
+        match delete_in(&source, fid).await {
+            DeleteOutcome { failed: Some(reason), .. } => {
+                Err(RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason })
+            }
+            DeleteOutcome { deleted: true, .. } => Ok(()),
+            DeleteOutcome { .. } => Err(RemoteError::NotFound { reason: "its owner has no such needle".to_owned() }),
+        }
+    }
+
+    /// Deletes a needle in every mirror of a volume whose datacenter was forgotten.
+    async fn delete_at_survivors(&self, fid: Fid) -> Result<(), RemoteError> {
+        let unreachable = |datacenter, reason| RemoteError::Unreachable { datacenter, reason };
+        let own = self.delete_in_mirror(fid).await;
+        own.map_err(|reason| unreachable(self.local.config.datacenter_name.to_string(), reason))?;
+        let others = self.peers.sources().all();
+        for (outcome, source) in join_all(others.iter().map(|source| delete_in(source, fid))).await.iter().zip(&others)
+        {
+            if let Some(reason) = &outcome.failed {
+                return Err(unreachable(source.peer.name.to_string(), reason.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes a needle in this datacenter's mirror of its volume, if there is one. Idempotent.
+    pub async fn delete_in_mirror(&self, fid: Fid) -> Result<(), String> {
+        let Some((node, _)) = self.peers.mirror_here(fid.volume) else { return Ok(()) };
+        if node == self.local.node() {
+            return match self.layout.delete(fid).await {
+                Ok(()) | Err(VolumeError::NoSuchNeedle(_)) => Ok(()),
+                Err(error) => Err(error.to_string()),
+            };
+        }
+        let Some(sibling) = self.peers.siblings().get(node) else {
+            return Err(format!("node {node} is not known here"));
+        };
+        match sibling.bulk.delete(&delete_path(fid), DELETE_DEADLINE).await {
+            Ok(()) | Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
+    let path = delete_path(fid);
+    let delete = |bulk: Arc<PeerClient>| {
+        let path = &path;
+        async move { bulk.delete(path, DELETE_DEADLINE).await }
+    };
+    combine(join_all(source.links_in_turn().into_iter().map(|link| delete(Arc::clone(&link.bulk)))).await)
+}
+
+fn combine(responses: Vec<Result<(), PeerError>>) -> DeleteOutcome {
+    let mut combined = DeleteOutcome::default();
+    for response in responses {
+        match response {
+            Ok(()) => combined.deleted = true,
+            Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
+            Err(error) => combined.failed = Some(error.to_string()),
+        }
+    }
+    combined
+}

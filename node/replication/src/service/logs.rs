@@ -1,0 +1,213 @@
+//! Serves the logs of this datacenter, and its copies of other datacenters' logs, to the metadata lanes of the others.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{WAIT_MAX, stopping};
+use meridian_index::queries;
+use meridian_replicator::{LogHead, PullDecision, decide_pull, relayed_head};
+use meridian_types::limits::{LOG_BATCH_ENTRIES_MAX, LOG_BATCH_SIZE_MAX};
+use meridian_types::{DatacenterId, LogPosition, Sound};
+use meridian_wire::replication::{PartitionBatch, PartitionCursor, PullLogsReply, PullLogsRequest, Refusal};
+use meridian_wire::{Peer, fields, pack_entries};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::local::Local;
+use crate::progress::{Lags, Progress};
+
+/// The minimum time between two responses to a waiting datacenter. Commits that follow each other quickly then share
+/// one response. If the round trip of a link is longer than this interval, the interval adds no delay.
+const PULL_INTERVAL_MIN: Duration = Duration::from_millis(4);
+/// The maximum number of cursors in one pull: one for each partition and one for the catalog.
+const CURSORS_MAX: usize = meridian_types::limits::PARTITIONS_MAX as usize + 1;
+
+/// Responds to pulls.
+pub(super) struct LogServer {
+    local: Arc<Local>,
+    lags: Arc<Lags>,
+    /// For each other datacenter, when this node last responded to a log pull from that datacenter.
+    responded: Mutex<BTreeMap<DatacenterId, Instant>>,
+}
+
+impl LogServer {
+    pub fn new(local: &Arc<Local>, progress: &Progress) -> Self {
+        Self { local: Arc::clone(local), lags: Arc::clone(&progress.lags), responded: Mutex::default() }
+    }
+
+    /// A long poll: returns when a requested log has new entries, or after the requested wait.
+    pub async fn pull(&self, peer: Peer, request: PullLogsRequest) -> Result<PullLogsReply, Status> {
+        if request.cursors.len() > CURSORS_MAX {
+            return Err(Status::invalid_argument(format!("at most {CURSORS_MAX} cursors in one pull")));
+        }
+        self.lags.receive_lag(peer.datacenter, request.durable_through);
+        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
+        let mut advanced = self.local.meta.advanced();
+        let mut seen = BTreeMap::new();
+        advanced.borrow_and_update();
+        while !has_news(self, &request, &mut seen)? {
+            let woken = tokio::select! {
+                woken = tokio::time::timeout_at(until, advanced.changed()) => woken,
+                () = self.local.stopping() => return Err(stopping()),
+            };
+            match woken {
+                Ok(Ok(())) => {
+                    let responded = self.responded.lock().get(&peer.datacenter).copied();
+                    if let Some(responded) = responded {
+                        tokio::time::sleep_until(until.min(responded + PULL_INTERVAL_MIN)).await;
+                    }
+                }
+                Ok(Err(_)) => return Err(stopping()),
+                Err(_) => break,
+            }
+            advanced.borrow_and_update();
+        }
+        let batches = collect_batches(self, &request)?;
+        self.responded.lock().insert(peer.datacenter, Instant::now());
+        Ok(PullLogsReply { batches, source_wall: self.local.clock.wall().raw() })
+    }
+}
+
+/// Whether any of the requested partitions has entries that the caller is missing. For each partition, `seen` holds the
+/// applied raft index at the last check that found no such entries. A partition is checked again only when its index
+/// has changed, so that commits in one partition don't cause a check of all partitions.
+fn has_news(logs: &LogServer, request: &PullLogsRequest, seen: &mut BTreeMap<u32, u64>) -> Result<bool, Status> {
+    for cursor in &request.cursors {
+        let partition = fields::partition("partition", cursor.partition)?;
+        // Read the applied index before `look`. An entry that is applied in between is then checked again, and not
+        // missed.
+        let applied = logs.local.meta.applied(partition).ok().filter(|_| logs.local.is_served(partition));
+        if applied.is_some() && seen.get(&cursor.partition) == applied.as_ref() {
+            continue;
+        }
+        if !matches!(look(logs, cursor)?, Look::NoNews) {
+            return Ok(true);
+        }
+        if let Some(applied) = applied {
+            seen.insert(cursor.partition, applied);
+        }
+    }
+    Ok(false)
+}
+
+fn collect_batches(logs: &LogServer, request: &PullLogsRequest) -> Result<Vec<PartitionBatch>, Status> {
+    let mut budget = (request.bytes_max as usize).min(LOG_BATCH_SIZE_MAX);
+    let mut batches = Vec::new();
+    for cursor in &request.cursors {
+        match look(logs, cursor)? {
+            Look::NoNews => {}
+            Look::Refused(refusal, detail) => batches.push(PartitionBatch {
+                partition: cursor.partition,
+                after: cursor.position.clone(),
+                refusal: refusal as i32,
+                refusal_detail: detail,
+                ..PartitionBatch::default()
+            }),
+            Look::News(news) => {
+                // Once the size limit of the response (`budget`) is reached, the remaining partitions wait for the next
+                // pull. The first partition with new entries always gets a batch.
+                if budget == 0 {
+                    continue;
+                }
+                let batch = news.batch(cursor, budget, request.accept_zstd)?;
+                budget = budget.saturating_sub(batch.entries_size_bytes.max(1) as usize);
+                batches.push(batch);
+            }
+        }
+    }
+    Ok(batches)
+}
+
+enum Look {
+    NoNews,
+    News(News),
+    Refused(Refusal, String),
+}
+
+struct News {
+    view: meridian_store::GroupView,
+    head: LogHead,
+    from: Option<meridian_types::Sequence>,
+}
+
+/// Checks whether a log has new entries after the caller's cursor. The cursor usually points into this datacenter's
+/// log, but it may point into the local copy of another datacenter's log. This happens in two cases. The caller may be
+/// unable to reach the datacenter that wrote the log (`any-member-relays`). Or the caller wrote the log itself, and may
+/// have lost the last entries (`explicit-restart`).
+fn look(logs: &LogServer, cursor: &PartitionCursor) -> Result<Look, Status> {
+    let partition = fields::partition("partition", cursor.partition)?;
+    let position = fields::position("position", cursor.position.as_ref())?;
+    let origin = position.origin;
+    if !logs.local.is_known(partition) {
+        return Ok(Look::Refused(Refusal::NoSuchPartition, format!("there is no partition {partition}")));
+    }
+    // A follower may respond too, because everything that it has applied is committed.
+    if !logs.local.is_served(partition) {
+        return Ok(Look::Refused(Refusal::NotServing, format!("partition {partition} is not served by this node")));
+    }
+    let damaged = |error: &dyn std::fmt::Display| Status::internal(format!("partition {partition}: {error}"));
+    let view = logs.local.meta.local_view(partition).map_err(|error| damaged(&error))?;
+    let head = match origin == logs.local.own() {
+        true => queries::log_head(&view, origin),
+        false => queries::cursor(&view, origin)
+            .and_then(|applied| Ok(relayed_head(Sound, &applied, queries::state(&view)?.closed))),
+    };
+    let head = head.map_err(|error| damaged(&error))?;
+    // By far the most frequent case, decided without reading the log: the caller has everything.
+    if head.position == position && head.closed.raw() <= cursor.applied_through {
+        return Ok(Look::NoNews);
+    }
+    let copy =
+        if origin == logs.local.own() { queries::copy_row(&view).map_err(|error| damaged(&error))? } else { None };
+    if copy.is_some_and(|copy| copy.is_incomplete()) {
+        return Ok(Look::Refused(Refusal::NotServing, format!("partition {partition} is being copied there")));
+    }
+    let oldest = queries::oldest_kept(&view, origin).map_err(|error| damaged(&error))?;
+    let hash = queries::entry_hash_at(&view, origin, position.incarnation, position.sequence)
+        .map_err(|error| damaged(&error))?;
+    Ok(match decide_pull(&head, oldest, &position, hash) {
+        PullDecision::Serve { from } => Look::News(News { view, head, from: Some(from) }),
+        PullDecision::UpToDate if head.closed.raw() > cursor.applied_through => {
+            Look::News(News { view, head, from: None })
+        }
+        PullDecision::UpToDate => Look::NoNews,
+        PullDecision::NeedsFullSync => {
+            Look::Refused(Refusal::NeedsFullSync, format!("the log of partition {partition} starts at {oldest}"))
+        }
+        PullDecision::Refuse(refusal) => {
+            let kind = match refusal {
+                meridian_replicator::PullRefusal::WrongOrigin { .. } => Refusal::NoSuchOrigin,
+                meridian_replicator::PullRefusal::BeyondHead { .. } => Refusal::AheadOfSource,
+                meridian_replicator::PullRefusal::UnknownPosition { .. } => Refusal::UnknownIncarnation,
+                meridian_replicator::PullRefusal::HashMismatch { .. } => Refusal::HistoryDiffers,
+            };
+            Look::Refused(kind, refusal.to_string())
+        }
+    })
+}
+
+impl News {
+    fn batch(&self, cursor: &PartitionCursor, bytes_max: usize, accept_zstd: bool) -> Result<PartitionBatch, Status> {
+        let failed =
+            |error: &dyn std::fmt::Display| Status::internal(format!("partition {}: {error}", cursor.partition));
+        let LogPosition { origin, incarnation, .. } = fields::position("position", cursor.position.as_ref())?;
+        let entries = match self.from {
+            Some(from) => queries::log_entries(&self.view, origin, incarnation, from, LOG_BATCH_ENTRIES_MAX, bytes_max)
+                .map_err(|error| failed(&error))?,
+            None => Vec::new(),
+        };
+        let last = self.from.map_or(self.head.position.sequence.0, |from| from.0 + entries.len() as u64 - 1);
+        let reaches_head = last == self.head.position.sequence.0;
+        let mut batch = PartitionBatch {
+            partition: cursor.partition,
+            after: cursor.position.clone(),
+            closed: if reaches_head { self.head.closed.raw() } else { 0 },
+            head_sequence: self.head.position.sequence.0,
+            ..PartitionBatch::default()
+        };
+        pack_entries(entries, accept_zstd).map_err(|error| failed(&error))?.fill(&mut batch);
+        Ok(batch)
+    }
+}

@@ -1,0 +1,262 @@
+//! Lists volumes in long polls: those of this datacenter for other datacenters, those of this node for its siblings,
+//! and those of an unreachable datacenter as its relay.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{WAIT_MAX, stopping};
+use meridian_control::VolumeState;
+use meridian_types::{DatacenterId, Timestamp, VolumeId};
+use meridian_volume::{VolumeStates, VolumeStatus};
+use meridian_wire::replication::{NodeVolume, NodeVolumesReply, ToldLag, VolumeInfo, VolumesReply, VolumesRequest};
+use meridian_wire::{Peer, fields};
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::local::Local;
+use crate::peers::{Peers, Source};
+use crate::progress::{Lags, Progress, VolumeChanges};
+
+/// How long a volume list waits for further changes before it is sent. This does not delay the bytes of the volumes,
+/// because mirrors fetch them with separate long polls.
+const LIST_LINGER: Duration = Duration::from_millis(20);
+
+/// Responds to requests for lists of volumes.
+pub(super) struct VolumeLists {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    changes: Arc<VolumeChanges>,
+    lags: Arc<Lags>,
+}
+
+impl VolumeLists {
+    pub fn new(local: &Arc<Local>, peers: &Arc<Peers>, progress: &Progress) -> Self {
+        Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            changes: Arc::clone(&progress.changes),
+            lags: Arc::clone(&progress.lags),
+        }
+    }
+
+    pub async fn of_datacenter(&self, peer: Peer, request: VolumesRequest) -> Result<VolumesReply, Status> {
+        self.lags.receive_lag(peer.datacenter, request.durable_through);
+        if request.origin > 0 && request.origin != u32::from(self.local.own().get()) {
+            let origin = fields::datacenter("origin", request.origin)?;
+            let origin = self
+                .peers
+                .source_or_adopted(origin)
+                .ok_or_else(|| Status::failed_precondition(format!("datacenter {origin} is not a peer of this one")))?;
+            return Ok(self.relayed_volumes(&origin, peer.datacenter, &request).await);
+        }
+        if let Some(reason) = self.local.unknown_volumes() {
+            return Err(Status::unavailable(reason));
+        }
+        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
+        let mut moved = self.changes.of_datacenter();
+        while *moved.borrow_and_update() == request.known_version {
+            let woken = tokio::select! {
+                woken = tokio::time::timeout_at(until, moved.changed()) => woken,
+                () = self.local.stopping() => return Err(stopping()),
+            };
+            match woken {
+                // Wait a little, so that one response covers several group commits.
+                Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
+                Ok(Err(_)) => return Err(stopping()),
+                Err(_) => break,
+            }
+        }
+        // Read the version before the volumes. A change between the two reads may be reported twice, but is never
+        // missed.
+        let version = *moved.borrow_and_update();
+        let registry = self.local.control.registry();
+        let (records, registry_closed) = (registry.volumes(), registry.closed());
+        let sealed_token = sealed_token(records);
+        let omits_sealed = request.sealed_known == sealed_token;
+        let volumes = records
+            .iter()
+            .filter(|record| !omits_sealed || record.sealed_length.is_none())
+            .map(|record| {
+                let (state, unreported) = own_volume(self, record);
+                VolumeInfo {
+                    volume: record.id.get(),
+                    generation: record.generation.0,
+                    epoch: record.epoch.0,
+                    code: record.code.to_string(),
+                    // Report the sealed length of a sealed volume, even if the local file is shorter
+                    // (committed-bytes-only, closed-before-watermark).
+                    committed_bytes: record.sealed_length.unwrap_or_else(|| state.map_or(0, |state| state.committed)),
+                    // `closed` promises that all later needles get greater timestamps. Every needle is stamped after
+                    // its volume was created. So the creation time is a valid value, even while the volume has no file
+                    // yet.
+                    closed: state.map_or(record.created, |state| state.closed.max(record.created)).raw(),
+                    sealed: record.sealed_length.is_some(),
+                    mirrored_here: record.state != VolumeState::Dropped && record.mirrors.contains(&peer.datacenter),
+                    primary: record.primary.0,
+                    unreported: unreported && record.sealed_length.is_none(),
+                    unsettled: record.sealed_length.is_none() && state.is_some_and(|state| state.unsettled),
+                    dropped: record.state == VolumeState::Dropped,
+                    stored_in: record.mirrors.iter().chain([&self.local.own()]).map(|id| u32::from(id.get())).collect(),
+                    held_bytes: 0,
+                }
+            })
+            .collect();
+        let is_newer = self.local.control.map_version(self.local.own()) > request.map_known;
+        let map = if is_newer { self.local.control.map() } else { None };
+        let cluster_map = map.map(|map| map.encode().into()).unwrap_or_default();
+        let registry_closed = registry_closed.raw();
+        Ok(VolumesReply { version, registry_closed, volumes, sealed_token, cluster_map, origin: 0 })
+    }
+
+    pub async fn of_node(&self, request: VolumesRequest) -> Result<NodeVolumesReply, Status> {
+        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
+        let mut moved = self.changes.of_node();
+        while *moved.borrow_and_update() == request.known_version {
+            match tokio::time::timeout_at(until, moved.changed()).await {
+                Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
+                Ok(Err(_)) => return Err(Status::unavailable("this node is stopping")),
+                Err(_) => break,
+            }
+        }
+        let version = *moved.borrow_and_update(); // read before the states, so that no change is missed
+        let report = self.lags.recent_lags().into_iter();
+        let lags = report.map(|(id, durable_through)| ToldLag { datacenter: u32::from(id.get()), durable_through });
+        let (volumes, sealed_token) = node_volumes(&self.local.volumes, request.sealed_known);
+        let volumes = volumes.into_iter().map(|state| NodeVolume {
+            volume: state.header.volume.get(),
+            generation: state.header.generation.0,
+            committed_bytes: state.committed,
+            closed: state.closed.raw(),
+            mirror: state.mirror,
+            sealed: state.sealed,
+            live_bytes: state.space.live_bytes,
+            occupied_bytes: state.space.occupied_bytes,
+            code: state.header.code.to_string(),
+            epoch: state.header.epoch.0,
+            needles: state.needles,
+        });
+        let (volumes, lags) = (volumes.collect(), lags.collect());
+        let wall = self.local.clock.wall().raw();
+        Ok(NodeVolumesReply { version, volumes, lags, wall, sealed_token })
+    }
+
+    /// Returns the known volumes of `origin` to a `caller` that can't reach `origin`. Like the listing of this
+    /// datacenter's own volumes, this call is a long poll that waits for a change.
+    async fn relayed_volumes(&self, origin: &Source, caller: DatacenterId, request: &VolumesRequest) -> VolumesReply {
+        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
+        let mut moved = origin.moved();
+        while *moved.borrow_and_update() + 1 == request.known_version {
+            let woken = tokio::select! {
+                woken = tokio::time::timeout_at(until, moved.changed()) => woken,
+                () = self.local.stopping() => break,
+            };
+            match woken {
+                Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
+                Ok(Err(_)) | Err(_) => break,
+            }
+        }
+        // Read the version before the volumes, so that no change is missed.
+        let version = *moved.borrow_and_update() + 1;
+        let (registry_closed, mut volumes) = match self.peers.adopted().contains(origin.id()) {
+            true => (0, BTreeMap::new()), // a forgotten origin: list only the local mirrors
+            false => origin.known_volumes.lock().list(),
+        };
+        // Also list the local mirrors that the origin has not listed since this node started. If the origin is lost, it
+        // will never list them.
+        for (volume, node) in self.peers.mirrors_held(origin.id()) {
+            let unreported = || {
+                let (code, generation, epoch) = self.peers.header_at(node, volume).unwrap_or_default();
+                let volume = volume.get();
+                VolumeInfo { volume, code, generation, epoch, unreported: true, ..VolumeInfo::default() }
+            };
+            volumes.entry(volume.get()).or_insert_with(unreported);
+        }
+        let caller = u32::from(caller.get());
+        let mut listed: Vec<VolumeInfo> = volumes.into_values().collect();
+        for info in &mut listed {
+            let holder = VolumeId::from_raw(info.volume).ok().and_then(|volume| self.peers.mirror_here(volume));
+            (info.primary, info.held_bytes) = holder.map_or((0, 0), |(node, length)| (node.0, length));
+            info.mirrored_here = !info.dropped && info.stored_in.contains(&caller);
+        }
+        let is_settled = |info: &VolumeInfo| info.sealed && info.held_bytes >= info.committed_bytes;
+        let sealed_token = token(listed.iter().filter(|info| is_settled(info)).map(|info| {
+            [info.volume, info.generation, info.epoch, info.primary, u32::from(info.dropped)].map(u64::from)
+        }));
+        if request.sealed_known == sealed_token {
+            listed.retain(|info| !is_settled(info));
+        }
+        let origin = u32::from(origin.id().get());
+        VolumesReply {
+            version,
+            registry_closed,
+            volumes: listed,
+            sealed_token,
+            cluster_map: bytes::Bytes::new(),
+            origin,
+        }
+    }
+}
+
+/// The state of a volume at its primary, as reported to peers.
+#[derive(Clone, Copy)]
+struct NodeVolumeState {
+    committed: u64,
+    closed: Timestamp,
+    unsettled: bool,
+}
+
+/// Returns the state of one of this datacenter's volumes, as its primary reported it. The returned boolean is true if
+/// the primary has not reported yet.
+fn own_volume(lists: &VolumeLists, record: &meridian_control::VolumeRecord) -> (Option<NodeVolumeState>, bool) {
+    if record.primary == lists.local.node() {
+        let state = lists.local.volumes.state(record.id).filter(|state| !state.mirror);
+        let report =
+            state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: it.unsettled });
+        return (report, false);
+    }
+    let Some(sibling) = lists.peers.siblings().get(record.primary) else { return (None, true) };
+    let state = sibling.volume(record.id).filter(|state| !state.mirror);
+    // The calling datacenter uses the reported length to check whether this datacenter has lost bytes. `unsettled`
+    // means that the reported length may be too low, and makes the caller skip that check. But the caller also skips
+    // the check if the response does not come from the primary of the volume. This node is not the primary, so the flag
+    // is not needed here.
+    let report = state.map(|it| NodeVolumeState { committed: it.committed, closed: it.closed, unsettled: false });
+    (report, !sibling.is_known())
+}
+
+/// A hash (token) of the registry records of the sealed volumes. The token is the same on every node of the datacenter.
+/// If a request contains the current token, the response omits the sealed volumes.
+fn sealed_token(records: &[meridian_control::VolumeRecord]) -> u64 {
+    token(records.iter().filter_map(|record| {
+        let length = record.sealed_length?;
+        let is_dropped = u64::from(record.state == VolumeState::Dropped);
+        let place = u64::from(record.primary.0) << 1 | is_dropped;
+        // The mirrors change when a datacenter leaves or is lost.
+        let mirrors = record.mirrors.iter().fold(0_u64, |set, id| set | 1_u64.rotate_left(u32::from(id.get())));
+        Some([u64::from(record.id.get()), u64::from(record.epoch.0), place, length, mirrors])
+    }))
+}
+
+/// Identifies a list by a hash; never 0.
+fn token<const N: usize>(entries: impl Iterator<Item = [u64; N]>) -> u64 {
+    let mix = |token: u64, word: u64| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    entries.flatten().fold(0, mix) | 1
+}
+
+/// Returns this node's volumes, and a hash (token) of the sealed volumes among them. If `sealed_known` equals that
+/// token, the sealed volumes are omitted.
+fn node_volumes(volumes: &VolumeStates, sealed_known: u64) -> (Vec<VolumeStatus>, u64) {
+    // Read the unsealed volumes before computing the token. If a volume is sealed between these two steps, it is
+    // not missed: it appears in the list, or it changes the token.
+    let growing = volumes.growing_lengths();
+    let sealed_token = token(volumes.sealed_lengths().into_iter().map(|(volume, generation, length)| {
+        let space = volumes.space(volume).unwrap_or_default();
+        [volume.get().into(), generation.0.into(), length, space.live_bytes, space.occupied_bytes]
+    }));
+    let listed = match sealed_known == sealed_token {
+        true => growing.into_keys().filter_map(|volume| volumes.state(volume)).collect(),
+        false => volumes.states(),
+    };
+    (listed, sealed_token)
+}
