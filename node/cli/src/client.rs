@@ -1,6 +1,7 @@
 //! The admin client of the command line: one signed HTTP call to a REST endpoint.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -9,21 +10,22 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::select_ok;
 use futures::stream::FuturesOrdered;
-use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use meridian_env::{Clock, SystemClock};
+use http::{Method, Request, Response, StatusCode};
+use meridian_authorities::{Authorities, client_config};
+use meridian_env::SystemClock;
 use meridian_rest::SealedReport;
+use meridian_s3_client::{HttpClient, InvalidRequest, SendError, Signer};
 use meridian_server::UsageError;
 use meridian_server::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
-use meridian_sigv4::{Credentials, PayloadHash, Purpose, Scope, SecretKey};
+use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, Purpose, SecretKey};
+use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 
 use crate::arguments::ConnectionArgs;
 use crate::output::remark;
-use crate::tls_client::{HttpClient, http_client, read_ca};
 
-/// The maximum size of a response body, in bytes.
-const RESPONSE_SIZE_MAX: usize = 16 << 20;
+/// A machine that is down does not respond at all, not even with a refusal. So connecting needs a timeout.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of an ordinary call. If the server has to wait for something, the caller passes its own timeout.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
 /// How long a node may take to respond to the liveness check before a later endpoint is preferred. The check is made
@@ -41,7 +43,7 @@ pub struct AdminClient {
     endpoints: Vec<String>,
     /// Whether the warning about using an endpoint other than the first has been logged.
     fallback_logged: AtomicBool,
-    credentials: Credentials,
+    signer: Signer,
     http: HttpClient,
 }
 
@@ -111,9 +113,9 @@ impl AdminClient {
         let first = endpoints.first().ok_or_else(|| UsageError("the ready file names no such node".to_owned()))?;
         let ca_pem = connection.ca_file.as_deref().map(read_ca).transpose()?.or(ca_pem);
         let http = http_client(first, ca_pem.as_deref())?;
-        let credentials = Credentials { access_key, secret_key: SecretKey::new(secret_key) };
+        let signer = admin_signer(access_key, secret_key);
         let endpoints = endpoints.iter().map(|endpoint| endpoint.trim_end_matches('/').to_owned()).collect();
-        Ok(Self { endpoints, fallback_logged: AtomicBool::new(false), credentials, http })
+        Ok(Self { endpoints, fallback_logged: AtomicBool::new(false), signer, http })
     }
 
     /// Returns the first endpoint that is alive. If there is only one endpoint, it is returned without a check.
@@ -135,22 +137,20 @@ impl AdminClient {
     }
 
     async fn is_alive(&self, endpoint: &str) -> bool {
-        let Ok(request) = Request::get(format!("{endpoint}/healthz")).body(Full::default()) else { return false };
-        self.http.request(request).await.is_ok_and(|response| response.status() == StatusCode::OK)
+        self.text(format!("{endpoint}/healthz"), CALL_DEADLINE).await.is_some()
+    }
+
+    /// The body of the response to an unsigned GET, if its status is 200.
+    async fn text(&self, uri: String, deadline: Duration) -> Option<String> {
+        let response = self.http.call(Request::get(uri).body(Bytes::new()).ok()?, deadline).await.ok()?;
+        (response.status() == StatusCode::OK).then(|| String::from_utf8_lossy(response.body()).into_owned())
     }
 
     /// Sends an unsigned GET to all endpoints, and returns each endpoint with its response body. The body is `None`
     /// unless the endpoint responds with 200 in time.
     pub async fn texts(&self, path: &str) -> Vec<(String, Option<String>)> {
         let requests = self.endpoints.iter().map(|endpoint| async move {
-            let exchange = async {
-                let request = Request::get(format!("{endpoint}{path}")).body(Full::default()).ok()?;
-                let response = self.http.request(request).await.ok()?;
-                let is_ok = response.status() == StatusCode::OK;
-                let body = Limited::new(response.into_body(), RESPONSE_SIZE_MAX).collect().await.ok()?.to_bytes();
-                is_ok.then(|| String::from_utf8_lossy(&body).into_owned())
-            };
-            (endpoint.clone(), tokio::time::timeout(ALIVE_DEADLINE, exchange).await.ok().flatten())
+            (endpoint.clone(), self.text(format!("{endpoint}{path}"), ALIVE_DEADLINE).await)
         });
         futures::future::join_all(requests).await
     }
@@ -167,7 +167,7 @@ impl AdminClient {
 
     /// Signs with other keys from now on.
     pub fn use_keys(&mut self, access_key: String, secret_key: String) {
-        self.credentials = Credentials { access_key, secret_key: SecretKey::new(secret_key) };
+        self.signer = admin_signer(access_key, secret_key);
     }
 
     /// Like `post`, for a response that contains secrets. The server seals (encrypts) the response under the secret key
@@ -181,7 +181,7 @@ impl AdminClient {
     ) -> Result<T> {
         let SealedReport { sealed } = self.post(path, body, deadline).await?;
         let sealed = hex::decode(sealed).context("read a sealed response")?;
-        let opened = self.credentials.secret_key.sealer().open(Purpose::Response, context, &sealed);
+        let opened = self.signer.credentials().secret_key.sealer().open(Purpose::Response, context, &sealed);
         Ok(serde_json::from_slice(&opened.context("open a sealed response")?)?)
     }
 
@@ -222,18 +222,11 @@ impl AdminClient {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let (mut parts, ()) = request.body(())?.into_parts();
-        let now_ms = SystemClock::new().wall().unix_ms();
-        let scope = Scope::new("us-east-1", "s3");
-        meridian_sigv4::sign(&mut parts, &PayloadHash::of(&body), &self.credentials, &scope, now_ms)?;
-        parts.uri = format!("{endpoint}/ui/s3{path}").parse()?;
-        let exchange = async {
-            let (head, body) = self.http.request(Request::from_parts(parts, Full::new(body))).await?.into_parts();
-            let body = Limited::new(body, RESPONSE_SIZE_MAX).collect().await.map_err(|error| anyhow::anyhow!(error))?;
-            anyhow::Ok((head.status, String::from_utf8_lossy(&body.to_bytes()).into_owned()))
-        };
-        let response = tokio::time::timeout(CALL_DEADLINE, exchange).await;
-        response.with_context(|| format!("{endpoint}{path} did not respond within {} s", CALL_DEADLINE.as_secs()))?
+        let signer = Signer::for_s3(self.signer.credentials().clone(), Arc::new(SystemClock::new()));
+        let mut request = signer.sign(request, &PayloadClaim::Hash(PayloadHash::of(&body)), body)?;
+        *request.uri_mut() = format!("{endpoint}/ui/s3{path}").parse()?;
+        let response = call(&self.http, request, CALL_DEADLINE, endpoint, "cluster").await?;
+        Ok((response.status(), String::from_utf8_lossy(response.body()).into_owned()))
     }
 
     async fn call<T: DeserializeOwned>(
@@ -245,27 +238,14 @@ impl AdminClient {
     ) -> Result<T> {
         let endpoint = self.endpoint().await?;
         let uri = format!("{endpoint}{path}");
-        let request =
-            Request::builder()
-                .method(method)
-                .uri(&uri)
-                .header("content-type", "application/json")
-                .body(())
-                .map_err(|error| UsageError(format!("--endpoint {endpoint:?}: {error}; write http://HOST:PORT")))?;
-        let (mut parts, ()) = request.into_parts();
-        let now_ms = SystemClock::new().wall().unix_ms();
-        let scope = Scope::new("meridian", "meridian");
-        meridian_sigv4::sign(&mut parts, &PayloadHash::of(&body), &self.credentials, &scope, now_ms)?;
-        let exchange = async {
-            let response = self.http.request(Request::from_parts(parts, Full::new(body))).await?;
-            let (head, body) = response.into_parts();
-            let body = Limited::new(body, RESPONSE_SIZE_MAX).collect().await.map_err(|error| anyhow::anyhow!(error))?;
-            anyhow::Ok((head.status, body.to_bytes()))
-        };
-        let (status, body) = tokio::time::timeout(deadline, exchange)
-            .await
-            .with_context(|| format!("{uri} did not respond within {} s", deadline.as_secs()))?
-            .with_context(|| format!("reach {endpoint}; is the cluster running?"))?;
+        let request = Request::builder().method(method).uri(&uri).header("content-type", "application/json");
+        let request = self.signer.sign(request, &PayloadClaim::Hash(PayloadHash::of(&body)), body);
+        let request = request.map_err(|error| match error {
+            InvalidRequest::Http(error) => invalid_endpoint(endpoint, &error).into(),
+            other => anyhow::Error::from(other),
+        })?;
+        let response = call(&self.http, request, deadline, endpoint, "cluster").await?;
+        let (status, body) = (response.status(), response.into_body());
         match status {
             StatusCode::OK => {}
             StatusCode::BAD_REQUEST => bail!(UsageError(error_text(status, &body))),
@@ -283,19 +263,56 @@ impl AdminClient {
 pub async fn get_ready(endpoint: &str, ca_pem: Option<&str>) -> Result<(StatusCode, serde_json::Value)> {
     let uri = format!("{}/readyz", endpoint.trim_end_matches('/'));
     let http = http_client(endpoint, ca_pem)?;
-    let request = Request::get(&uri).body(Full::default());
-    let request =
-        request.map_err(|error| UsageError(format!("--endpoint {endpoint:?}: {error}; write http://HOST:PORT")))?;
-    let exchange = async {
-        let (head, body) = http.request(request).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_SIZE_MAX).collect().await.map_err(|error| anyhow::anyhow!(error))?;
-        anyhow::Ok((head.status, body.to_bytes()))
-    };
-    let (status, body) = tokio::time::timeout(CALL_DEADLINE, exchange)
-        .await
-        .with_context(|| format!("{uri} did not respond within {} s", CALL_DEADLINE.as_secs()))?
-        .with_context(|| format!("reach {endpoint}; is the node running?"))?;
-    Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
+    let request = Request::get(uri).body(Bytes::new()).map_err(|error| invalid_endpoint(endpoint, &error))?;
+    let response = call(&http, request, CALL_DEADLINE, endpoint, "node").await?;
+    Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
+}
+
+/// Sends a request to `endpoint`. `server` says in an error what should be running there.
+async fn call(
+    http: &HttpClient,
+    request: Request<Bytes>,
+    deadline: Duration,
+    endpoint: &str,
+    server: &str,
+) -> Result<Response<Bytes>> {
+    let uri = request.uri().clone();
+    http.call(request, deadline).await.map_err(|error| match error {
+        SendError::Timeout(_) => anyhow::anyhow!("{uri} did not respond within {} s", deadline.as_secs()),
+        failed => anyhow::Error::from(failed).context(format!("reach {endpoint}; is the {server} running?")),
+    })
+}
+
+fn invalid_endpoint(endpoint: &str, error: &http::Error) -> UsageError {
+    UsageError(format!("--endpoint {endpoint:?}: {error}; write http://HOST:PORT"))
+}
+
+fn admin_signer(access_key: String, secret_key: String) -> Signer {
+    Signer::for_admin(Credentials { access_key, secret_key: SecretKey::new(secret_key) }, Arc::new(SystemClock::new()))
+}
+
+/// A client for `endpoint`, with the errors of `tls_config`.
+pub fn http_client(endpoint: &str, ca_pem: Option<&str>) -> Result<HttpClient> {
+    Ok(HttpClient::new(tls_config(endpoint, ca_pem)?, Some(CONNECT_TIMEOUT)))
+}
+
+/// The TLS configuration for a client of `endpoint`. It trusts only the CAs in `ca_pem`, and not those of the system.
+///
+/// # Errors
+/// `UsageError` if the endpoint uses `https` and `ca_pem` is missing or contains no certificate.
+pub fn tls_config(endpoint: &str, ca_pem: Option<&str>) -> Result<ClientConfig> {
+    let roots = ca_pem.and_then(|pem| Authorities::Pem(pem).load().ok());
+    if roots.is_none() && endpoint.starts_with("https:") {
+        let advice =
+            "the certificate can't be verified without a CA; give --ca-file, or a --ready-file that contains the CA";
+        bail!(UsageError(format!("{endpoint}: {advice}")));
+    }
+    Ok(client_config(roots))
+}
+
+/// Reads the file that `--ca-file` specifies.
+pub fn read_ca(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
 fn error_text(status: StatusCode, body: &[u8]) -> String {

@@ -10,7 +10,6 @@ mod commands;
 mod output;
 mod running;
 mod signals;
-mod tls_client;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;

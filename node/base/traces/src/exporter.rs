@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use meridian_authorities::{Authorities, AuthoritiesError};
 use meridian_types::TraceContext;
 use opentelemetry::trace::{
     Span as _, SpanBuilder, SpanContext, SpanId, SpanKind, TraceContextExt, TraceFlags, TraceId, TraceState,
@@ -15,15 +16,13 @@ use opentelemetry::{Context, KeyValue};
 use opentelemetry_otlp::{SpanExporter, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
-use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
+use tonic::transport::{ClientTlsConfig, Endpoint};
 
 use crate::sampling::Sampling;
 
 /// The timeout for the export of one batch.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The system's CA certificate bundle (Debian and most others).
-const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The name of the service in traces.
 const SERVICE: &str = "meridian";
 
@@ -47,8 +46,8 @@ pub struct TracesConfig {
 /// Why no spans can be sent.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
-    #[error("read the CA certificates for the trace receiver from {}: {source}", path.display())]
-    Authorities { path: PathBuf, source: std::io::Error },
+    #[error("read the CA certificates for the trace receiver from {0}")]
+    Authorities(#[from] AuthoritiesError),
     #[error("connect to the receiver of traces: {0}")]
     Endpoint(#[from] tonic::transport::Error),
     #[error("set up the export of traces: {0}")]
@@ -112,7 +111,6 @@ impl Exporter {
 }
 
 fn tls(config: &TracesConfig) -> Result<ClientTlsConfig, TracesError> {
-    let path = config.ca.clone().unwrap_or_else(|| PathBuf::from(SYSTEM_AUTHORITIES));
-    let pem = std::fs::read(&path).map_err(|source| TracesError::Authorities { path, source })?;
-    Ok(ClientTlsConfig::new().ca_certificate(Certificate::from_pem(pem)))
+    let roots = config.ca.as_deref().map_or(Authorities::System, Authorities::File).load()?;
+    Ok(ClientTlsConfig::new().trust_anchors(roots.roots))
 }

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
-use meridian_env::{Clock, SystemClock};
-use meridian_sigv4::{Credentials, PayloadHash, Scope};
+use meridian_env::SystemClock;
+use meridian_s3_client::{Signer, xml};
+use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use serde::Deserialize;
@@ -71,7 +72,7 @@ impl Measured {
 /// The load on one target.
 pub struct Load {
     endpoints: Endpoints,
-    scope: Scope,
+    signer: Signer,
     /// The results of `blob-put`: the URL of each blob by its number.
     blobs: Mutex<Vec<String>>,
 }
@@ -85,7 +86,8 @@ struct Assigned {
 
 impl Load {
     pub fn new(endpoints: Endpoints) -> Arc<Self> {
-        Arc::new(Self { endpoints, scope: Scope::new("us-east-1", "s3"), blobs: Mutex::new(Vec::new()) })
+        let signer = Signer::for_s3(endpoints.credentials.clone(), Arc::new(SystemClock::new()));
+        Arc::new(Self { endpoints, signer, blobs: Mutex::new(Vec::new()) })
     }
 
     /// Creates the bucket.
@@ -137,11 +139,8 @@ impl Load {
         body: Content,
         hash: PayloadHash,
     ) -> Result<ServerResponse> {
-        let request = Request::builder().method(method).uri(format!("{}{path}", self.endpoints.s3)).body(())?;
-        let (mut parts, ()) = request.into_parts();
-        let now_ms = SystemClock::new().wall().unix_ms();
-        meridian_sigv4::sign(&mut parts, &hash, &self.endpoints.credentials, &self.scope, now_ms)?;
-        connections.call(Request::from_parts(parts, body)).await
+        let request = Request::builder().method(method).uri(format!("{}{path}", self.endpoints.s3));
+        connections.call(self.signer.sign(request, &PayloadClaim::Hash(hash), body)?).await
     }
 
     /// Requests a fid (file id) for a new blob. Returns the URL of that blob. If the server sent a token that
@@ -219,9 +218,7 @@ impl Client {
         let path = format!("/{BUCKET}?list-type=2&max-keys={PAGE_KEYS}&prefix=object-&start-after={}", key(number));
         let response = self.load.send(&mut self.connections, Method::GET, &path).await?;
         expect(&response)?;
-        let text = std::str::from_utf8(&response.body)?;
-        let keys = text.split("<Key>").skip(1).filter_map(|rest| rest.split_once("</Key>").map(|(key, _)| key));
-        let listed: Vec<&str> = keys.collect();
+        let listed = xml::texts(std::str::from_utf8(&response.body)?, "Key");
         let wanted = usize::try_from(self.volume.objects - number - 1)?.min(PAGE_KEYS);
         let complete =
             listed.len() == wanted && listed.iter().zip(number + 1..).all(|(listed, number)| *listed == key(number));

@@ -16,8 +16,7 @@ use tokio::process::{Child, Command};
 use super::load::Endpoints;
 use super::process::{Disk, disk_of};
 use crate::arguments::{BenchArgs, ConnectionArgs};
-use crate::client::find_ready;
-use crate::tls_client::{read_ca, tls_config};
+use crate::client::{find_ready, read_ca, tls_config};
 
 /// How long the start of a temporary cluster may take.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

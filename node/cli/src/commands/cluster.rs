@@ -14,9 +14,8 @@ use serde_json::Value;
 
 use super::{short_bytes, verify, workers};
 use crate::arguments::{ConnectionArgs, InitArgs};
-use crate::client::{AdminClient, find_ready, get_ready};
+use crate::client::{AdminClient, find_ready, get_ready, read_ca};
 use crate::output::{say, say_json, table};
-use crate::tls_client::read_ca;
 
 /// `status` warns this many days before certificates expire.
 const EXPIRY_WARNING_DAYS: u64 = 30;

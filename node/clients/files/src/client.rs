@@ -24,12 +24,14 @@ use futures::future::BoxFuture;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_env::Clock;
-use meridian_sigv4::{Credentials, PayloadHash, Scope};
+use meridian_s3_client::Signer;
+use meridian_s3_client::xml::{self, Element, escaped};
+use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
 use tokio::time::Instant;
 
 use crate::error::FileError;
 use crate::media::media_type;
-use crate::text::{element, elements, escaped, form_decoded, percent_decoded, percent_encoded};
+use crate::text::{form_decoded, percent_decoded, percent_encoded};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
 const KEEP_HEADER: &str = "x-meridian-keep";
@@ -62,7 +64,7 @@ pub trait Transport: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Client {
     transport: Arc<dyn Transport>,
-    credentials: Arc<Credentials>,
+    signer: Signer,
     clock: Arc<dyn Clock>,
     retry_for: Duration,
     /// How far the store's clock is ahead of the local clock, according to the store's last response.
@@ -106,7 +108,13 @@ impl Client {
         clock: Arc<dyn Clock>,
         retry_for: Duration,
     ) -> Self {
-        Self { transport, credentials: Arc::new(credentials), clock, retry_for, ahead_ms: Arc::default() }
+        Self {
+            transport,
+            signer: Signer::for_s3(credentials, Arc::clone(&clock)),
+            clock,
+            retry_for,
+            ahead_ms: Arc::default(),
+        }
     }
 
     /// The time of the store's clock, in milliseconds since 1970. It is accurate to a second.
@@ -252,7 +260,7 @@ impl Client {
         let response = self.call(Method::PUT, &path_of(bucket, to), &headers, Bytes::new()).await;
         let response = response.and_then(|response| checked(&response).map(|()| response));
         let response = response.map_err(|error| if error == FileError::Changed { FileError::Exists } else { error })?;
-        if element(&text_of(&response), "Moved").is_some() {
+        if xml::text(&text_of(&response), "Moved").is_some() {
             return Ok(());
         }
         self.delete(bucket, from).await
@@ -339,7 +347,7 @@ impl Client {
         ]);
         let response = self.call(Method::PUT, &path, &headers, Bytes::new()).await?;
         checked(&response)?;
-        Ok(element(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
+        Ok(xml::text(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
     }
 
     /// One page of the keys that begin with `prefix`. With `delimiter`, keys in subdirectories are grouped into common
@@ -390,11 +398,10 @@ impl Client {
     /// The names of the buckets that the user may list.
     pub async fn buckets(&self) -> Result<Vec<String>, FileError> {
         let response = self.call(Method::GET, "/", &[], Bytes::new()).await?;
-        let text = text_of(&response);
-        if !text.contains("</ListAllMyBucketsResult>") {
-            return Err(FileError::Failed("the store's list of buckets can't be read".to_owned()));
-        }
-        Ok(elements(&text, "Bucket").into_iter().filter_map(|bucket| element(bucket, "Name")).collect())
+        let list = Element::parse(&text_of(&response)).ok().filter(|list| list.name == "ListAllMyBucketsResult");
+        let list = list.ok_or_else(|| FileError::Failed("the store's list of buckets can't be read".to_owned()))?;
+        let buckets = list.all("Buckets").flat_map(|buckets| buckets.all("Bucket"));
+        Ok(buckets.filter_map(|bucket| Some(bucket.child("Name")?.text.clone())).collect())
     }
 
     /// Checks that the user can use a bucket.
@@ -428,7 +435,7 @@ impl Client {
         let mut headers = borrowed(&names);
         headers.extend(attribute_header(key, is_rewrite));
         let response = self.call(Method::POST, &path, &headers, Bytes::new()).await?;
-        element(&text_of(&response), "UploadId")
+        xml::text(&text_of(&response), "UploadId")
             .ok_or_else(|| FileError::Failed("the store returned no upload id".to_owned()))
     }
 
@@ -461,7 +468,7 @@ impl Client {
         ];
         let response = self.call(Method::PUT, &part_path(bucket, key, upload, number), &headers, Bytes::new()).await;
         let response = of_version(response)?;
-        let etag = element(&text_of(&response), "ETag").unwrap_or_default();
+        let etag = xml::text(&text_of(&response), "ETag").unwrap_or_default();
         Ok(UploadedPart { etag: etag.trim_matches('"').to_owned(), size: range.end - range.start })
     }
 
@@ -481,7 +488,7 @@ impl Client {
         document.push_str("</CompleteMultipartUpload>");
         let path = format!("{}?uploadId={}", path_of(bucket, key), percent_encoded(upload, ""));
         let response = of_version(self.call(Method::POST, &path, &[condition_header(base)], document.into()).await)?;
-        Ok(element(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
+        Ok(xml::text(&text_of(&response), "ETag").unwrap_or_default().trim_matches('"').to_owned())
     }
 
     pub(crate) async fn abort_upload(&self, (bucket, key): (&str, &str), upload: &str) -> Result<(), FileError> {
@@ -554,13 +561,11 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, value.as_bytes()); // metadata may be non-ASCII
         }
-        let (mut parts, ()) = request.body(()).map_err(|error| error.to_string())?.into_parts();
         if matches!(*method, Method::PUT | Method::POST) {
-            parts.headers.insert(CONTENT_LENGTH, body.len().into()); // hyper sends none for an empty body
+            request = request.header(CONTENT_LENGTH, body.len()); // hyper sends none for an empty body
         }
-        let (scope, now_ms) = (Scope::new("us-east-1", "s3"), self.clock.wall().unix_ms());
-        meridian_sigv4::sign(&mut parts, hash, &self.credentials, &scope, now_ms).map_err(|error| error.to_string())?;
-        self.transport.send(Request::from_parts(parts, body)).await
+        let request = self.signer.sign(request, &PayloadClaim::Hash(*hash), body);
+        self.transport.send(request.map_err(|error| error.to_string())?).await
     }
 }
 
@@ -580,7 +585,7 @@ fn temporary_failure(response: &Response<Bytes>) -> Option<String> {
 
 fn refusal_of(response: &Response<Bytes>) -> String {
     let text = text_of(response);
-    match (element(&text, "Code"), element(&text, "Message")) {
+    match (xml::text(&text, "Code"), xml::text(&text, "Message")) {
         (Some(code), Some(message)) => format!("{code}: {message}"),
         _ => format!("the store responded {}", response.status()),
     }
@@ -596,7 +601,7 @@ fn outcome_of(method: &Method, response: Response<Bytes>) -> Result<Response<Byt
 
 /// A missing file is recognized by the code and not by the status, which a proxy or a lost upload causes too.
 fn error_of(response: &Response<Bytes>) -> FileError {
-    let code = element(&text_of(response), "Code").unwrap_or_default();
+    let code = xml::text(&text_of(response), "Code").unwrap_or_default();
     match (response.status(), code.as_str()) {
         (_, "NoSuchKey" | "NoSuchBucket") => FileError::NotFound,
         (StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT, _)
@@ -614,7 +619,7 @@ fn error_of(response: &Response<Bytes>) -> FileError {
 
 /// Checks the body for an error: a slow CopyObject or CompleteMultipartUpload may fail after sending status 200.
 fn checked(response: &Response<Bytes>) -> Result<(), FileError> {
-    if elements(&text_of(response), "Error").is_empty() { Ok(()) } else { Err(error_of(response)) }
+    if xml::text(&text_of(response), "Error").is_none() { Ok(()) } else { Err(error_of(response)) }
 }
 
 /// Checks the response to a request that names a version of an object. A deleted object counts as changed.
@@ -678,27 +683,31 @@ fn unix_ms_of(headers: &HeaderMap, name: &str) -> Option<u64> {
     u64::try_from(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
 }
 
-fn page_of(xml: &str) -> Option<Page> {
+fn page_of(document: &str) -> Option<Page> {
+    fn text<'e>(element: &'e Element, name: &str) -> Option<&'e str> {
+        Some(&element.child(name)?.text)
+    }
+    let listing = Element::parse(document).ok()?;
     // Every listing has this element. Without it, any document would count as an empty directory.
-    let is_truncated: bool = element(xml, "IsTruncated")?.parse().ok()?;
+    let is_truncated: bool = text(&listing, "IsTruncated")?.parse().ok()?;
     let mut page = Page::default();
-    for object in elements(xml, "Contents") {
-        let metadata = elements(object, "Metadata")
-            .into_iter()
-            .map(|pair| Some((element(pair, "Name")?, percent_decoded(&element(pair, "Value")?)?)));
+    for object in listing.all("Contents") {
+        let metadata = object.all("Metadata");
+        let metadata =
+            metadata.map(|pair| Some((text(pair, "Name")?.to_owned(), percent_decoded(text(pair, "Value")?)?)));
         let head = ObjectHead {
-            etag: element(object, "ETag")?.trim_matches('"').to_owned(),
-            size: element(object, "Size")?.parse().ok()?,
-            stored_ns: i128::from(unix_s(&element(object, "LastModified")?)?) * 1_000_000_000,
+            etag: text(object, "ETag")?.trim_matches('"').to_owned(),
+            size: text(object, "Size")?.parse().ok()?,
+            stored_ns: i128::from(unix_s(text(object, "LastModified")?)?) * 1_000_000_000,
             metadata: metadata.collect::<Option<_>>()?,
         };
-        page.objects.push((form_decoded(&element(object, "Key")?)?, head));
+        page.objects.push((form_decoded(text(object, "Key")?)?, head));
     }
-    for prefixes in elements(xml, "CommonPrefixes") {
-        page.prefixes.push(form_decoded(&element(prefixes, "Prefix")?)?);
+    for prefixes in listing.all("CommonPrefixes") {
+        page.prefixes.push(form_decoded(text(prefixes, "Prefix")?)?);
     }
     if is_truncated {
-        page.next = Some(element(xml, "NextContinuationToken")?);
+        page.next = Some(text(&listing, "NextContinuationToken")?.to_owned());
     }
     Some(page)
 }

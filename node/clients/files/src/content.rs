@@ -94,17 +94,22 @@ struct State {
     attributes: FileAttributes,
     stored_attributes: FileAttributes,
     is_written: bool,
+    appends: Appends,
+    has_new_attributes: bool,
+    written_at: Instant,
+    ahead: ReadAhead,
+    failed: Option<FileError>,
+}
+
+/// What is needed to merge appends into the version of another client.
+struct Appends {
     /// Whether `append` made all changes of the content since the last commit.
-    only_appends: bool,
+    are_all: bool,
     /// Set during a commit that merges appends: the bytes that follow `stored_end`.
     tail: Bytes,
     /// Set once appends were merged into another client's version: the size of the file before that. The offsets that
     /// programs know refer to the earlier version, so the file accepts only appends until `refresh`.
     merged_size: Option<u64>,
-    has_new_attributes: bool,
-    written_at: Instant,
-    ahead: ReadAhead,
-    failed: Option<FileError>,
 }
 
 /// Bytes that were written to a part of the file.
@@ -177,7 +182,7 @@ impl FileContent {
     pub fn new(config: ContentConfig, key: String, attributes: FileAttributes) -> Self {
         let mut content = Self::of(config, key, StoredVersion { etag: String::new(), size: 0 }, attributes);
         let state = content.state.get_mut();
-        (state.stored, state.is_written, state.only_appends) = (None, true, false);
+        (state.stored, state.is_written, state.appends.are_all) = (None, true, false);
         content
     }
 
@@ -199,9 +204,7 @@ impl FileContent {
             attributes: attributes.clone(),
             stored_attributes: attributes.clone(),
             is_written: false,
-            only_appends: true,
-            tail: Bytes::new(),
-            merged_size: None,
+            appends: Appends { are_all: true, tail: Bytes::new(), merged_size: None },
             has_new_attributes: false,
             written_at: Instant::now(),
             ahead: ReadAhead::default(),
@@ -313,7 +316,7 @@ impl FileContent {
         if let Some(error) = state.upload.as_ref().and_then(|upload| upload.failed.get().cloned()) {
             return Err(self.give_up(state, error).await); // fail early, before more parts are written
         }
-        state.only_appends &= is_append;
+        state.appends.are_all &= is_append;
         if self.touches_sealed(state, &(offset..end)) {
             self.commit_locked(state).await?;
         }
@@ -344,7 +347,7 @@ impl FileContent {
             });
             (at, rest) = (at + piece.len() as u64, behind);
             state.size = state.size.max(at);
-            state.only_appends &= is_append; // a commit within this write resets the flag
+            state.appends.are_all &= is_append; // a commit within this write resets the flag
             self.modified(state);
             if is_complete {
                 self.seal(state, index).await?;
@@ -394,7 +397,7 @@ impl FileContent {
         if let Some(scattered) = &mut state.scattered {
             scattered.truncate(size);
         }
-        (state.size, state.only_appends) = (size, false);
+        (state.size, state.appends.are_all) = (size, false);
         self.modified(&mut state);
         self.abort(&state.key, replaced).await;
         Ok(())
@@ -441,11 +444,11 @@ impl FileContent {
     ) -> Result<(), FileError> {
         let mut state = self.state.lock().await;
         state.check()?;
-        if state.has_new_attributes || (state.is_written && !state.only_appends) {
+        if state.has_new_attributes || (state.is_written && !state.appends.are_all) {
             return Ok(());
         }
         let mut found = stored().await?;
-        let is_same = state.merged_size.is_none() && state.etag() == Some(found.etag.as_str());
+        let is_same = state.appends.merged_size.is_none() && state.etag() == Some(found.etag.as_str());
         if !is_same && !may_switch {
             return Err(FileError::Changed);
         }
@@ -459,7 +462,7 @@ impl FileContent {
         let Found { attributes, size, etag } = found;
         (state.size, state.stored_end, state.attributes) = (size, size, attributes.clone());
         (state.stored, state.stored_attributes) = (Some(StoredVersion { etag, size }), attributes);
-        state.merged_size = None;
+        state.appends.merged_size = None;
         self.show(&state);
         Ok(())
     }
@@ -585,9 +588,10 @@ impl FileContent {
             let read = self.read_stored(&state.key, stored, range.start..end).await?;
             bytes[..read.len()].copy_from_slice(&read);
         }
-        let (from, to) = (range.start.max(state.stored_end), range.end.min(state.stored_end + state.tail.len() as u64));
+        let (from, to) =
+            (range.start.max(state.stored_end), range.end.min(state.stored_end + state.appends.tail.len() as u64));
         if from < to {
-            let piece = &state.tail[(from - state.stored_end) as usize..(to - state.stored_end) as usize];
+            let piece = &state.appends.tail[(from - state.stored_end) as usize..(to - state.stored_end) as usize];
             bytes[(from - range.start) as usize..][..piece.len()].copy_from_slice(piece);
         }
         Ok(())
@@ -633,12 +637,12 @@ impl State {
     /// Like `check`, for an operation that names offsets.
     fn check_offsets(&mut self) -> Result<(), FileError> {
         self.check()?;
-        if self.merged_size.is_some() { Err(FileError::Changed) } else { Ok(()) }
+        if self.appends.merged_size.is_some() { Err(FileError::Changed) } else { Ok(()) }
     }
 
     /// A merge never makes the file appear shorter. A reader would take that for the end of its version.
     fn shown_size(&self) -> u64 {
-        self.size.max(self.merged_size.unwrap_or_default())
+        self.size.max(self.appends.merged_size.unwrap_or_default())
     }
 
     fn etag(&self) -> Option<&str> {
@@ -657,7 +661,7 @@ impl State {
     fn drop_parts(&mut self) {
         self.buffered.clear();
         self.scattered = None;
-        self.tail = Bytes::new();
+        self.appends.tail = Bytes::new();
     }
 
     /// Records the error and discards uncommitted writes.

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use meridian_env::SystemClock;
+use meridian_s3_client::xml;
 use meridian_sigv4::{Credentials, SecretKey};
 use parking_lot::Mutex;
 
@@ -17,7 +18,7 @@ use crate::attributes::Owner;
 use crate::client::{Client, Transport};
 use crate::content::ContentConfig;
 use crate::read_cache::ReadCache;
-use crate::text::{element, elements, percent_decoded, percent_encoded};
+use crate::text::{percent_decoded, percent_encoded};
 use crate::write_buffer::WriteBuffer;
 
 pub(crate) const OWNER: Owner = Owner { uid: 1000, gid: 1000, umask: 0o022 };
@@ -236,7 +237,7 @@ impl Store {
             (&Method::POST, Some(id)) => {
                 let Some(upload) = self.uploads.lock().remove(&id) else { return missing() };
                 let text = String::from_utf8(body.to_vec()).unwrap();
-                let chosen = elements(&text, "PartNumber").into_iter().map(|number| number.parse::<u32>().unwrap());
+                let chosen = xml::texts(&text, "PartNumber").into_iter().map(|number| number.parse::<u32>().unwrap());
                 let content: Vec<u8> = chosen.flat_map(|number| upload.parts[&number].to_vec()).collect();
                 let etag = self.store(&upload.key, upload.metadata, content.into());
                 response(StatusCode::OK, &[], format!("<R><ETag>\"{etag}\"</ETag></R>"))
@@ -279,7 +280,7 @@ impl Store {
                 percent_encoded(&found, "")
             ));
         }
-        assert!(element(&text, "IsTruncated").is_some());
+        assert!(xml::text(&text, "IsTruncated").is_some());
         response(StatusCode::OK, &[], text + "</L>")
     }
 }

@@ -13,16 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use meridian_authorities::{Authorities, AuthoritiesError, client_config};
 use meridian_replicator::DeliveryEvent;
-use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
+use meridian_s3_client::{HttpClient, read_body, whole_body};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Timeout from the start of a request until the response head arrives. The status in the head says whether the events
@@ -34,8 +27,6 @@ const REST_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUESTS_MAX: usize = 16;
 /// The maximum number of bytes that are read from a response body. The content is ignored.
 const RESPONSE_SIZE_MAX: usize = 64 << 10;
-/// The CA certificates that the system trusts (Debian and most others).
-const SYSTEM_AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// A header that authenticates the sender to the receiver.
 #[derive(Clone)]
@@ -65,16 +56,14 @@ pub struct WebhookConfig {
 /// Why a webhook can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum WebhookError {
-    #[error("read the CA certificates of webhook {webhook} in {}: {reason}", path.display())]
-    Authorities { webhook: String, path: PathBuf, reason: String },
-    #[error("set up TLS for webhook {webhook}: {source}")]
-    Tls { webhook: String, source: rustls::Error },
+    #[error("read the CA certificates of webhook {webhook} in {source}")]
+    Authorities { webhook: String, source: AuthoritiesError },
 }
 
 /// An address that events are sent to.
 pub(crate) struct Webhook {
     pub config: WebhookConfig,
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: HttpClient,
     places: Arc<Semaphore>,
 }
 
@@ -83,15 +72,10 @@ pub(crate) type Place = OwnedSemaphorePermit;
 
 impl Webhook {
     pub fn new(config: WebhookConfig) -> Result<Self, WebhookError> {
-        let roots =
-            if config.url.scheme_str() == Some("https") { authorities(&config)? } else { RootCertStore::empty() };
-        let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|source| WebhookError::Tls { webhook: config.name.clone(), source })?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
-        let client = Client::builder(TokioExecutor::new()).build(connector);
+        let authorities = config.ca.as_deref().map_or(Authorities::System, Authorities::File);
+        let roots = (config.url.scheme_str() == Some("https")).then(|| authorities.load()).transpose();
+        let roots = roots.map_err(|source| WebhookError::Authorities { webhook: config.name.clone(), source })?;
+        let client = HttpClient::new(client_config(roots), None);
         Ok(Self { config, client, places: Arc::new(Semaphore::new(REQUESTS_MAX)) })
     }
 
@@ -107,23 +91,19 @@ impl Webhook {
 
     /// Sends a message and returns the outcome.
     pub async fn send(&self, _place: Place, body: Vec<u8>) -> DeliveryEvent {
-        let response = match tokio::time::timeout(REQUEST_TIMEOUT, self.client.request(self.request(body))).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(error)) => return DeliveryEvent::Failed { reason: in_words(&error) },
-            Err(_) => {
-                let reason = format!("no response within {} s", REQUEST_TIMEOUT.as_secs());
-                return DeliveryEvent::Failed { reason };
-            }
+        let response = match self.client.send(self.request(body).map(whole_body), REQUEST_TIMEOUT).await {
+            Ok(response) => response,
+            Err(error) => return DeliveryEvent::Failed { reason: error.to_string() },
         };
         let judged = judge(response.status());
         // Read to the end, so that the connection can be used again.
-        let rest = Limited::new(response.into_body(), RESPONSE_SIZE_MAX).collect();
+        let rest = read_body(response.into_body(), RESPONSE_SIZE_MAX, REST_TIMEOUT);
         let _ = tokio::time::timeout(REST_TIMEOUT, rest).await;
         judged
     }
 
-    fn request(&self, body: Vec<u8>) -> Request<Full<Bytes>> {
-        let mut request = Request::new(Full::new(Bytes::from(body)));
+    fn request(&self, body: Vec<u8>) -> Request<Bytes> {
+        let mut request = Request::new(Bytes::from(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.config.url.clone();
         let headers = request.headers_mut();
@@ -134,23 +114,6 @@ impl Webhook {
         }
         request
     }
-}
-
-fn authorities(config: &WebhookConfig) -> Result<RootCertStore, WebhookError> {
-    let path = config.ca.clone().unwrap_or_else(|| PathBuf::from(SYSTEM_AUTHORITIES));
-    let failed =
-        |reason: String| WebhookError::Authorities { webhook: config.name.clone(), path: path.clone(), reason };
-    let text = std::fs::read(&path).map_err(|error| failed(error.to_string()))?;
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&text).filter_map(Result::ok).collect();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates);
-    if roots.is_empty() { Err(failed("it contains no certificate in PEM form".to_owned())) } else { Ok(roots) }
-}
-
-/// Formats an error with its causes, because the outermost error of an HTTP client has little detail.
-fn in_words(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Classifies a response. Statuses such as 401, 403 and 404 suggest that the receiver is not set up yet, so they count

@@ -8,7 +8,7 @@
 //! worker     performs what `job` decides, on one node of the importing datacenter
 //! copier     one version: read, verify, store
 //! parts      the sizes of parts, to verify ETags
-//! source     the S3 client
+//! source     the requests to the source
 //! imports    reads and listings of objects that are not imported yet, on every node
 //! listing    pages of the source in byte order
 //! report     the status of imports, and the changes that operators can request
@@ -22,6 +22,7 @@
 //! source's checksum, if the source has one; what protects an object or limits a user at the source does so here too,
 //! or the import refuses or reports the difference (import-never-weakens).
 
+mod archive;
 mod bandwidth;
 mod copier;
 mod imports;
@@ -36,8 +37,6 @@ mod report;
 mod source;
 mod verified;
 mod worker;
-mod xml;
-mod zip;
 
 pub use imports::Imports;
 pub use link::{Amount, ImportFailure, ImportLink};

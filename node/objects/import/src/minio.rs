@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 
 pub use self::policies::minio_bucket_policy;
 use self::policies::{Rewritten, defaults, statements, texts, user_policy};
+use crate::archive::{ZipError, files};
 use crate::object_head::unix_ms;
-use crate::zip::{ZipError, files};
 
 const DIRECTORY: &str = "iam-assets/";
 /// The policy that every imported user gets. See `defaults`.
@@ -387,7 +387,7 @@ pub fn bucket_quotas(archive: &[u8]) -> Result<BTreeMap<String, u64>, MinioError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::zip::tests::archive;
+    use crate::archive::tests::archive;
 
     /// As MinIO 2025-01-20 writes it.
     fn export() -> Vec<u8> {

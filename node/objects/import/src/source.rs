@@ -10,7 +10,6 @@
 mod addressing;
 
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,20 +17,15 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::header::SERVER;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use meridian_env::{Clock, SystemClock};
+use meridian_authorities::{Authorities, client_config};
+use meridian_env::SystemClock;
 use meridian_object::{ByteStream, StreamError};
-use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, Scope, SecretKey, sign, sign_claim};
+use meridian_s3_client::xml::{Element, XmlError};
+use meridian_s3_client::{HttpClient, RequestBody, SendError, Signer, read_body, whole_body};
+use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, Scope, SecretKey};
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::time::Instant;
 
 use self::addressing::{Address, LiteralForms};
@@ -39,7 +33,6 @@ use crate::bandwidth::Bandwidth;
 use crate::link::ImportLink;
 use crate::object_head::{ObjectHead, unix_ms, unquoted};
 use crate::reconcile::SourceVersion;
-use crate::xml::{Element, XmlError};
 
 /// The timeout for the headers of a response, and for a body that is read into memory.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
@@ -59,12 +52,6 @@ const TRAITS_KNOWN_FOR: Duration = Duration::from_secs(60);
 /// The maximum number of versions of one key. The limit exists because the import compares all versions of a key in
 /// memory.
 const VERSIONS_OF_KEY_MAX: usize = 100_000;
-/// The paths at which Linux distributions keep the system's CA certificates.
-const TRUSTED: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
-
-/// The body of a request.
-pub type RequestBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
@@ -151,12 +138,11 @@ pub struct Traits {
 
 /// A client for one bucket.
 pub struct Source {
-    http: Client<HttpsConnector<HttpConnector>, RequestBody>,
+    http: HttpClient,
     endpoint: String,
     /// Empty for requests about the whole store.
     bucket: String,
-    credentials: Credentials,
-    scope: Scope,
+    signer: Signer,
     /// The cached `Traits` of the bucket, with the time when they were requested.
     traits: Mutex<Option<(Traits, Instant)>>,
     literal: Mutex<LiteralForms>,
@@ -167,18 +153,17 @@ impl Source {
     /// # Errors
     /// `Invalid` for an `https` endpoint without any CA certificate.
     pub fn new(link: &ImportLink, secret_key: &str) -> Result<Self, SourceError> {
-        let tls = tls_config(&link.endpoint, link.ca_pem.as_deref())?;
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.enforce_http(false);
-        let connector =
-            HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(connector);
+        let authorities = link.ca_pem.as_deref().map_or(Authorities::System, Authorities::Pem);
+        let roots = link.endpoint.starts_with("https:").then(|| authorities.load()).transpose().map_err(|_| {
+            let advice = "give the CA certificate with --source-ca-file";
+            SourceError::Invalid(format!("{}: its certificate can't be verified; {advice}", link.endpoint))
+        })?;
+        let credentials = Credentials { access_key: link.access_key.clone(), secret_key: SecretKey::new(secret_key) };
         Ok(Self {
-            http: Client::builder(TokioExecutor::new()).build(connector),
+            http: HttpClient::new(client_config(roots), None),
             endpoint: link.endpoint.trim_end_matches('/').to_owned(),
             bucket: link.bucket.clone(),
-            credentials: Credentials { access_key: link.access_key.clone(), secret_key: SecretKey::new(secret_key) },
-            scope: Scope::new(link.region.clone(), "s3"),
+            signer: Signer::new(credentials, Scope::new(link.region.clone(), "s3"), Arc::new(SystemClock::new())),
             traits: Mutex::new(None),
             literal: Mutex::default(),
             bandwidth: Bandwidth::new(link.bytes_per_second),
@@ -193,9 +178,8 @@ impl Source {
         query: &str,
         headers: &[(&str, &str)],
     ) -> Result<Response<Incoming>, SourceError> {
-        let body = Full::new(Bytes::new()).map_err(|never| match never {}).boxed_unsync();
         let claim = PayloadClaim::Hash(PayloadHash::of(&[]));
-        self.send_body(method, key, query, headers, (claim, body), RESPONSE_WAIT).await
+        self.send_body(method, key, query, headers, (claim, whole_body(Bytes::new())), RESPONSE_WAIT).await
     }
 
     async fn send_body(
@@ -214,22 +198,14 @@ impl Source {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let invalid = |error: &dyn std::fmt::Display| SourceError::Invalid(format!("{}: {error}", self.endpoint));
-        let (mut parts, ()) = request.body(()).map_err(|error| invalid(&error))?.into_parts();
-        let now_ms = SystemClock::new().wall().unix_ms();
-        let signed = match &claim {
-            PayloadClaim::Hash(hash) => sign(&mut parts, hash, &self.credentials, &self.scope, now_ms),
-            claim => sign_claim(&mut parts, claim, &self.credentials, &self.scope, now_ms),
-        };
-        signed.map_err(|error| invalid(&error))?;
-        let response = tokio::time::timeout(wait, self.http.request(Request::from_parts(parts, body))).await;
-        let response = match response {
-            Ok(response) => response.map_err(|error| SourceError::Unreachable(causes(&error)))?,
-            Err(_) => {
-                let text = format!("{} did not respond within {} s", self.endpoint, wait.as_secs());
-                return Err(SourceError::Unreachable(text));
-            }
-        };
+        let request = self.signer.sign(request, &claim, body);
+        let request = request.map_err(|error| SourceError::Invalid(format!("{}: {error}", self.endpoint)))?;
+        let response = self.http.send(request, wait).await.map_err(|error| {
+            SourceError::Unreachable(match error {
+                SendError::Timeout(_) => format!("{} did not respond within {} s", self.endpoint, wait.as_secs()),
+                SendError::Failed(reason) => reason,
+            })
+        })?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -591,9 +567,9 @@ fn paced(body: Incoming, source: Arc<Source>) -> ByteStream {
 }
 
 async fn read_text(response: Response<Incoming>) -> Result<String, SourceError> {
-    let body = Limited::new(response.into_body(), RESPONSE_SIZE_MAX).collect();
+    let body = read_body(response.into_body(), RESPONSE_SIZE_MAX, RESPONSE_WAIT);
     match tokio::time::timeout(RESPONSE_WAIT, body).await {
-        Ok(Ok(body)) => Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned()),
+        Ok(Ok(body)) => Ok(String::from_utf8_lossy(&body).into_owned()),
         Ok(Err(error)) => Err(SourceError::Unreachable(error.to_string())),
         Err(_) => Err(SourceError::Unreachable("timed out reading a response".to_owned())),
     }
@@ -626,46 +602,7 @@ fn version_query(version: Option<&str>, more: &str) -> String {
 
 /// Percent-encodes all but the unreserved characters of RFC 3986, and optionally slashes.
 pub(crate) fn encode(text: &str, slashes_too: bool) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => encoded.push(char::from(byte)),
-            b'/' if !slashes_too => encoded.push('/'),
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
-}
-
-/// The text of an error, followed by its causes. The messages of hyper omit the causes.
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
-}
-
-fn tls_config(endpoint: &str, ca_pem: Option<&str>) -> Result<ClientConfig, SourceError> {
-    let mut roots = RootCertStore::empty();
-    if endpoint.starts_with("https:") {
-        let system = || TRUSTED.iter().find_map(|path| std::fs::read_to_string(Path::new(path)).ok());
-        let pem = ca_pem.map(str::to_owned).or_else(system).unwrap_or_default();
-        for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()).flatten() {
-            let _ = roots.add(certificate); // rustls can't parse some of the system's CA certificates
-        }
-        if roots.is_empty() {
-            let text =
-                format!("{endpoint}: its certificate can't be verified; give the CA certificate with --source-ca-file");
-            return Err(SourceError::Invalid(text));
-        }
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| SourceError::Invalid(error.to_string()))?;
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
+    meridian_sigv4::percent_encoded(text.as_bytes(), !slashes_too)
 }
 
 #[cfg(test)]

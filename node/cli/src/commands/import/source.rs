@@ -15,8 +15,8 @@ use serde::Serialize;
 use super::settings::Settings;
 use super::users::UsersReport;
 use crate::arguments::import::SourceArgs;
+use crate::client::read_ca;
 use crate::output::table;
-use crate::tls_client::read_ca;
 
 /// Limits of the speed measurement: objects in total, concurrent reads, and duration.
 const SAMPLES_MAX: usize = 64;

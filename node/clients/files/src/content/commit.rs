@@ -43,10 +43,10 @@ impl FileContent {
         let outcome = if is_written { self.commit_content(state).await } else { self.commit_attributes(state).await };
         match outcome {
             Ok(etag) => {
-                (state.failed, state.tail) = (None, Bytes::new());
+                (state.failed, state.appends.tail) = (None, Bytes::new());
                 state.stored = Some(StoredVersion { etag, size: state.size });
                 (state.stored_end, state.stored_attributes) = (state.size, state.attributes.clone());
-                (state.is_written, state.has_new_attributes, state.only_appends) = (false, false, true);
+                (state.is_written, state.has_new_attributes, state.appends.are_all) = (false, false, true);
                 self.show(state);
                 Ok(())
             }
@@ -114,7 +114,7 @@ impl FileContent {
     /// The bytes that were appended since the last commit, if they can be merged into another version.
     fn appended(&self, state: &State) -> Option<Bytes> {
         let is_buffered = state.upload.is_none() && state.scattered.is_none();
-        if !state.only_appends || !is_buffered || state.size - state.stored_end > MERGED_SIZE_MAX {
+        if !state.appends.are_all || !is_buffered || state.size - state.stored_end > MERGED_SIZE_MAX {
             return None;
         }
         let mut bytes = Vec::new();
@@ -138,9 +138,9 @@ impl FileContent {
             state.attributes = FileAttributes::of(&head.metadata, false, owner, head.stored_ns);
             state.attributes.note_write(self.config.client.now_ns());
         }
-        state.merged_size = Some(state.shown_size());
+        state.appends.merged_size = Some(state.shown_size());
         (state.size, state.stored_end) = (head.size + appended.len() as u64, head.size);
-        (state.stored, state.tail) = (Some(StoredVersion { etag: head.etag, size: head.size }), appended);
+        (state.stored, state.appends.tail) = (Some(StoredVersion { etag: head.etag, size: head.size }), appended);
         Ok(())
     }
 

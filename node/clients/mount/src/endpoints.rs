@@ -8,20 +8,14 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Body;
 use meridian_files::Transport;
-use meridian_server::UsageError;
+use meridian_s3_client::{HttpClient, SendError, read_body, whole_body};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
-
-use crate::output::remark;
-use crate::tls_client::{HttpClient, http_client};
+use tokio::time::Instant;
 
 /// The timeout for sending a request and receiving the response headers. It must be long enough to upload one part of a
 /// file. The same timeout applies to each piece of the response body. A long server-side copy does not time out,
@@ -39,6 +33,8 @@ pub struct Endpoints {
     addresses: Vec<String>,
     http: HttpClient,
     used: Mutex<Used>,
+    /// Tells the user about a switch.
+    remark: fn(String),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -51,13 +47,12 @@ struct Used {
 }
 
 impl Endpoints {
-    /// # Errors
-    /// `UsageError` if `addresses` is empty, or if an `https` address has no CA certificate.
-    pub fn new(addresses: &[String], ca_pem: Option<&str>) -> Result<Self> {
-        let first = addresses.first().ok_or_else(|| UsageError("there is no S3 address to mount from".to_owned()))?;
-        let http = http_client(first, ca_pem)?;
+    /// # Panics
+    /// If `addresses` is empty.
+    pub fn new(addresses: &[String], http: HttpClient, remark: fn(String)) -> Self {
+        assert!(!addresses.is_empty(), "a mount has an endpoint");
         let addresses = addresses.iter().map(|address| address.trim_end_matches('/').to_owned()).collect();
-        Ok(Self { addresses, http, used: Mutex::new(Used { place: 0, since: Instant::now(), refusals: 0 }) })
+        Self { addresses, http, used: Mutex::new(Used { place: 0, since: Instant::now(), refusals: 0 }), remark }
     }
 
     /// Records the outcome of a request to `address`, and switches to another endpoint if necessary.
@@ -66,7 +61,7 @@ impl Endpoints {
         if self.addresses[used.place] != address {
             if is_served && self.addresses[0] == address {
                 *used = Used { place: 0, since: Instant::now(), refusals: 0 };
-                remark(format!("{address} serves requests again"));
+                (self.remark)(format!("{address} serves requests again"));
             }
             return; // another request has already switched
         }
@@ -74,23 +69,13 @@ impl Endpoints {
         if self.addresses.len() > 1 && (!has_responded || used.refusals >= REFUSALS_MAX) {
             let place = (used.place + 1) % self.addresses.len();
             *used = Used { place, since: Instant::now(), refusals: 0 };
-            remark(format!("{address} does not serve requests; using {}", self.addresses[place]));
+            (self.remark)(format!("{address} does not serve requests; using {}", self.addresses[place]));
         }
     }
 
-    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
-        let late = |_| "no response in time".to_owned();
-        let response = timeout(REQUEST_DEADLINE, self.http.request(request.map(Full::new))).await.map_err(late)?;
-        let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
-        let mut body = Limited::new(body, RESPONSE_SIZE_MAX);
-        // Copy each frame at once, so that the HTTP client can reuse its buffer for the next one.
-        let mut bytes = Vec::with_capacity(usize::try_from(body.size_hint().lower()).unwrap_or(0));
-        while let Some(frame) = timeout(REQUEST_DEADLINE, body.frame()).await.map_err(late)? {
-            if let Some(data) = frame.map_err(|error| error.to_string())?.data_ref() {
-                bytes.extend_from_slice(data);
-            }
-        }
-        Ok(Response::from_parts(head, bytes.into()))
+    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, SendError> {
+        let (head, body) = self.http.send(request.map(whole_body), REQUEST_DEADLINE).await?.into_parts();
+        Ok(Response::from_parts(head, read_body(body, RESPONSE_SIZE_MAX, REQUEST_DEADLINE).await?))
     }
 }
 
@@ -127,8 +112,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_mount_fails_over_and_retries_the_first_endpoint_later() {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let endpoints = Endpoints::new(&["http://a:1/".to_owned(), "http://b:1".to_owned()], None).unwrap();
+        let http = HttpClient::new(meridian_authorities::client_config(None), None);
+        let endpoints = Endpoints::new(&["http://a:1/".to_owned(), "http://b:1".to_owned()], http, drop);
         assert_eq!(endpoints.endpoint(), "http://a:1");
         endpoints.note("http://a:1", false, false);
         endpoints.note("http://a:1", false, false); // a second request that was on its way
