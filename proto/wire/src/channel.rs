@@ -6,8 +6,11 @@
 //! silently.
 
 use std::future::Future;
+use std::io;
 use std::time::Duration;
 
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
@@ -72,10 +75,43 @@ pub fn channel(
     Dialer::default().channel(address, identity, server_name, timings)
 }
 
+impl Dialer {
+    /// Like `channel`, but the channel connects through this dialer.
+    ///
+    /// # Errors
+    /// As `channel`.
+    pub fn channel(
+        &self,
+        address: &str,
+        identity: &Identity,
+        server_name: &str,
+        timings: &LinkTimings,
+    ) -> Result<Channel, ChannelError> {
+        let endpoint = endpoint(address, timings)?;
+        let name = ServerName::try_from(server_name.to_owned())
+            .map_err(|_| ChannelError::Name { server_name: server_name.to_owned() })?;
+        let (dialer, identity, address) = (self.clone(), identity.clone(), address.to_owned());
+        let connect_timeout = timings.connect_timeout;
+        Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
+            let (dialer, address, name) = (dialer.clone(), address.clone(), name.clone());
+            let identity = identity.clone();
+            let connect = async move {
+                let pipe = dialer.connect(&address).await?;
+                identity.connect_grpc(name, pipe).await
+            };
+            // This does not use tonic's connect timeout, which reports an unreachable peer as an unknown error.
+            async move {
+                let connected = tokio::time::timeout(connect_timeout, connect).await;
+                connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(TokioIo::new)
+            }
+        })))
+    }
+}
+
 /// The endpoint of a channel. The channel's connector adds TLS, so that each connection uses the current certificate.
 /// The TLS built into tonic would keep using the initial certificate. The scheme is `http`, because tonic accepts
 /// `https` only with its own TLS.
-pub(crate) fn endpoint(address: &str, timings: &LinkTimings) -> Result<Endpoint, ChannelError> {
+fn endpoint(address: &str, timings: &LinkTimings) -> Result<Endpoint, ChannelError> {
     let bad_address = |source| ChannelError::Address { address: address.to_owned(), source };
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(bad_address)?

@@ -12,6 +12,7 @@
 //!   connection breaks when the certificate of its peer is revoked.
 //! - Every message size, flow-control window and waiting time has a named limit, in `limits` or `LinkTimings`.
 
+mod admission;
 mod caller;
 mod channel;
 mod codec;
@@ -23,23 +24,26 @@ mod incoming;
 pub mod limits;
 mod link_gate;
 mod member_verifier;
+mod pipe;
 mod revocation;
 mod secured;
 mod server;
 pub mod tls;
 mod trusted_stream;
 
+pub use admission::{Admitted, gated};
 pub use caller::{
     CallerError, FORGOTTEN_NOTICE, LocalNode, Members, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, Peer, PeerCertificates,
     is_forgotten,
 };
 pub use channel::{ChannelError, LinkTimings, call, channel, comparison_client, raft_client, replication_client};
-pub use dialer::{BoxedPipe, Dialer, Listener, Pipe};
+pub use dialer::Dialer;
 pub use entries::{EntriesError, PackedEntries, pack_entries, unpack_entries};
 pub use fields::FieldError;
 pub use handshakes::Handshakes;
 pub use incoming::{Connection, Incoming, incoming, incoming_limited};
-pub use link_gate::{Admitted, GatedStream, LinkGate, gated};
+pub use link_gate::{GatedStream, LinkGate};
+pub use pipe::{BoxedPipe, Listener, Pipe};
 pub use revocation::{Revocation, serial_number};
 pub use secured::{Secured, secured};
 pub use server::{comparison_server, raft_server, replication_server, server};

@@ -12,16 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use meridian_types::DatacenterId;
-use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
-use tokio_rustls::server::TlsStream;
-use tonic::codegen::tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::Connected;
-
-use crate::caller::Members;
-use crate::tls::Identity;
-use crate::trusted_stream::{TrustedStream, chain_of};
 
 /// The error message for connections that the gate refuses or breaks. The status screen shows it too.
 const CLOSED: &str = "the links of this datacenter are closed for a drill";
@@ -67,7 +60,7 @@ impl LinkGate {
     }
 
     /// Waits until the gate is closed, and then returns the id of this node's datacenter.
-    async fn closed(self) -> DatacenterId {
+    pub(crate) async fn closed(self) -> DatacenterId {
         let mut state = self.0.closed_for.subscribe();
         match state.wait_for(Option::is_some).await.map(|state| *state) {
             Ok(Some(own)) => own,
@@ -88,52 +81,13 @@ impl LinkGate {
         let closed = async move {
             gate.closed().await;
         };
-        GatedStream { stream, gate: self.clone(), cut: Some(Box::pin(closed)) }
-    }
-}
-
-impl Members {
-    /// Wraps an accepted connection. It breaks when `identity` no longer trusts the peer's certificate, and when the
-    /// peer ceases to be a member. A connection from another datacenter also breaks when the gate closes.
-    pub fn admit<IO>(&self, stream: TlsStream<IO>, identity: &Identity) -> Admitted<IO> {
-        let chain = chain_of(stream.get_ref().1);
-        let (members, certificate) = (self.clone(), chain.first().cloned());
-        let cut = async move { members.cut_off(certificate).await };
-        let changes = vec![identity.changes(), self.changes()];
-        let (members, identity, mut was_member) = (self.clone(), identity.clone(), false);
-        // A peer that connects after its removal stays connected. Each of its requests is refused with the reason.
-        let stream = TrustedStream::new(stream, changes, move || {
-            let is_member = chain.first().is_some_and(|leaf| members.include(leaf));
-            was_member |= is_member;
-            is_member == was_member && identity.trusts(&chain)
-        });
-        GatedStream { stream, gate: self.gate().clone(), cut: Some(Box::pin(cut)) }
+        self.until(stream, closed)
     }
 
-    /// If the certificate belongs to a node of this datacenter, this future never completes. Otherwise it completes
-    /// when the gate closes.
-    async fn cut_off(&self, certificate: Option<CertificateDer<'static>>) {
-        let own = self.gate().clone().closed().await;
-        if certificate.is_some_and(|certificate| self.is_of(&certificate, own)) {
-            std::future::pending::<()>().await;
-        }
+    /// Wraps a connection, so that it breaks when `cut` completes. That may happen only while the gate is closed.
+    pub(crate) fn until<S>(&self, stream: S, cut: impl Future<Output = ()> + Send + 'static) -> GatedStream<S> {
+        GatedStream { stream, gate: self.clone(), cut: Some(Box::pin(cut)) }
     }
-}
-
-/// A connection that a node has accepted from another node.
-pub type Admitted<IO> = GatedStream<TrustedStream<TlsStream<IO>>>;
-
-/// Wraps the connections of the gRPC port, as `Members::admit` describes.
-pub fn gated<S, IO>(
-    secured: S,
-    members: &Members,
-    identity: &Identity,
-) -> impl Stream<Item = io::Result<Admitted<IO>>> + use<S, IO>
-where
-    S: Stream<Item = io::Result<TlsStream<IO>>>,
-{
-    let (members, identity) = (members.clone(), identity.clone());
-    secured.map(move |accepted| accepted.map(|stream| members.admit(stream, &identity)))
 }
 
 /// A connection that breaks when the future `cut` completes. That future is polled in two cases only: while the gate is

@@ -33,8 +33,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::caller::Members;
-use crate::dialer::Pipe;
 use crate::member_verifier::MemberVerifier;
+use crate::pipe::Pipe;
 use crate::revocation::{Revocation, issued_unix_ms};
 use crate::trusted_stream::{TrustedStream, chain_of};
 
