@@ -24,10 +24,3 @@ pub use exchange::SecretExchange;
 pub use keeper::SecretKeeper;
 pub use rotation::{REPORT_CONTEXT, change, list};
 pub use sealed_search::SealedSearch;
-
-/// Bytes for a new secret.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    meridian_env::entropy::fill(&mut bytes);
-    bytes
-}

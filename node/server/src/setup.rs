@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, anyhow, bail};
+use meridian_env::entropy;
 use meridian_topology::{Node, Policy, Tree};
 use meridian_types::{DatacenterId, NodeId, ReplicaCode};
 use serde::{Deserialize, Serialize};
@@ -32,7 +33,6 @@ use crate::config::{
 };
 use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::pki::{Authority, VALID_DAYS, Validity};
-use crate::secrets::random;
 
 /// The number of ports reserved for one datacenter. The ports of node j of datacenter i start at
 /// `port_base + 100 * i + 10 * j`.
@@ -271,15 +271,15 @@ impl ClusterPlan {
 
         let cluster = ClusterSection {
             name: self.name.clone(),
-            id: hex::encode(random::<16>()),
+            id: hex::encode(entropy::secret::<16>()),
             partitions: self.partitions,
             replication: code.to_string(),
         };
         let secrets = Secrets {
-            access_key: format!("MRDN{}", hex::encode_upper(random::<8>())),
-            secret_key: hex::encode(random::<20>()),
-            gossip_key: hex::encode(random::<32>()),
-            cluster_key: hex::encode(random::<32>()),
+            access_key: format!("MRDN{}", hex::encode_upper(entropy::secret::<8>())),
+            secret_key: hex::encode(entropy::secret::<20>()),
+            gossip_key: hex::encode(entropy::secret::<32>()),
+            cluster_key: hex::encode(entropy::secret::<32>()),
         };
         let inside = (0..self.datacenters).map(|index| self.datacenter(index, &self.address));
         let inside: Vec<DatacenterSection> = inside.collect::<Result<_>>()?;

@@ -173,10 +173,5 @@ pub(super) fn time_of(unix_ms: u64) -> String {
 
 /// Percent-encodes all but the unreserved characters of RFC 3986.
 pub(super) fn encode(text: &str) -> String {
-    text.bytes()
-        .map(|byte| match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => char::from(byte).to_string(),
-            _ => format!("%{byte:02X}"),
-        })
-        .collect()
+    meridian_sigv4::percent_encoded(text.as_bytes(), false)
 }

@@ -9,14 +9,13 @@ use anyhow::{Context, Result};
 use jiff::ToSpan;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
+use meridian_env::entropy;
 use meridian_env::{Clock, SystemClock};
 use meridian_types::{DatacenterName, NodeName};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm,
 };
-
-use crate::secrets::random;
 
 /// Years for which certificates are valid. `meridian secrets rotate certificates` renews them.
 const VALID_YEARS: i32 = 10;
@@ -104,7 +103,7 @@ impl Authority {
         let server_name = meridian_wire::tls::server_name(node, datacenter);
         let mut params = CertificateParams::new(vec![server_name.clone()]).context("name a node")?;
         params.distinguished_name = name(&server_name);
-        let serial = meridian_wire::serial_number(validity.issued_unix_ms, random());
+        let serial = meridian_wire::serial_number(validity.issued_unix_ms, entropy::secret());
         params.serial_number = Some(SerialNumber::from_slice(&serial));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];

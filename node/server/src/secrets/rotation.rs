@@ -20,7 +20,6 @@ use meridian_wire::Revocation;
 use meridian_wire::tls::server_name;
 
 use crate::secrets::exchange::{NodeState, Responses, SecretExchange};
-use crate::secrets::random;
 use crate::secrets::versions::{RotatedSecret, Versions};
 
 /// The context string with which the report of a step is sealed (encrypted). The command needs the same string to
@@ -285,8 +284,10 @@ fn too_early(replaced_unix_ms: u64, now_unix_ms: u64, write_ms_max: u64, end_ses
 
 fn new_secret(kind: SecretKind) -> RotatedSecret {
     let value = match kind {
-        SecretKind::Admin => format!("MRDN{}:{}", hex::encode_upper(random::<8>()), hex::encode(random::<20>())),
-        _ => hex::encode(random::<32>()),
+        SecretKind::Admin => {
+            format!("MRDN{}:{}", hex::encode_upper(entropy::secret::<8>()), hex::encode(entropy::secret::<20>()))
+        }
+        _ => hex::encode(entropy::secret::<32>()),
     };
     let (version, created_unix_ms) = (new_version(), SystemClock::new().wall().unix_ms());
     RotatedSecret { kind, version, value, created_unix_ms, used_since_unix_ms: None, ends_unix_ms: None }
@@ -294,7 +295,7 @@ fn new_secret(kind: SecretKind) -> RotatedSecret {
 
 fn new_version() -> u32 {
     // Avoid 0, which is the version that `meridian init` created.
-    u32::from_le_bytes(random()).max(1)
+    u32::from_le_bytes(entropy::secret()).max(1)
 }
 
 async fn store(exchange: &SecretExchange, change: impl FnOnce(&mut Versions) + Send + 'static) -> Result<()> {
