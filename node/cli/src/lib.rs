@@ -45,6 +45,8 @@ pub fn main(words: Vec<OsString>) -> ExitCode {
             exit_code_of(&error)
         }
     };
+    // A blocking thread that still uses a timer panics when the runtime shuts down. That must not change the exit code.
+    drop(std::panic::take_hook());
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     code
 }
