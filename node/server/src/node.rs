@@ -171,3 +171,6 @@ fn layout(config: &NodeConfig) -> Layout {
     let nodes = founders.map(|node| (node.id, node.rack.clone()));
     Layout { partitions: config.partitions, nodes: nodes.collect() }
 }
+
+#[cfg(test)]
+mod tests;
