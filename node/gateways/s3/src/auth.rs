@@ -1,17 +1,17 @@
 //! Identifies the sender of a request and checks its permissions.
 //!
-//! `authentication` verifies signatures. `access` and `guard` evaluate policies and access control lists. `gateway`
-//! provides each operation with the object store and with the bucket that the request was authorised for.
+//! `authentication` verifies signatures. `access` and `guard` evaluate policies and access control lists.
+//! `authorized` provides each operation with the bucket that the request was authorised for.
 
 pub(crate) mod access;
 pub(crate) mod access_check;
 pub(crate) mod acl_wire;
 pub(crate) mod actions;
 pub(crate) mod authentication;
+pub(crate) mod authorized;
 pub(crate) mod catalog_users;
 pub(crate) mod credentials;
 pub(crate) mod extra_rules;
-pub(crate) mod gateway;
 pub(crate) mod guard;
 pub(crate) mod kept;
 pub(crate) mod key_holder;

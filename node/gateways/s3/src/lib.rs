@@ -26,7 +26,7 @@ mod server;
 pub use auth::access_check::{AccessCheck, AccessExplanation, AccessQuestion, AccessStatement};
 pub use auth::catalog_users::CatalogUsers;
 pub use auth::credentials::{CredentialsError, CredentialsProvider};
-pub use auth::gateway::DurableEverywhere;
+pub use object::DurableEverywhere;
 pub use object::lifecycle_rules::lifecycle_rules;
 pub use protocol::operation::Operation as S3Operation;
 pub use protocol::principal::{Principal, SessionLimits};

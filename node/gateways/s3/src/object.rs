@@ -14,8 +14,40 @@ pub(crate) mod locks;
 pub(crate) mod moving;
 pub(crate) mod multipart;
 pub(crate) mod multipart_lists;
-pub(crate) mod plain;
+mod plain;
+mod plain_get;
+pub(crate) mod plain_put;
 pub(crate) mod put;
 pub(crate) mod replication_status;
 pub(crate) mod restore;
 pub(crate) mod tagging;
+
+use std::sync::Arc;
+
+use meridian_object::Objects;
+use meridian_types::Timestamp;
+
+use crate::protocol::context::RequestContext;
+use crate::protocol::sse::Sse;
+
+/// A function that returns the timestamp up to which every datacenter has all writes, including the object data.
+pub type DurableEverywhere = Arc<dyn Fn() -> Timestamp + Send + Sync>;
+
+/// Each operation of this module is a method of this type.
+#[derive(Clone)]
+pub(crate) struct ObjectGateway {
+    objects: Objects,
+    durable_everywhere: Option<DurableEverywhere>,
+    sse: Sse,
+}
+
+impl ObjectGateway {
+    pub fn new(objects: Objects, durable_everywhere: Option<DurableEverywhere>, sse: Sse) -> Self {
+        Self { objects, durable_everywhere, sse }
+    }
+
+    /// A copy of the gateway that records its reads and writes in the trace of one request.
+    pub fn for_request(&self, context: &RequestContext) -> Self {
+        Self::new(self.objects.traced(&context.trace()), self.durable_everywhere.clone(), self.sse)
+    }
+}

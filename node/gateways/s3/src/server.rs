@@ -30,17 +30,19 @@ use tokio::net::TcpListener;
 
 use crate::auth::access::Access;
 use crate::auth::authentication::{Authentication, Clock};
-use crate::auth::gateway::Gateway;
 use crate::auth::guard::Guard;
+use crate::bucket::BucketGateway;
 use crate::bucket::access_log::BucketLogs;
 use crate::bucket::control_tags::ControlTags;
 use crate::iam::Iam;
+use crate::object::ObjectGateway;
 use crate::object::form::Forms;
 use crate::protocol::sse::Sse;
 use crate::protocol::target::Domains;
 use crate::server::admission::Admission;
 use crate::server::codec::Codec;
 use crate::server::config::S3Config;
+use crate::server::operations::Operations;
 use crate::server::respond::{Responder, Store};
 
 /// The response to a connection beyond the limit.
@@ -65,8 +67,8 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
     let guard = Guard::new(objects.clone());
-    let store = store(&config, objects, guard.clone());
-    let operations = store.gateway.clone();
+    let store = store(&config, objects.clone(), guard.clone());
+    let operations = Operations { object: store.gateway.clone(), bucket: BucketGateway::new(objects) };
     serve_with(config, operations, Access::Guarded(guard), Some(store), listener, shutdown).await
 }
 
@@ -107,7 +109,7 @@ pub(crate) async fn serve_with(
     let serving = port.serve(listener, respond, shutdown);
     match &responder.store {
         None => serving.await,
-        Some(store) => store.logs.follow(serving, &store.gateway.objects, config.bucket_logs_interval).await,
+        Some(store) => store.logs.follow(serving, &store.objects, config.bucket_logs_interval).await,
     }
     Ok(())
 }
@@ -130,7 +132,7 @@ fn listener_limits(config: &S3Config) -> ListenerLimits {
 }
 
 fn responder(config: &S3Config, operations: impl S3, access: Access, store: Option<Store>) -> Responder {
-    let clock = clock(store.as_ref().map(|store| store.gateway.objects.clone()));
+    let clock = clock(store.as_ref().map(|store| store.objects.clone()));
     Responder {
         domains: Domains::new(&config.domains),
         admission: Admission::new(&config.limits, config.signature_v2),
@@ -151,11 +153,11 @@ fn responder(config: &S3Config, operations: impl S3, access: Access, store: Opti
 fn store(config: &S3Config, objects: Objects, guard: Guard) -> Store {
     let (credentials, keys) = (&config.credentials, &config.key_limits);
     let sse = Sse { takes_customer_keys: config.customer_keys_over_http };
-    let gateway = Gateway::new(objects.clone(), config.durable_everywhere.clone(), sse);
+    let gateway = ObjectGateway::new(objects.clone(), config.durable_everywhere.clone(), sse);
     Store {
-        iam: Iam::new(objects, Arc::clone(credentials), guard.clone(), Arc::clone(keys)),
+        iam: Iam::new(objects.clone(), Arc::clone(credentials), guard.clone(), Arc::clone(keys)),
         control: ControlTags {
-            gateway: gateway.clone(),
+            gateway: BucketGateway::new(objects.clone()),
             guard: guard.clone(),
             credentials: Arc::clone(credentials),
             keys: Arc::clone(keys),
@@ -170,6 +172,7 @@ fn store(config: &S3Config, objects: Objects, guard: Guard) -> Store {
         },
         logs: BucketLogs::new(),
         gateway,
+        objects,
     }
 }
 

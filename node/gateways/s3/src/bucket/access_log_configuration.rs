@@ -9,21 +9,22 @@ use s3s::dto::TimestampFormat;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::acl_wire::{grants, log_acl};
-use crate::auth::gateway::Gateway;
+use crate::auth::authorized::bucket_row;
 use crate::auth::row_access::ownership;
+use crate::bucket::BucketGateway;
 use crate::protocol::document_xml::{from_text, to_text};
 use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, error_with_status, malformed_xml};
 use crate::protocol::object_errors::object_error;
 use crate::protocol::wire_values::{bucket_name, format_timestamp, object_key, timestamp};
 
-impl Gateway {
+impl BucketGateway {
     pub(crate) async fn on_get_bucket_logging(
         &self,
         request: S3Request<dto::GetBucketLoggingInput>,
     ) -> S3Result<S3Response<dto::GetBucketLoggingOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let logging_enabled = row.settings.document(DocumentKind::Logging).and_then(logging_enabled);
         Ok(S3Response::new(dto::GetBucketLoggingOutput { logging_enabled }))
     }
@@ -34,7 +35,7 @@ impl Gateway {
         request: S3Request<dto::PutBucketLoggingInput>,
     ) -> S3Result<S3Response<dto::PutBucketLoggingOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let text = match input.bucket_logging_status.logging_enabled {
             None => None,
             Some(enabled) => {

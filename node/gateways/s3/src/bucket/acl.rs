@@ -6,18 +6,20 @@ use s3s::dto;
 use s3s::{S3Request, S3Response, S3Result};
 
 use crate::auth::acl_wire::{AclRequest, acls_off, check_acl, grants, owner_of};
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::failed;
 use crate::auth::row_access::{bucket_acl, ownership};
+use crate::bucket::BucketGateway;
 use crate::bucket::policy::acl_with_ownership;
 use crate::protocol::errors::{error_with_status, invalid_argument};
 
-impl Gateway {
+impl BucketGateway {
     pub(crate) async fn on_get_bucket_acl(
         &self,
         request: S3Request<dto::GetBucketAclInput>,
     ) -> S3Result<S3Response<dto::GetBucketAclOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let acl = if ownership(&row)?.is_enforced() { Acl::private(&row.owner) } else { bucket_acl(&row)? };
         let owner = Some(owner_of(&self.objects, &row.owner));
         Ok(S3Response::new(dto::GetBucketAclOutput { grants: Some(grants(&self.objects, &acl)), owner }))
@@ -28,7 +30,7 @@ impl Gateway {
         request: S3Request<dto::PutBucketAclInput>,
     ) -> S3Result<S3Response<dto::PutBucketAclOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let requested = AclRequest {
             canned: input.acl.as_ref().map(|acl| acl.as_str()),
             headers: [

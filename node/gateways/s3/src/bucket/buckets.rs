@@ -7,8 +7,11 @@ use meridian_types::{DatacenterId, DatacenterName, ReplicaCode};
 use s3s::dto;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::{failed, owner, principal_of};
 use crate::auth::extra_rules::BUCKET_CREATION;
-use crate::auth::gateway::{Gateway, failed, owner, principal_of};
+use crate::bucket::BucketGateway;
 use crate::bucket::documents::checked_tagging;
 use crate::bucket::headers::region_of;
 use crate::protocol::context::context_of;
@@ -46,7 +49,7 @@ const REPLICATION_HEADER: &str = "x-meridian-replication";
 /// With this request header, HeadBucket returns the bucket's usage in its response headers.
 const USAGE_HEADER: &str = "x-meridian-usage";
 
-impl Gateway {
+impl BucketGateway {
     /// Lists the buckets of the caller's account. An administrator gets all buckets.
     pub(crate) async fn on_list_buckets(
         &self,
@@ -137,7 +140,7 @@ impl Gateway {
         request: S3Request<dto::HeadBucketInput>,
     ) -> S3Result<S3Response<dto::HeadBucketOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let bucket_region = Some(self.region_of(&row));
         let access_point_alias = Some(false);
         let output = dto::HeadBucketOutput { bucket_region, access_point_alias, ..Default::default() };
@@ -166,7 +169,7 @@ impl Gateway {
     ) -> S3Result<S3Response<dto::DeleteBucketOutput>> {
         refuse_subresources(&request.method, &request.uri, &[])?;
         let expected = request.input.expected_bucket_owner.as_deref();
-        let bucket = self.bucket(&request.extensions, &request.input.bucket, expected).await?;
+        let bucket = checked_bucket(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         self.objects.buckets().delete_bucket(&bucket).await.map_err(failed(&request.extensions))?;
         Ok(S3Response::new(dto::DeleteBucketOutput {}))
     }
@@ -176,7 +179,7 @@ impl Gateway {
         request: S3Request<dto::GetBucketLocationInput>,
     ) -> S3Result<S3Response<dto::GetBucketLocationOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let location_constraint = Some(self.region_of(&row).into());
         Ok(S3Response::new(dto::GetBucketLocationOutput { location_constraint }))
     }

@@ -21,10 +21,10 @@ use meridian_sigv4::{Claim, PayloadHash, Verifier, form_decoded};
 use s3s::{Body, S3ErrorCode, S3Result, dto};
 
 use crate::auth::credentials::CredentialsProvider;
-use crate::auth::gateway::Gateway;
 use crate::auth::guard::Guard;
 use crate::auth::key_holder::KeyHolder;
 use crate::auth::policy_request::{PolicyRequest, RESOURCE_TAGS, removed_names};
+use crate::bucket::BucketGateway;
 use crate::bucket::documents::checked_tagging;
 use crate::protocol::context::RequestContext;
 use crate::protocol::document_xml::{from_text, tags_in, to_text};
@@ -40,7 +40,7 @@ const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 
 /// Responds to S3 Control requests for tags.
 pub(crate) struct ControlTags {
-    pub gateway: Gateway,
+    pub gateway: BucketGateway,
     pub guard: Guard,
     pub credentials: Arc<dyn CredentialsProvider>,
     /// Limits the number of concurrent requests per access key.

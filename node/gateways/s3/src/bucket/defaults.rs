@@ -9,12 +9,13 @@ use meridian_types::BucketName;
 use s3s::dto;
 use s3s::{S3Error, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::Gateway;
+use crate::auth::authorized::bucket_row;
+use crate::bucket::BucketGateway;
 use crate::protocol::errors::error_with_status;
 
 macro_rules! responses {
     ($($method:ident, $input:ident, $output:ident => $response:expr;)*) => {
-        impl Gateway {
+        impl BucketGateway {
             $(
                 pub(crate) async fn $method(
                     &self,
@@ -51,7 +52,7 @@ responses! {
 
 macro_rules! absent_deletes {
     ($($method:ident, $input:ident, $output:ident;)*) => {
-        impl Gateway {
+        impl BucketGateway {
             $(
                 /// Always fails, because this configuration never exists here.
                 pub(crate) async fn $method(
@@ -81,7 +82,7 @@ fn no_such_configuration() -> S3Error {
     error_with_status("NoSuchConfiguration", StatusCode::NOT_FOUND, "The specified configuration does not exist.")
 }
 
-impl Gateway {
+impl BucketGateway {
     /// Checks that the bucket exists and has the expected owner. Returns the name of the bucket.
     async fn existing(
         &self,
@@ -89,7 +90,7 @@ impl Gateway {
         name: &str,
         expected_owner: Option<&str>,
     ) -> S3Result<BucketName> {
-        self.bucket_row(extensions, name, expected_owner).await.map(|row| row.name.clone())
+        bucket_row(&self.objects, extensions, name, expected_owner).await.map(|row| row.name.clone())
     }
 
     pub(crate) async fn on_get_bucket_intelligent_tiering_configuration(

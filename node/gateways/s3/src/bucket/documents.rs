@@ -14,7 +14,8 @@ use s3s::dto;
 use s3s::xml::Deserialize;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::Gateway;
+use crate::auth::authorized::bucket_row;
+use crate::bucket::BucketGateway;
 use crate::object::attributes::is_tag_char;
 use crate::object::replication_status::names_own_bucket;
 use crate::protocol::document_xml::{from_text, to_text};
@@ -35,7 +36,7 @@ const BUCKET_TAGS_MAX: usize = 50;
 
 macro_rules! documents {
     ($($method:ident, $input:ident, $output:ident, $kind:ident, |$document:ident, $row:ident| $take:expr;)*) => {
-        impl Gateway {
+        impl BucketGateway {
             $(
                 pub(crate) async fn $method(
                     &self,
@@ -43,7 +44,7 @@ macro_rules! documents {
                 ) -> S3Result<S3Response<dto::$output>> {
                     let S3Request { input: $document, extensions, .. } = request;
                     let expected = $document.expected_bucket_owner.as_deref();
-                    let $row = self.bucket_row(&extensions, &$document.bucket, expected).await?;
+                    let $row = bucket_row(&self.objects, &extensions, &$document.bucket, expected).await?;
                     let text: Option<String> = $take;
                     self.set_document(&extensions, &$row.name, DocumentKind::$kind, text).await?;
                     Ok(S3Response::new(dto::$output::default()))
@@ -77,13 +78,13 @@ documents! {
         |input, row| Some(to_text(&checked_payment(input.request_payment_configuration)?)?);
 }
 
-impl Gateway {
+impl BucketGateway {
     pub(crate) async fn on_put_bucket_replication(
         &self,
         request: S3Request<dto::PutBucketReplicationInput>,
     ) -> S3Result<S3Response<dto::PutBucketReplicationOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let replication = checked_replication(&row, input.replication_configuration)?;
         replication.rules.iter().try_for_each(|rule| check_effect(&row, rule))?;
         if !self.objects.buckets().keeps_copies_elsewhere(&row) {
@@ -99,14 +100,14 @@ impl Gateway {
 
 macro_rules! responses {
     ($($method:ident, $input:ident, $output:ident, |$row:ident| $response:expr;)*) => {
-        impl Gateway {
+        impl BucketGateway {
             $(
                 pub(crate) async fn $method(
                     &self,
                     request: S3Request<dto::$input>,
                 ) -> S3Result<S3Response<dto::$output>> {
                     let expected = request.input.expected_bucket_owner.as_deref();
-                    let $row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+                    let $row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
                     Ok($response)
                 }
             )*

@@ -13,7 +13,8 @@ use s3s::dto;
 use s3s::dto::TimestampFormat;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::Gateway;
+use crate::auth::authorized::bucket_row;
+use crate::bucket::BucketGateway;
 use crate::bucket::documents::{check_tag_texts, fingerprint};
 use crate::protocol::document_xml::{from_text, to_text};
 use crate::protocol::errors::{error, invalid_request, malformed_xml};
@@ -34,13 +35,13 @@ const SIZE_MIN_DEFAULT: &str = "all_storage_classes_128K";
 const SIZE_MIN_OTHER: &str = "varies_by_storage_class";
 const SIZE_MIN_OTHER_COMMENT: &str = "<!--varies_by_storage_class-->";
 
-impl Gateway {
+impl BucketGateway {
     pub(crate) async fn on_put_bucket_lifecycle_configuration(
         &self,
         request: S3Request<dto::PutBucketLifecycleConfigurationInput>,
     ) -> S3Result<S3Response<dto::PutBucketLifecycleConfigurationOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let size_min = input.transition_default_minimum_object_size;
         let comment = match size_min.as_ref().map_or(SIZE_MIN_DEFAULT, |size_min| size_min.as_str()) {
             SIZE_MIN_DEFAULT => "",
@@ -59,7 +60,7 @@ impl Gateway {
         request: S3Request<dto::GetBucketLifecycleConfigurationInput>,
     ) -> S3Result<S3Response<dto::GetBucketLifecycleConfigurationOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let absent = || error(S3ErrorCode::NoSuchLifecycleConfiguration, "The lifecycle configuration does not exist");
         let text = row.settings.document(DocumentKind::Lifecycle).ok_or_else(absent)?;
         let lifecycle: dto::BucketLifecycleConfiguration = from_text(text)?;

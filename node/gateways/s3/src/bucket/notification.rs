@@ -9,7 +9,9 @@ use meridian_object::{EventRule, event_rules};
 use s3s::dto;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::failed;
+use crate::bucket::BucketGateway;
 use crate::bucket::documents::fingerprint;
 use crate::protocol::errors::{error, malformed_xml, not_implemented};
 
@@ -17,13 +19,13 @@ use crate::protocol::errors::{error, malformed_xml, not_implemented};
 const ARN_START: &str = "arn:meridian:sqs::";
 const ARN_END: &str = ":webhook";
 
-impl Gateway {
+impl BucketGateway {
     pub(crate) async fn on_put_bucket_notification_configuration(
         &self,
         request: S3Request<dto::PutBucketNotificationConfigurationInput>,
     ) -> S3Result<S3Response<dto::PutBucketNotificationConfigurationOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let rules = rules_of(input.notification_configuration)?;
         self.objects.buckets().set_event_rules(&row.name, rules).await.map_err(failed(&extensions))?;
         Ok(S3Response::new(dto::PutBucketNotificationConfigurationOutput::default()))
@@ -34,7 +36,7 @@ impl Gateway {
         request: S3Request<dto::GetBucketNotificationConfigurationInput>,
     ) -> S3Result<S3Response<dto::GetBucketNotificationConfigurationOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let queues: Vec<_> = event_rules(&row).into_iter().map(queue_of).collect();
         Ok(S3Response::new(dto::GetBucketNotificationConfigurationOutput {
             queue_configurations: (!queues.is_empty()).then_some(queues),

@@ -7,22 +7,24 @@ use meridian_policy::{DocumentKind, Ownership, Policy, with_ids, with_names};
 use s3s::dto;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::failed;
 use crate::auth::policy_actions::check_actions;
 use crate::auth::principals::known_principals;
 use crate::auth::row_access::{access_block, bucket_acl};
+use crate::bucket::BucketGateway;
 use crate::protocol::document_xml::{from_text, to_text};
 use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{access_denied, error, error_with_status};
 use crate::protocol::xml::Document;
 
-impl Gateway {
+impl BucketGateway {
     pub(crate) async fn on_get_bucket_policy(
         &self,
         request: S3Request<dto::GetBucketPolicyInput>,
     ) -> S3Result<S3Response<dto::GetBucketPolicyOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let policy = row.settings.document(Setting::Policy).ok_or_else(no_policy)?;
         let known = known_principals(&self.objects).await.map_err(failed(&request.extensions))?;
         let policy = with_names(policy, &known);
@@ -36,7 +38,7 @@ impl Gateway {
         request: S3Request<dto::PutBucketPolicyInput>,
     ) -> S3Result<S3Response<dto::PutBucketPolicyOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let parse = |text: &str| {
             let parsed = Policy::parse(text, DocumentKind::Bucket(row.name.as_str()));
             parsed.map_err(|failure| error(S3ErrorCode::MalformedPolicy, failure.to_string()))
@@ -63,7 +65,7 @@ impl Gateway {
         request: S3Request<dto::DeleteBucketPolicyInput>,
     ) -> S3Result<S3Response<dto::DeleteBucketPolicyOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         self.set_document(&extensions, &row.name, Setting::Policy, None).await?;
         Ok(S3Response::new(dto::DeleteBucketPolicyOutput::default()))
     }
@@ -74,7 +76,7 @@ impl Gateway {
         request: S3Request<dto::GetBucketPolicyStatusInput>,
     ) -> S3Result<S3Response<dto::GetBucketPolicyStatusOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let text = row.settings.document(Setting::Policy).ok_or_else(no_policy)?;
         let policy = Policy::parse(text, DocumentKind::Bucket(row.name.as_str())).ok();
         let is_public = !access_block(&row)?.restrict_public_buckets && policy.is_some_and(|policy| policy.is_public());
@@ -87,7 +89,7 @@ impl Gateway {
         request: S3Request<dto::GetPublicAccessBlockInput>,
     ) -> S3Result<S3Response<dto::GetPublicAccessBlockOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let Some(text) = row.settings.document(Setting::PublicAccessBlock) else {
             return Err(error_with_status(
                 "NoSuchPublicAccessBlockConfiguration",
@@ -104,7 +106,7 @@ impl Gateway {
         request: S3Request<dto::PutPublicAccessBlockInput>,
     ) -> S3Result<S3Response<dto::PutPublicAccessBlockOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let requested = input.public_access_block_configuration;
         let set = |switch: Option<bool>| Some(switch == Some(true)); // an omitted switch is stored and returned as off
         let block = dto::PublicAccessBlockConfiguration {
@@ -122,7 +124,7 @@ impl Gateway {
         request: S3Request<dto::DeletePublicAccessBlockInput>,
     ) -> S3Result<S3Response<dto::DeletePublicAccessBlockOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         self.set_document(&extensions, &row.name, Setting::PublicAccessBlock, None).await?;
         Ok(S3Response::new(dto::DeletePublicAccessBlockOutput::default()))
     }
@@ -132,7 +134,7 @@ impl Gateway {
         request: S3Request<dto::GetBucketOwnershipControlsInput>,
     ) -> S3Result<S3Response<dto::GetBucketOwnershipControlsOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let Some(name) = row.settings.document(Setting::OwnershipControls) else {
             return Err(error_with_status(
                 "OwnershipControlsNotFoundError",
@@ -150,7 +152,7 @@ impl Gateway {
         request: S3Request<dto::PutBucketOwnershipControlsInput>,
     ) -> S3Result<S3Response<dto::PutBucketOwnershipControlsOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let malformed = || {
             let text = "The XML you provided was not well-formed or did not validate against our published schema";
             error(S3ErrorCode::MalformedXML, text)
@@ -170,7 +172,7 @@ impl Gateway {
         request: S3Request<dto::DeleteBucketOwnershipControlsInput>,
     ) -> S3Result<S3Response<dto::DeleteBucketOwnershipControlsOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         self.set_document(&extensions, &row.name, Setting::OwnershipControls, None).await?;
         Ok(S3Response::new(dto::DeleteBucketOwnershipControlsOutput::default()))
     }

@@ -6,16 +6,18 @@ use meridian_object::{DocumentKind, SettingChange, Versioning};
 use s3s::dto;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::failed;
+use crate::bucket::BucketGateway;
 use crate::protocol::errors::{access_denied, error, malformed_xml};
 
-impl Gateway {
+impl BucketGateway {
     pub(crate) async fn on_get_bucket_versioning(
         &self,
         request: S3Request<dto::GetBucketVersioningInput>,
     ) -> S3Result<S3Response<dto::GetBucketVersioningOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let status = match row.settings.versioning {
             Versioning::Off => None,
             Versioning::Enabled => Some(dto::BucketVersioningStatus::ENABLED),
@@ -30,7 +32,7 @@ impl Gateway {
         request: S3Request<dto::PutBucketVersioningInput>,
     ) -> S3Result<S3Response<dto::PutBucketVersioningOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let configuration = input.versioning_configuration;
         match configuration.mfa_delete.as_ref().map(|mfa| mfa.as_str()) {
             None | Some(dto::MFADelete::DISABLED) => {}

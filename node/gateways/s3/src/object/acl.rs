@@ -4,15 +4,17 @@ use meridian_object::{Attributes, Change, ChangeRequest};
 use s3s::{S3Request, S3Response, S3Result, dto};
 
 use crate::auth::acl_wire::{AclRequest, acls_off, check_acl, grants, owner_of, written_access};
-use crate::auth::gateway::{Gateway, failed, principal_of};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::{failed, principal_of};
 use crate::auth::row_access::{object_acl, ownership};
+use crate::object::ObjectGateway;
 use crate::object::locks::check_future;
 use crate::protocol::context::context_of;
 use crate::protocol::errors::{error_with_status, header_not_implemented};
 use crate::protocol::version_ids::{plain_read, version_id};
 use crate::protocol::wire_values::object_key;
 
-impl Gateway {
+impl ObjectGateway {
     /// Adds the owner and the ACL to the attributes of a new object. Also refuses a request whose retention date is not
     /// in the future, and a request with the unsupported header `x-amz-object-lock-event-hold`.
     ///
@@ -43,7 +45,7 @@ impl Gateway {
         request: S3Request<dto::GetObjectAclInput>,
     ) -> S3Result<S3Response<dto::GetObjectAclOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let outcome = self
             .objects
             .head(plain_read(row.name.clone(), &input.key, input.version_id.as_deref())?)
@@ -59,7 +61,7 @@ impl Gateway {
         request: S3Request<dto::PutObjectAclInput>,
     ) -> S3Result<S3Response<dto::PutObjectAclOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         if ownership(&row)?.is_enforced() {
             return Err(acls_off());
         }

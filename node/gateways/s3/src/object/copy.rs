@@ -8,8 +8,10 @@ use meridian_object::{
 use s3s::dto;
 use s3s::{S3Error, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::failed;
 use crate::auth::kept::with_kept;
+use crate::object::ObjectGateway;
 use crate::object::attributes::{AttributeHeaders, REDIRECT};
 use crate::object::moving::WithoutCopy;
 use crate::protocol::checksums::{computed, named, type_name, write_elements};
@@ -22,7 +24,7 @@ use crate::protocol::version_ids::{self, version_text};
 use crate::protocol::wire_values::object_key;
 use crate::protocol::xml::Document;
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_copy_object(
         &self,
         request: S3Request<dto::CopyObjectInput>,
@@ -36,7 +38,8 @@ impl Gateway {
         }
         let (encryption, source_key) =
             (self.sse.of(&extensions).requested_encryption(&headers)?, self.sse.of(&extensions).source_key(&headers)?);
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let conditions = ReadConditions {
             if_match: input.copy_source_if_match,
             if_none_match: input.copy_source_if_none_match,
@@ -107,7 +110,7 @@ impl Gateway {
         expected_owner: Option<&str>,
     ) -> S3Result<CopySource> {
         let (bucket, key, version) = source_names(source)?;
-        let bucket = self.bucket(extensions, bucket, expected_owner).await?;
+        let bucket = checked_bucket(&self.objects, extensions, bucket, expected_owner).await?;
         Ok(CopySource {
             bucket,
             key: object_key(key)?,

@@ -5,7 +5,10 @@ use meridian_object::{Condition, DELETES_IN_REQUEST_MAX, DeleteItem, DeleteOutco
 use s3s::dto;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::failed;
+use crate::object::ObjectGateway;
 use crate::protocol::checksums::{ALGORITHMS, header};
 use crate::protocol::context::context_of;
 use crate::protocol::errors::{access_denied, error, invalid_request, no_such_key};
@@ -16,14 +19,14 @@ use crate::protocol::version_ids::{version_id, version_text};
 use crate::protocol::wire_values::{object_key, unix_ms};
 use crate::protocol::xml::Document;
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_delete_object(
         &self,
         request: S3Request<dto::DeleteObjectInput>,
     ) -> S3Result<S3Response<dto::DeleteObjectOutput>> {
         refuse_subresources(&request.method, &request.uri, &["versionId"])?;
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let bypass_governance = input.bypass_governance_retention == Some(true);
         if bypass_governance && row.settings.object_lock.is_none() {
             let text = "x-amz-bypass-governance-retention is only applicable to Object Lock enabled buckets.";
@@ -61,7 +64,8 @@ impl Gateway {
             let text = "A delete must name between 1 and 1000 keys.";
             return Err(error(S3ErrorCode::MalformedXML, text));
         }
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let quiet = input.delete.quiet == Some(true);
         let bypass_governance = input.bypass_governance_retention == Some(true);
         let context = context_of(&extensions).map(AsRef::as_ref);

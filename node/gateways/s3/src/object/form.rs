@@ -30,9 +30,9 @@ use meridian_upload_bodies::{FileStream, Form, FormError, PolicyError, PostPolic
 use s3s::{Body, S3Error, S3ErrorCode, S3Result, StdError};
 
 use crate::auth::credentials::CredentialsProvider;
-use crate::auth::gateway::Gateway;
 use crate::auth::guard::Guard;
 use crate::auth::policy_request::PolicyRequest;
+use crate::object::ObjectGateway;
 use crate::object::form::fields::{attributes, check_own_headers, headers};
 use crate::object::form::response::{Stored, form_response};
 use crate::object::form::signature::signer;
@@ -52,7 +52,7 @@ const FILE_NAME_VARIABLE: &str = "${filename}";
 
 /// Handles the forms of one gateway.
 pub(crate) struct Forms {
-    pub gateway: Gateway,
+    pub gateway: ObjectGateway,
     pub guard: Guard,
     pub credentials: Arc<dyn CredentialsProvider>,
     /// Limits the number of concurrent requests per access key.

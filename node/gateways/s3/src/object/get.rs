@@ -14,7 +14,9 @@ use meridian_sigv4::form_decoded;
 use s3s::dto;
 use s3s::{Body, S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed, principal_of};
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::{failed, principal_of};
+use crate::object::ObjectGateway;
 use crate::object::attributes::{CONTENT_TYPE_DEFAULT, expires, metadata};
 use crate::object::lifecycle_rules::expiration_header;
 use crate::object::locks::{legal_hold_status, mode_name};
@@ -72,7 +74,7 @@ fn check_read(uri: &Uri, headers: &HeaderMap, extensions: &Extensions) -> S3Resu
     Ok(())
 }
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_get_object(
         &self,
         request: S3Request<dto::GetObjectInput>,
@@ -82,7 +84,8 @@ impl Gateway {
         let S3Request { input, headers, extensions, .. } = request;
         let overridden = input.response_expires.is_some();
         let key = self.sse.of(&extensions).key_alone(&headers)?;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let version_named = input.version_id.is_some();
         let conditions = read_conditions(&headers, input.if_match, input.if_none_match)?;
         let get = GetRequest {
@@ -142,7 +145,8 @@ impl Gateway {
         let S3Request { input, headers, extensions, .. } = request;
         let overridden = input.response_expires.is_some();
         let key = self.sse.of(&extensions).key_alone(&headers)?;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let version_named = input.version_id.is_some();
         let conditions = read_conditions(&headers, input.if_match, input.if_none_match)?;
         let head = GetRequest {
@@ -198,7 +202,7 @@ impl Gateway {
     }
 }
 
-impl Gateway {
+impl ObjectGateway {
     /// Reads the requested range, or the whole object if `If-Range` does not match (RFC 9110 §13.1.5). Also returns
     /// whether the range was applied.
     async fn get_in_range(
@@ -255,7 +259,7 @@ fn naming_range(failure: S3Error, headers: &HeaderMap) -> S3Error {
     }
 }
 
-impl Gateway {
+impl ObjectGateway {
     fn replication_status(&self, extensions: &Extensions, info: &ObjectInfo) -> Option<dto::ReplicationStatus> {
         let bucket = context_of(extensions).and_then(|context| context.bucket());
         replication_status(&self.objects, self.durable_everywhere.as_ref(), bucket.map(Arc::as_ref), info)

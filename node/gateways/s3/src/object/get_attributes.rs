@@ -6,7 +6,9 @@ use meridian_object::{Checksum, ObjectInfo};
 use s3s::dto;
 use s3s::{S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::failed;
+use crate::object::ObjectGateway;
 use crate::object::attributes::storage_class;
 use crate::object::multipart_lists::part_marker;
 use crate::protocol::checksums::{type_name, write_elements};
@@ -18,7 +20,7 @@ use crate::protocol::xml::{Document, Xml};
 
 const KNOWN: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_get_object_attributes(
         &self,
         request: S3Request<dto::GetObjectAttributesInput>,
@@ -29,7 +31,8 @@ impl Gateway {
         let wants = |name: &str| wanted.iter().any(|wanted| wanted == name);
         let limit = page_size("max-parts", input.max_parts, PAGE_MAX)?;
         let marker = i32::from(part_marker(input.part_number_marker.unwrap_or_default())?);
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let read = plain_read(bucket, &input.key, input.version_id.as_deref())?;
         let info = self.objects.head_with_key(read, key.as_ref()).await.map_err(failed(&extensions))?.info;
         let document = Document::new("GetObjectAttributesResponse", |xml| {

@@ -9,7 +9,7 @@ use meridian_lifecycle::{Expiry, LifecycleFilter, LifecycleRule, NoncurrentExpir
 use meridian_object::{BucketRow, DocumentKind, ObjectInfo};
 use s3s::dto;
 
-use crate::auth::gateway::Gateway;
+use crate::object::ObjectGateway;
 use crate::protocol::context::context_of;
 use crate::protocol::document_xml::from_text;
 use crate::protocol::version_ids::plain_read;
@@ -88,7 +88,7 @@ pub(crate) fn expiration_of(
     Some(format!("expiry-date=\"{}\", rule-id=\"{id}\"", http_date(at)))
 }
 
-impl Gateway {
+impl ObjectGateway {
     /// The `x-amz-expiration` header for an object that was just created by a copy or a multipart upload. Rules can
     /// depend on tags, and these requests do not contain all of the object's tags, so the object's metadata is read
     /// back.

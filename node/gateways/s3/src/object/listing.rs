@@ -13,8 +13,10 @@ use s3s::dto;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
 use crate::auth::acl_wire::owner_of;
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::failed;
 use crate::auth::row_access::ownership;
+use crate::object::ObjectGateway;
 use crate::object::attributes::STANDARD;
 use crate::protocol::error_details::with_details;
 use crate::protocol::errors::{error, invalid_value};
@@ -27,7 +29,7 @@ const METADATA_HEADER: &str = "x-meridian-metadata";
 /// s3:GetObject, not only the permission to list the bucket.
 const LISTED_METADATA: [&str; 7] = ["mode", "uid", "gid", "mtime", "ctime", "atime", "rdev"];
 
-impl Gateway {
+impl ObjectGateway {
     /// The owner of an object, as S3 responses show it.
     pub(crate) fn object_owner(&self, row: &BucketRow, info: &ObjectInfo) -> dto::Owner {
         let writer = info.attributes.owner.as_deref().filter(|_| !is_enforced(row));
@@ -53,7 +55,7 @@ impl Gateway {
         refuse_parameters_of_v2(&uri)?;
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let limit = page_size("max-keys", input.max_keys, PAGE_MAX)?;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let prefix = input.prefix.unwrap_or_default();
         let marker = input.marker.unwrap_or_default();
         let delimiter = input.delimiter.filter(|delimiter| !delimiter.is_empty());
@@ -92,7 +94,7 @@ impl Gateway {
         let S3Request { input, extensions, headers, .. } = request;
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let limit = page_size("max-keys", input.max_keys, PAGE_MAX)?;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let prefix = input.prefix.unwrap_or_default();
         let delimiter = input.delimiter.filter(|delimiter| !delimiter.is_empty());
         let after = start_of_page(input.continuation_token.as_deref(), input.start_after.as_deref())?;

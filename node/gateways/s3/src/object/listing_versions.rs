@@ -10,7 +10,9 @@ use s3s::dto;
 use s3s::{S3Request, S3Response, S3Result};
 
 use crate::auth::acl_wire::owner_of;
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::failed;
+use crate::object::ObjectGateway;
 use crate::object::attributes::storage_class;
 use crate::object::listing::{Encoding, checksum_algorithms};
 use crate::object::put::checksum_type;
@@ -19,7 +21,7 @@ use crate::protocol::version_ids::{version_id, version_text};
 use crate::protocol::wire_values::{PAGE_MAX, etag, event_time, page_size};
 use crate::protocol::xml::Document;
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_list_object_versions(
         &self,
         request: S3Request<dto::ListObjectVersionsInput>,
@@ -33,7 +35,7 @@ impl Gateway {
             let text = "A version-id marker cannot be specified without a key marker.";
             return Err(invalid_argument("version-id-marker", text));
         }
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let marker_owner = owner_of(&self.objects, &row.owner);
         let prefix = input.prefix.unwrap_or_default();
         let delimiter = input.delimiter.filter(|delimiter| !delimiter.is_empty());

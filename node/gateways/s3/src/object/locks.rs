@@ -14,7 +14,9 @@ use meridian_object::{
 use s3s::dto;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::bucket_row;
+use crate::auth::authorized::failed;
+use crate::object::ObjectGateway;
 use crate::protocol::context::context_of;
 use crate::protocol::errors::{
     error, error_with_status, invalid_argument, invalid_request, invalid_value, malformed_xml, not_implemented,
@@ -27,13 +29,13 @@ use crate::protocol::xml::Document;
 const RETENTION_DAYS_MAX: i32 = 36_500;
 const RETENTION_YEARS_MAX: i32 = 100;
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_get_object_lock_configuration(
         &self,
         request: S3Request<dto::GetObjectLockConfigurationInput>,
     ) -> S3Result<S3Response<dto::GetObjectLockConfigurationOutput>> {
         let expected = request.input.expected_bucket_owner.as_deref();
-        let row = self.bucket_row(&request.extensions, &request.input.bucket, expected).await?;
+        let row = bucket_row(&self.objects, &request.extensions, &request.input.bucket, expected).await?;
         let Some(lock) = row.settings.object_lock else {
             let text = "Object Lock configuration does not exist for this bucket";
             return Err(error_with_status("ObjectLockConfigurationNotFoundError", StatusCode::NOT_FOUND, text));
@@ -50,7 +52,7 @@ impl Gateway {
         request: S3Request<dto::PutObjectLockConfigurationInput>,
     ) -> S3Result<S3Response<dto::PutObjectLockConfigurationOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let lock = object_lock(input.object_lock_configuration.ok_or_else(malformed_xml)?)?;
         if row.settings.versioning != Versioning::Enabled {
             let text = "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration";
@@ -66,7 +68,7 @@ impl Gateway {
         request: S3Request<dto::GetObjectRetentionInput>,
     ) -> S3Result<S3Response<dto::GetObjectRetentionOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         check_lockable(&row)?;
         let read = plain_read(row.name.clone(), &input.key, input.version_id.as_deref())?;
         let info = self.objects.head(read).await.map_err(failed(&extensions))?.info;
@@ -83,7 +85,7 @@ impl Gateway {
         request: S3Request<dto::PutObjectRetentionInput>,
     ) -> S3Result<S3Response<dto::PutObjectRetentionOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         check_lockable(&row)?;
         let document = context_of(&extensions).and_then(|context| context.xml());
         if document.is_some_and(|xml| String::from_utf8_lossy(xml).contains("EventHold")) {
@@ -116,7 +118,7 @@ impl Gateway {
         request: S3Request<dto::GetObjectLegalHoldInput>,
     ) -> S3Result<S3Response<dto::GetObjectLegalHoldOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         check_lockable(&row)?;
         let read = plain_read(row.name.clone(), &input.key, input.version_id.as_deref())?;
         let info = self.objects.head(read).await.map_err(failed(&extensions))?.info;
@@ -130,7 +132,7 @@ impl Gateway {
         request: S3Request<dto::PutObjectLegalHoldInput>,
     ) -> S3Result<S3Response<dto::PutObjectLegalHoldOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let row = self.bucket_row(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         check_lockable(&row)?;
         let status = input.legal_hold.and_then(|hold| hold.status).ok_or_else(malformed_xml)?;
         let on = legal_hold(status.as_str()).map_err(|_| malformed_xml())?;

@@ -16,8 +16,9 @@ use meridian_object::{Change, ChangeRequest, Condition, CopyRequest, Directive, 
 use s3s::dto;
 use s3s::{Body, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::failed;
 use crate::auth::guard::{Authorized, MOVE_HEADER};
+use crate::object::ObjectGateway;
 use crate::protocol::conditions::{ReadConditions, date_of, etag_of, write_condition};
 use crate::protocol::context::{RequestContext, set_working};
 use crate::protocol::errors::{header_not_implemented, invalid_request};
@@ -63,7 +64,7 @@ impl WithoutCopy {
     }
 }
 
-impl Gateway {
+impl ObjectGateway {
     /// Handles RenameObject. The request is parsed here, because s3s does not support this operation.
     ///
     /// Source: <https://docs.aws.amazon.com/AmazonS3/latest/API/API_RenameObject.html>

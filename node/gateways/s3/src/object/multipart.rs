@@ -14,8 +14,10 @@ use s3s::dto;
 use s3s::xml::{DeError, DeResult, Deserializer};
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed, principal_of};
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::{failed, principal_of};
 use crate::auth::kept::with_kept;
+use crate::object::ObjectGateway;
 use crate::object::attributes::AttributeHeaders;
 use crate::object::copy::source_failure;
 use crate::object::lifecycle_rules::abort_of;
@@ -37,7 +39,7 @@ use crate::protocol::wire_values::{etag, object_key, part_number, timestamp, upl
 use crate::protocol::xml::Document;
 use crate::protocol::xml_body::content_md5;
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_create_multipart_upload(
         &self,
         request: S3Request<dto::CreateMultipartUploadInput>,
@@ -50,7 +52,8 @@ impl Gateway {
         let encryption = self.sse.of(&extensions).requested_encryption(&headers)?;
         let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str());
         let checksum = upload_checksum(algorithm, input.checksum_type.as_ref().map(|kind| kind.as_str()))?;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let attributes = AttributeHeaders::of(&headers, input.metadata)?;
         let key = object_key(&input.key)?;
         let attributes = self.with_access(&extensions, &headers, attributes.into_attributes()?).await?;
@@ -81,7 +84,8 @@ impl Gateway {
         // The only encryption parameter of UploadPart is the customer's key (SSE-C). CreateMultipartUpload has set all
         // other encryption parameters.
         let customer = self.sse.of(&extensions).key_alone(&headers)?;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let length = body_length(input.content_length, &headers, input.body.as_ref())?;
         let body = verified(input.body, promised(&headers)?, context_of(&extensions).cloned());
         let put = PutPartRequest {
@@ -108,7 +112,8 @@ impl Gateway {
         let S3Request { input, headers, extensions, .. } = request;
         let (source_key, customer) =
             (self.sse.of(&extensions).source_key(&headers)?, self.sse.of(&extensions).key_alone(&headers)?);
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let conditions = ReadConditions {
             if_match: input.copy_source_if_match,
             if_none_match: input.copy_source_if_none_match,
@@ -150,7 +155,8 @@ impl Gateway {
         let S3Request { input, headers, extensions, uri, .. } = request;
         let document = context_of(&extensions).and_then(|context| context.xml());
         let parts = document.map_or(Ok(Vec::new()), |document| listed_parts(document)).map_err(|_| malformed_xml())?;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let complete = CompleteRequest {
             bucket,
             key: object_key(&input.key)?,
@@ -193,7 +199,8 @@ impl Gateway {
         if input.if_match_initiated_time.is_some() {
             return Err(not_implemented("An abort that depends on time"));
         }
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let (key, upload) = (object_key(&input.key)?, upload_id(&input.upload_id)?);
         self.objects.abort_upload(&bucket, &key, upload).await.map_err(failed(&extensions))?;
         Ok(S3Response::new(dto::AbortMultipartUploadOutput::default()))

@@ -6,7 +6,9 @@ use s3s::dto;
 use s3s::{S3Request, S3Response, S3Result};
 
 use crate::auth::acl_wire::owner_of;
-use crate::auth::gateway::{Gateway, failed, requester};
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::{failed, requester};
+use crate::object::ObjectGateway;
 use crate::object::attributes::storage_class;
 use crate::object::lifecycle_rules::abort_of;
 use crate::object::listing::Encoding;
@@ -17,7 +19,7 @@ use crate::protocol::errors::{invalid_argument, invalid_value};
 use crate::protocol::wire_values::{PAGE_MAX, event_time, object_key, page_size, timestamp, upload_id};
 use crate::protocol::xml::{Document, Xml};
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_list_parts(
         &self,
         request: S3Request<dto::ListPartsInput>,
@@ -26,7 +28,8 @@ impl Gateway {
         let limit = page_size("max-parts", input.max_parts, PAGE_MAX)?;
         let marker = input.part_number_marker.unwrap_or_default();
         let after = part_marker(marker)?;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let (key, upload) = (object_key(&input.key)?, upload_id(&input.upload_id)?);
         let list = ListPartsRequest { bucket, key, upload, after, limit };
         let page = self.objects.list_parts(list).await.map_err(failed(&extensions))?;
@@ -69,7 +72,8 @@ impl Gateway {
         let S3Request { input, extensions, .. } = request;
         let encoding = Encoding::of(input.encoding_type.as_ref())?;
         let limit = page_size("max-uploads", input.max_uploads, PAGE_MAX)?;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let prefix = input.prefix.unwrap_or_default();
         let delimiter = input.delimiter.filter(|delimiter| !delimiter.is_empty());
         let key_marker = input.key_marker.filter(|marker| !marker.is_empty());
@@ -121,7 +125,7 @@ impl Gateway {
     }
 }
 
-impl Gateway {
+impl ObjectGateway {
     /// The owner of the object that an upload creates: the bucket's owner, unless the upload records a different owner.
     fn owner_of_upload(&self, extensions: &Extensions, attributes: &Attributes) -> dto::Owner {
         let row = context_of(extensions).and_then(|context| context.bucket());

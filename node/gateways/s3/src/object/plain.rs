@@ -9,13 +9,10 @@
 
 use http::request::Parts;
 
-mod get;
-pub(crate) mod put;
-
 /// Whether a request can bypass s3s. The query string must be absent or equal to `query`. `query` is the `x-id`
 /// parameter that the AWS SDKs add for this operation. No header may be repeated. Each header must be common to all
 /// clients (`is_common`) or allowed for this operation (`is_allowed`).
-fn is_plain(parts: &Parts, query: &str, is_allowed: impl Fn(&str) -> bool) -> bool {
+pub(super) fn is_plain(parts: &Parts, query: &str, is_allowed: impl Fn(&str) -> bool) -> bool {
     let headers = &parts.headers;
     parts.uri.query().is_none_or(|it| it == query)
         && headers.len() == headers.keys_len()

@@ -8,8 +8,10 @@ use s3s::dto;
 use s3s::stream::ByteStream;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::failed;
 use crate::auth::kept::with_kept;
+use crate::object::ObjectGateway;
 use crate::object::attributes::AttributeHeaders;
 use crate::object::lifecycle_rules::expiration_of;
 use crate::protocol::checksums::{add_headers, kind_name, promised, texts, verified, with_default};
@@ -33,7 +35,7 @@ struct PutParameters {
     extensions: Extensions,
 }
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_put_object(
         &self,
         request: S3Request<dto::PutObjectInput>,
@@ -65,7 +67,8 @@ impl Gateway {
         if input.write_offset_bytes.is_some() {
             return Err(not_implemented("An append"));
         }
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let key = object_key(&input.key)?;
         let attributes = AttributeHeaders::of(&headers, input.metadata)?;
         let attributes = self.with_access(&extensions, &headers, attributes.into_attributes()?).await?;

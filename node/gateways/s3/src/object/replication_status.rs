@@ -10,7 +10,7 @@
 use meridian_object::{BucketRow, DocumentKind, ObjectInfo, Objects};
 use s3s::dto;
 
-use crate::auth::gateway::DurableEverywhere;
+use crate::object::DurableEverywhere;
 use crate::protocol::document_xml::from_text;
 
 pub(crate) fn replication_status(

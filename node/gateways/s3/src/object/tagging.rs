@@ -6,20 +6,23 @@ use meridian_object::{Change, ChangeRequest};
 use s3s::dto;
 use s3s::{S3Request, S3Response, S3Result};
 
-use crate::auth::gateway::{Gateway, failed};
+use crate::auth::authorized::checked_bucket;
+use crate::auth::authorized::failed;
+use crate::object::ObjectGateway;
 use crate::object::attributes::{check_tags, tag_set};
 use crate::protocol::errors::malformed_xml;
 use crate::protocol::version_ids::{plain_read, version_id, version_text};
 use crate::protocol::wire_values::object_key;
 use crate::protocol::xml::Document;
 
-impl Gateway {
+impl ObjectGateway {
     pub(crate) async fn on_get_object_tagging(
         &self,
         request: S3Request<dto::GetObjectTaggingInput>,
     ) -> S3Result<S3Response<dto::GetObjectTaggingOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let read = plain_read(bucket, &input.key, input.version_id.as_deref())?;
         let info = self.objects.head(read).await.map_err(failed(&extensions))?.info;
         let (tag_set, version_id) = (tag_set(&info.attributes), version_text(info.shown_version.as_ref()));
@@ -32,7 +35,8 @@ impl Gateway {
         request: S3Request<dto::PutObjectTaggingInput>,
     ) -> S3Result<S3Response<dto::PutObjectTaggingOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let tags = tags(input.tagging.tag_set)?;
         let change = ChangeRequest {
             bucket,
@@ -50,7 +54,8 @@ impl Gateway {
         request: S3Request<dto::DeleteObjectTaggingInput>,
     ) -> S3Result<S3Response<dto::DeleteObjectTaggingOutput>> {
         let S3Request { input, extensions, .. } = request;
-        let bucket = self.bucket(&extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
+        let bucket =
+            checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         let change = ChangeRequest {
             bucket,
             key: object_key(&input.key)?,

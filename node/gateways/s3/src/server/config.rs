@@ -8,7 +8,7 @@ use meridian_http_listener::{AccessLog, ClientTls, KeyLimits, ListenerCounts, Pl
 use meridian_traces::Tracer;
 
 use crate::auth::credentials::CredentialsProvider;
-use crate::auth::gateway::DurableEverywhere;
+use crate::object::DurableEverywhere;
 use crate::server::forward::{Forward, ForwardedRequests};
 use crate::server::observe::RequestObserver;
 

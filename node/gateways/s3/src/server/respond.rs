@@ -28,7 +28,6 @@ use s3s::{Body, S3Result};
 
 use crate::auth::access::Access;
 use crate::auth::authentication::Authentication;
-use crate::auth::gateway::Gateway;
 use crate::auth::guard::Authorized;
 use crate::bucket::access_log::BucketLogs;
 use crate::bucket::access_log_lines::{LoggedRequest, LoggedResponse};
@@ -36,8 +35,9 @@ use crate::bucket::control_tags::{ControlTags, tagged_bucket};
 use crate::bucket::cors::{CrossOrigin, preflight, rules_of};
 use crate::bucket::headers::add_bucket_headers;
 use crate::iam::Iam;
+use crate::object::ObjectGateway;
 use crate::object::form::{Forms, is_form};
-use crate::object::plain::put::is_plain_put;
+use crate::object::plain_put::is_plain_put;
 use crate::protocol::context::RequestContext;
 use crate::protocol::error_response::{ErrorCode, error_response};
 use crate::protocol::errors::{internal_error, slow_down};
@@ -89,7 +89,8 @@ pub(crate) struct Responder {
 /// The handlers that use `Objects` directly, without going through s3s.
 pub(crate) struct Store {
     /// Handles most GETs and PUTs without s3s.
-    pub gateway: Gateway,
+    pub objects: Objects,
+    pub gateway: ObjectGateway,
     /// Handles IAM and STS calls, which are forms posted to `/`.
     pub iam: Iam,
     /// Handles S3 Control requests for a bucket's tags. Terraform sends such requests.
@@ -180,7 +181,7 @@ impl Responder {
         self.report(context, &method, uri.path(), &response, request_bytes, started.elapsed());
         let mut note = self.note_of(context, &mut response);
         if let (false, Some(_), Some(store)) = (is_forwarded, context.logged(), &self.store) {
-            let objects = &store.gateway.objects;
+            let objects = &store.objects;
             let logged = LoggedResponse {
                 method: &method,
                 version,
@@ -246,7 +247,7 @@ impl Responder {
     }
 
     pub(crate) fn objects(&self) -> Option<&Objects> {
-        self.store.as_ref().map(|store| &store.gateway.objects)
+        self.store.as_ref().map(|store| &store.objects)
     }
 
     /// Like `run`, for a request whose sender can't be identified from its head. The request holds a slot of

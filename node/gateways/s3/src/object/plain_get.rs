@@ -17,11 +17,11 @@ use http_body_util::{Full, StreamBody};
 use meridian_object::{Attributes, BucketRow, ByteStream, DocumentKind, ObjectInfo};
 use s3s::{Body, S3Result, dto};
 
-use super::is_plain;
-use crate::auth::gateway::Gateway;
 use crate::auth::guard::Authorized;
+use crate::object::ObjectGateway;
 use crate::object::attributes::CONTENT_TYPE_DEFAULT;
 use crate::object::get::requested_checksums;
+use crate::object::plain::is_plain;
 use crate::protocol::checksums::{add_headers, type_name};
 use crate::protocol::context::RequestContext;
 use crate::protocol::object_errors::object_error;
@@ -33,7 +33,7 @@ const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 /// The expected number of response headers, not counting user metadata.
 const RESPONSE_HEADER_COUNT: usize = 16;
 
-impl Gateway {
+impl ObjectGateway {
     /// The response to an authorised GET. Returns `None` if the request must be handled by s3s instead.
     pub async fn get_plain(
         &self,

@@ -8,9 +8,9 @@ use http::{Extensions, HeaderName, HeaderValue, Response};
 use meridian_object::{BucketRow, DocumentKind};
 use s3s::{Body, S3Request, S3Result, dto};
 
-use super::is_plain;
-use crate::auth::gateway::Gateway;
 use crate::auth::guard::Authorized;
+use crate::object::ObjectGateway;
+use crate::object::plain::is_plain;
 use crate::protocol::checksums::{ALGORITHMS, SDK_ALGORITHM, header};
 use crate::protocol::context::RequestContext;
 use crate::protocol::errors::internal_error;
@@ -41,7 +41,7 @@ fn is_plain_bucket(row: &BucketRow) -> bool {
     row.settings.object_lock.is_none() && !relevant.into_iter().any(|kind| row.settings.documents.contains_key(&kind))
 }
 
-impl Gateway {
+impl ObjectGateway {
     /// The response to an authorised PUT for which `is_plain_put` holds.
     pub async fn put_plain(
         &self,

@@ -1,6 +1,4 @@
-//! Defines `Gateway`, through which the S3 operations use the store. Also has functions that return the sender of a
-//! request, and the bucket that the request is authorised for. The operations themselves are methods of `Gateway` in
-//! `object` and `bucket`.
+//! The sender of a request, and the bucket that the request is authorised for, as the operations see them.
 //!
 //! Invariants: an operation looks up each bucket with `authorized_bucket` before it uses that bucket.
 
@@ -8,7 +6,7 @@ use std::sync::Arc;
 
 use http::Extensions;
 use meridian_object::{BucketRow, ObjectError, Objects};
-use meridian_types::{BucketName, Timestamp};
+use meridian_types::BucketName;
 use s3s::dto;
 use s3s::{S3Error, S3Result};
 
@@ -16,56 +14,30 @@ use crate::protocol::context::{RequestContext, context_of};
 use crate::protocol::errors::access_denied;
 use crate::protocol::object_errors::object_error;
 use crate::protocol::principal::Principal;
-use crate::protocol::sse::Sse;
 use crate::protocol::wire_values::bucket_name;
 
 /// S3's canonical id of anonymous senders.
 const ANONYMOUS_ID: &str = "65a011a29cdf8ec533ec3d1ccaae921c";
 
-/// A function that returns the timestamp up to which every datacenter has all writes, including the object data.
-pub type DurableEverywhere = Arc<dyn Fn() -> Timestamp + Send + Sync>;
-
-/// Implements the S3 operations on top of `Objects`.
-#[derive(Clone)]
-pub(crate) struct Gateway {
-    pub objects: Objects,
-    pub durable_everywhere: Option<DurableEverywhere>,
-    pub sse: Sse,
+/// The row of a bucket that the request is authorised for.
+pub(crate) async fn bucket_row(
+    objects: &Objects,
+    extensions: &Extensions,
+    name: &str,
+    expected_owner: Option<&str>,
+) -> S3Result<Arc<BucketRow>> {
+    authorized_bucket(objects, extensions, &bucket_name(name)?, expected_owner).await
 }
 
-impl Gateway {
-    pub fn new(objects: Objects, durable_everywhere: Option<DurableEverywhere>, sse: Sse) -> Self {
-        Self { objects, durable_everywhere, sse }
-    }
-
-    /// A copy of the gateway that records its reads and writes in the trace of one request.
-    pub fn for_request(&self, context: &RequestContext) -> Self {
-        let durable_everywhere = self.durable_everywhere.clone();
-        Self { objects: self.objects.traced(&context.trace()), durable_everywhere, sse: self.sse }
-    }
-
-    /// The row of a bucket that the request is authorised for.
-    pub(crate) async fn bucket_row(
-        &self,
-        extensions: &http::Extensions,
-        name: &str,
-        expected_owner: Option<&str>,
-    ) -> S3Result<Arc<BucketRow>> {
-        let bucket = bucket_name(name)?;
-        authorized_bucket(&self.objects, extensions, &bucket, expected_owner).await
-    }
-
-    /// Parses the name of the bucket that the request is authorised for. Checks that the bucket exists. If the client
-    /// names an expected owner, also checks that the bucket belongs to that owner.
-    pub async fn bucket(
-        &self,
-        extensions: &Extensions,
-        name: &str,
-        expected_owner: Option<&str>,
-    ) -> S3Result<BucketName> {
-        let bucket = bucket_name(name)?;
-        authorized_bucket(&self.objects, extensions, &bucket, expected_owner).await.map(|row| row.name.clone())
-    }
+/// Parses the name of the bucket that the request is authorised for. Checks that the bucket exists. If the client names
+/// an expected owner, also checks that the bucket belongs to that owner.
+pub(crate) async fn checked_bucket(
+    objects: &Objects,
+    extensions: &Extensions,
+    name: &str,
+    expected_owner: Option<&str>,
+) -> S3Result<BucketName> {
+    bucket_row(objects, extensions, name, expected_owner).await.map(|row| row.name.clone())
 }
 
 /// Converts the failures of one request to S3's errors.
