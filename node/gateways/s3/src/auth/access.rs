@@ -55,7 +55,7 @@ impl Access {
             guard.check_unread(request, path, context).boxed().await?;
         }
         let permit = read(Some(document), context).boxed().await?;
-        let body = context.xml().map(|body| &body[..]);
+        let body = context.body.xml().map(|body| &body[..]);
         Ok((guard.check(PolicyRequest { body, ..request }, path, context).boxed().await?, permit))
     }
 }
@@ -83,6 +83,6 @@ impl Access {
 async fn read(document: Option<UnreadDocument>, context: &RequestContext) -> S3Result<Option<XmlPermit>> {
     let Some(document) = document else { return Ok(None) };
     let (bytes, permit) = document.read(context).await?;
-    context.set_xml(bytes);
+    context.body.set_xml(bytes);
     Ok(permit)
 }

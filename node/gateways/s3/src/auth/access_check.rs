@@ -109,7 +109,7 @@ impl AccessCheck {
         let mut facts = Facts { allowed: refusal.is_none(), user: caller.as_ref(), owns: true, obstacle: None };
         let mut resource = format!("arn:aws:s3:::{}", question.bucket);
         let mut found;
-        if let (Some(rule), Some(row)) = (rule, context.bucket()) {
+        if let (Some(rule), Some(row)) = (rule, context.granted.bucket()) {
             let target = (&**row, question.key.as_deref());
             let (keys, obstacle) = self.guard.obstacle(request, of_user, rule, target).await.map_err(failure)?;
             let access = self.guard.bucket_access(row).map_err(|_| unreadable("the policy of the bucket"))?;
@@ -135,7 +135,9 @@ impl AccessCheck {
                 facts.allowed = false;
                 "all access keys of the user are disabled".to_owned()
             }
-            None if context.usable_buckets().is_some() => "the user sees only the buckets that it may use".to_owned(),
+            None if context.granted.usable_buckets().is_some() => {
+                "the user sees only the buckets that it may use".to_owned()
+            }
             // S3 responds with 405 if a user requests the policy of a bucket in another account.
             Some(refusal) if *refusal.code() == S3ErrorCode::MethodNotAllowed => {
                 "only the account that owns the bucket may use its policy".to_owned()

@@ -80,7 +80,7 @@ pub(crate) async fn authorized_bucket(
     expected_owner: Option<&str>,
 ) -> S3Result<Arc<BucketRow>> {
     let context = context_of(extensions).map(Arc::as_ref);
-    let known = context.and_then(RequestContext::bucket).filter(|row| row.name == *bucket);
+    let known = context.and_then(|context| context.granted.bucket()).filter(|row| row.name == *bucket);
     let row = match known {
         Some(row) => Arc::clone(row),
         None => objects.buckets().head_bucket(bucket).await.map_err(|failure| object_error(failure, context))?,

@@ -135,7 +135,7 @@ impl Guard {
         let awaited = self.objects.await_seen(token.to_str().unwrap_or_default()).await;
         awaited.map_err(|failure| {
             if let ObjectError::SessionBehind { origin: Some(origin), .. } = &failure {
-                context.set_behind(*origin);
+                context.outcome.set_behind(*origin);
             }
             object_error(failure, Some(context))
         })
@@ -185,9 +185,9 @@ impl Guard {
             self.objects.buckets().head_bucket(name).await.map_err(|failure| object_error(failure, Some(context)))?;
         if is_logged(&row) {
             let is_signed = request.principal.is_some() && request.operation != Operation::PostObject;
-            context.set_logged(LoggedHead::of(request.uri, request.headers, is_signed));
+            context.log.set_head(LoggedHead::of(request.uri, request.headers, is_signed));
         }
-        context.set_bucket(Arc::clone(&row));
+        context.granted.set_bucket(Arc::clone(&row));
         if keeps(request) {
             read_kept(&self.objects, request.headers, (&row, context.target.key()), context).boxed().await?;
         }
@@ -242,12 +242,12 @@ impl Guard {
         let access = self.bucket_access(row)?;
         let caller = caller_of(user);
         if is_charged(request, caller, row)? {
-            context.set_charged();
+            context.granted.set_charged();
         }
-        let headers = context.kept().map(|kept| headers_with_kept(request.headers, kept)).transpose()?;
+        let headers = context.granted.kept().map(|kept| headers_with_kept(request.headers, kept)).transpose()?;
         let request = PolicyRequest { headers: headers.as_deref().unwrap_or(request.headers), ..request };
         let mut keys = self.keys(request, caller, &access);
-        if let Some((kept, key)) = context.kept().zip(key) {
+        if let Some((kept, key)) = context.granted.kept().zip(key) {
             // Only a caller who may read an object can edit it.
             self.check_read_and_delete(request, user, row, (key, None), false).boxed().await?;
             add_keys_of_kept(kept, &row.owner, &mut keys);
@@ -256,7 +256,7 @@ impl Guard {
         let rule = rule_of(request.operation, version.is_some());
         let rule = rule.unwrap_or(Rule { action: "s3:Unknown", need: Need::Owner });
         if request.operation == Operation::DeleteObjects {
-            context.set_denied(self.denied_deletes(request, caller, row, &access, &keys).boxed().await?);
+            context.granted.set_denied(self.denied_deletes(request, caller, row, &access, &keys).boxed().await?);
             return Ok(());
         }
         match key {

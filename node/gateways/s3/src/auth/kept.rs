@@ -63,7 +63,7 @@ pub(crate) async fn read_kept(
         return Err(invalid_request(format!("{name} can't be combined with {KEEP_HEADER}.")));
     }
     match objects.head(plain_read(row.name.clone(), key, None)?).await {
-        Ok(found) => context.set_kept(found.info.attributes),
+        Ok(found) => context.granted.set_kept(found.info.attributes),
         Err(ObjectError::NoSuchKey { .. } | ObjectError::DeleteMarker { .. }) => {}
         Err(failure) => return Err(object_error(failure, Some(context))),
     }
@@ -118,7 +118,7 @@ pub(crate) fn with_kept(
     requested: RequestedEncryption,
 ) -> S3Result<(Attributes, RequestedEncryption)> {
     let context = context_of(extensions);
-    let Some((row, kept)) = context.and_then(|context| context.bucket().zip(context.kept())) else {
+    let Some((row, kept)) = context.and_then(|context| context.granted.bucket().zip(context.granted.kept())) else {
         return Ok((sent, requested));
     };
     if let Some(text) = &kept.acl

@@ -58,7 +58,7 @@ impl LoggedRequest {
         response: &LoggedResponse<'_>,
         objects: &Objects,
     ) -> Option<Self> {
-        let (row, head) = (context.bucket()?, context.logged()?);
+        let (row, head) = (context.granted.bucket()?, context.log.head()?);
         let region = region_of(objects, row);
         let started = Instant::now().checked_sub(response.latency)?;
         let first_ms = response.latency.as_millis();
@@ -68,6 +68,7 @@ impl LoggedRequest {
             before: before(row, head, context, response),
             after: format!("{first_ms} {}", after(head, context, &region)),
             deletions: context
+                .log
                 .deletions()
                 .iter()
                 .map(|one| deletion(one, row, head, context, response, &region))

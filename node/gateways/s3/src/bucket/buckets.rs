@@ -69,7 +69,7 @@ impl BucketGateway {
             }
         };
         rows.retain(|row| input.bucket_region.as_ref().is_none_or(|wanted| self.region_of(row) == *wanted));
-        if let Some(usable) = context_of(&request.extensions).and_then(|context| context.usable_buckets()) {
+        if let Some(usable) = context_of(&request.extensions).and_then(|context| context.granted.usable_buckets()) {
             rows.retain(|row| usable.contains(row.name.as_str()));
         }
         let page = bucket_page(rows, &principal, input.prefix.as_deref(), after.as_deref(), limit);
@@ -114,7 +114,7 @@ impl BucketGateway {
             ..BucketSettings::default()
         };
         self.set_access(&input, principal.owner(), &mut settings)?;
-        let document = context_of(&request.extensions).and_then(|context| context.xml());
+        let document = context_of(&request.extensions).and_then(|context| context.body.xml());
         let tags = document.map(|document| tags_in(BUCKET_CREATION, document)).transpose()?.flatten();
         if let Some(tag_set) = tags.filter(|tags| !tags.is_empty()) {
             let tagging = checked_tagging(dto::Tagging { tag_set })?;

@@ -129,7 +129,7 @@ impl ControlTags {
             .for_request(context)
             .check(PolicyRequest { body: Some(body), ..request }, Some((bucket, None)), context)
             .await?;
-        context.bucket().cloned().ok_or_else(access_denied)
+        context.granted.bucket().cloned().ok_or_else(access_denied)
     }
 }
 

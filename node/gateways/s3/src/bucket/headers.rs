@@ -17,11 +17,11 @@ pub(crate) fn region_of(objects: &Objects, row: &BucketRow) -> String {
 
 /// Adds the response headers that depend on the bucket's configuration.
 pub(crate) fn add_bucket_headers(headers: &mut HeaderMap, context: &RequestContext, objects: &Objects) {
-    if context.is_charged() {
+    if context.granted.is_charged() {
         headers.insert(CHARGED_HEADER, HeaderValue::from_static(REQUESTER));
     }
     let is_of_bucket = context.target.key().is_empty();
-    if let Some(row) = context.bucket().filter(|_| is_of_bucket)
+    if let Some(row) = context.granted.bucket().filter(|_| is_of_bucket)
         && let Ok(region) = HeaderValue::from_str(&region_of(objects, row))
     {
         headers.insert(REGION_HEADER, region);

@@ -32,7 +32,7 @@ impl ObjectGateway {
             return Err(header_not_implemented(name.as_str()));
         }
         let context = context_of(extensions);
-        let Some(row) = context.and_then(|context| context.bucket()) else { return Ok(attributes) };
+        let Some(row) = context.and_then(|context| context.granted.bucket()) else { return Ok(attributes) };
         let writer = principal_of(extensions).ok().filter(|principal| !principal.is_admin());
         let writer = writer.as_ref().map(|principal| principal.owner());
         let requested = AclRequest::of_headers(headers);

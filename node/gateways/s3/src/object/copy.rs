@@ -50,7 +50,7 @@ impl ObjectGateway {
         let source = self.copy_source(&extensions, &input.copy_source, conditions, expected_owner).await?;
         // An object may be copied onto itself only if the copy changes something. As in S3, a copy in a bucket with
         // default encryption always counts as a change, because the copy is encrypted.
-        let row = context_of(&extensions).and_then(|context| context.bucket());
+        let row = context_of(&extensions).and_then(|context| context.granted.bucket());
         let encrypts = row.is_some_and(|row| row.settings.documents.contains_key(&DocumentKind::Encryption));
         let changes = input.storage_class.is_some() || headers.contains_key(REDIRECT) || is_requested(&headers);
         let attributes = AttributeHeaders::of(&headers, input.metadata)?;
@@ -71,7 +71,7 @@ impl ObjectGateway {
         }
         let (attributes, encryption) = with_kept(&extensions, copy.attributes, encryption)?;
         let mut copy = CopyRequest { changes: changes || encrypts, attributes, ..copy };
-        if context_of(&extensions).is_some_and(|context| context.kept().is_some()) {
+        if context_of(&extensions).is_some_and(|context| context.granted.kept().is_some()) {
             copy.tags = Directive::Replace; // with the kept tags
             // An edit of the metadata must not replace a version that is written during the copy.
             if let (Condition::None, Some(EtagMatch::OneOf(etags))) =

@@ -71,7 +71,7 @@ impl ObjectGateway {
         let context = context_of(&extensions).map(AsRef::as_ref);
         let allowed = |(place, object)| {
             let (named, item) = parse(object, bypass_governance);
-            let denied = context.is_some_and(|context| context.is_denied(place));
+            let denied = context.is_some_and(|context| context.granted.is_denied(place));
             (named, if denied { Err(access_denied()) } else { item })
         };
         let parsed: Vec<(Named, S3Result<DeleteItem>)> =
@@ -80,7 +80,7 @@ impl ObjectGateway {
         let outcomes = self.objects.delete_many(&bucket, items).await.map_err(failed(&extensions))?;
         let mut outcomes = outcomes.into_iter();
         let (mut deleted, mut errors, mut logged) = (Vec::new(), Vec::new(), Vec::new());
-        let is_logged = context.is_some_and(|context| context.logged().is_some());
+        let is_logged = context.is_some_and(|context| context.log.head().is_some());
         for (named, item) in parsed {
             let outcome = match item {
                 Err(refused) => Err(refused),
@@ -100,7 +100,7 @@ impl ObjectGateway {
             }
         }
         if let Some(context) = context {
-            context.set_deletions(logged);
+            context.log.set_deletions(logged);
         }
         let output = dto::DeleteObjectsOutput { deleted: Some(deleted), errors: Some(errors), ..Default::default() };
         Ok(Document::of("DeleteResult", &output).with(Default::default()))

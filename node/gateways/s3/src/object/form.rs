@@ -150,7 +150,7 @@ impl Forms {
 /// S3's error for a form that could not be read. If the transfer of the body failed, that failure is reported, because
 /// the parse error is only its consequence.
 fn form_error(failure: &FormError, context: &RequestContext) -> S3Error {
-    if let Some(fault) = context.body_fault() {
+    if let Some(fault) = context.body.fault() {
         return fault_error(fault);
     }
     match failure {
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(code(FormError::Malformed(None)), "MalformedPOSTRequest");
         assert_eq!(code(FormError::FieldsTooLarge), "MaxPostPreDataLengthExceededError");
         assert_eq!(code(FormError::NoFile), "InvalidArgument");
-        context.set_body_fault(BodyFault::Idle);
+        context.body.set_fault(BodyFault::Idle);
         assert_eq!(code(FormError::Malformed(None)), "RequestTimeout");
     }
 

@@ -261,7 +261,7 @@ fn naming_range(failure: S3Error, headers: &HeaderMap) -> S3Error {
 
 impl ObjectGateway {
     fn replication_status(&self, extensions: &Extensions, info: &ObjectInfo) -> Option<dto::ReplicationStatus> {
-        let bucket = context_of(extensions).and_then(|context| context.bucket());
+        let bucket = context_of(extensions).and_then(|context| context.granted.bucket());
         replication_status(&self.objects, self.durable_everywhere.as_ref(), bucket.map(Arc::as_ref), info)
     }
 }
@@ -269,7 +269,7 @@ impl ObjectGateway {
 /// The `x-amz-expiration` header. It is omitted if the request names a version, because such a read does not determine
 /// whether that version is the current one.
 fn expiration(extensions: &Extensions, version_named: bool, info: &ObjectInfo) -> Option<String> {
-    let bucket = context_of(extensions).and_then(|context| context.bucket()).filter(|_| !version_named);
+    let bucket = context_of(extensions).and_then(|context| context.granted.bucket()).filter(|_| !version_named);
     expiration_header(bucket.map(Arc::as_ref), info)
 }
 

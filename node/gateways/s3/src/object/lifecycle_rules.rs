@@ -93,7 +93,7 @@ impl ObjectGateway {
     /// depend on tags, and these requests do not contain all of the object's tags, so the object's metadata is read
     /// back.
     pub(crate) async fn expiration_of_new(&self, extensions: &Extensions, key: &str) -> Option<String> {
-        let row = context_of(extensions)?.bucket()?;
+        let row = context_of(extensions)?.granted.bucket()?;
         row.settings.document(DocumentKind::Lifecycle)?;
         let read = plain_read(row.name.clone(), key, None).ok()?;
         // If the read fails, omit the header and return no error, because the write has already succeeded.

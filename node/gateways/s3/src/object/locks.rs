@@ -87,7 +87,7 @@ impl ObjectGateway {
         let S3Request { input, extensions, .. } = request;
         let row = bucket_row(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;
         check_lockable(&row)?;
-        let document = context_of(&extensions).and_then(|context| context.xml());
+        let document = context_of(&extensions).and_then(|context| context.body.xml());
         if document.is_some_and(|xml| String::from_utf8_lossy(xml).contains("EventHold")) {
             // The `s3s` crate ignores the `EventHold` element while parsing. The request would then look like an empty
             // retention, which removes the version's retention.

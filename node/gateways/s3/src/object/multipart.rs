@@ -60,7 +60,7 @@ impl ObjectGateway {
         let (attributes, encryption) = with_kept(&extensions, attributes, encryption)?;
         let create = CreateUploadRequest { bucket, key, attributes, checksum };
         let outcome = self.objects.create_upload_with_key(create, encryption).await.map_err(failed(&extensions))?;
-        let row = context_of(&extensions).and_then(|context| context.bucket());
+        let row = context_of(&extensions).and_then(|context| context.granted.bucket());
         let abort = row.and_then(|row| abort_of(row, &input.key, outcome.initiated.unix_ms()));
         let output = dto::CreateMultipartUploadOutput {
             abort_date: abort.as_ref().map(|(at, _)| timestamp(*at)),
@@ -153,7 +153,7 @@ impl ObjectGateway {
         request: S3Request<dto::CompleteMultipartUploadInput>,
     ) -> S3Result<S3Response<dto::CompleteMultipartUploadOutput>> {
         let S3Request { input, headers, extensions, uri, .. } = request;
-        let document = context_of(&extensions).and_then(|context| context.xml());
+        let document = context_of(&extensions).and_then(|context| context.body.xml());
         let parts = document.map_or(Ok(Vec::new()), |document| listed_parts(document)).map_err(|_| malformed_xml())?;
         let bucket =
             checked_bucket(&self.objects, &extensions, &input.bucket, input.expected_bucket_owner.as_deref()).await?;

@@ -34,7 +34,7 @@ impl ObjectGateway {
         let list = ListPartsRequest { bucket, key, upload, after, limit };
         let page = self.objects.list_parts(list).await.map_err(failed(&extensions))?;
         let owner = self.owner_of_upload(&extensions, &page.attributes);
-        let row = context_of(&extensions).and_then(|context| context.bucket());
+        let row = context_of(&extensions).and_then(|context| context.granted.bucket());
         let abort = row.and_then(|row| abort_of(row, &input.key, page.initiated.unix_ms()));
         let document = Document::new("ListPartsResult", |xml| {
             xml.text("Bucket", &input.bucket);
@@ -128,7 +128,7 @@ impl ObjectGateway {
 impl ObjectGateway {
     /// The owner of the object that an upload creates: the bucket's owner, unless the upload records a different owner.
     fn owner_of_upload(&self, extensions: &Extensions, attributes: &Attributes) -> dto::Owner {
-        let row = context_of(extensions).and_then(|context| context.bucket());
+        let row = context_of(extensions).and_then(|context| context.granted.bucket());
         let owner = attributes.owner.as_deref().or(row.map(|row| row.owner.as_str()));
         owner.map_or_else(|| requester(extensions), |id| owner_of(&self.objects, id))
     }

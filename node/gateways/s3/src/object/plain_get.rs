@@ -44,7 +44,7 @@ impl ObjectGateway {
         if !is_plain(parts, "x-id=GetObject", |name| name == CHECKSUM_MODE.as_str()) {
             return None;
         }
-        let row = context.bucket().filter(|row| is_plain_bucket(row))?;
+        let row = context.granted.bucket().filter(|row| is_plain_bucket(row))?;
         let request = plain_read(row.name.clone(), context.target.key(), None).ok()?;
         let describe = |info: &ObjectInfo| headers_of(info, parts.headers.get(CHECKSUM_MODE));
         let (outcome, headers) = match self.objects.get_described(row, request, None, describe).await {

@@ -27,7 +27,7 @@ pub(crate) fn is_plain_put(parts: &Parts, context: &RequestContext) -> bool {
     };
     is_plain(parts, "x-id=PutObject", is_known)
         && length_of(parts).is_some()
-        && context.bucket().is_some_and(|row| is_plain_bucket(row))
+        && context.granted.bucket().is_some_and(|row| is_plain_bucket(row))
 }
 
 fn length_of(parts: &Parts) -> Option<i64> {

@@ -44,7 +44,7 @@ impl ObjectGateway {
         let (key, tags) = (put.key.clone(), put.attributes.tags.clone());
         let outcome = self.objects.put_with_key(put, encryption).await.map_err(failed(&extensions))?;
         let expiration = context_of(&extensions)
-            .and_then(|context| context.bucket())
+            .and_then(|context| context.granted.bucket())
             .and_then(|row| expiration_of(row, key.as_str(), outcome.size, &tags, outcome.stamp.timestamp.unix_ms()));
         let mut response = S3Response::new(dto::PutObjectOutput {
             expiration,
@@ -75,7 +75,7 @@ impl ObjectGateway {
         let (attributes, encryption) = with_kept(&extensions, attributes, encryption)?;
         let promised = promised(&headers)?;
         let has_digest = promised.is_some() || input.content_md5.is_some();
-        if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.bucket())) {
+        if !has_digest && is_locked(&attributes, context_of(&extensions).and_then(|context| context.granted.bucket())) {
             let text = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with \
                         Object Lock parameters";
             // A locked object can't be replaced later, so a digest is required to detect corruption in transit.

@@ -65,7 +65,7 @@ impl<B> InboundBody<B> {
                 false => Err(BodyFault::PayloadHash),
             },
             BodyForm::Chunked(frames) => {
-                self.context.set_trailers(frames.finish()?);
+                self.context.body.set_trailers(frames.finish()?);
                 Ok(())
             }
         }
@@ -73,7 +73,7 @@ impl<B> InboundBody<B> {
 
     fn fail(&mut self, fault: BodyFault) -> Poll<Option<Result<Bytes, StdError>>> {
         self.ended = true;
-        self.context.set_body_fault(fault.clone());
+        self.context.body.set_fault(fault.clone());
         Poll::Ready(Some(Err(Box::new(BrokenBody(fault)))))
     }
 }
@@ -108,7 +108,7 @@ where
                 Some(Err(error)) => return this.fail(BodyFault::Disconnected(error.to_string())),
                 None => {
                     this.ended = true;
-                    this.context.set_body_ended();
+                    this.context.body.set_ended();
                     match this.finish() {
                         Ok(()) => continue,
                         Err(fault) => return this.fail(fault),
@@ -117,7 +117,7 @@ where
             };
             if this.body.is_end_stream() {
                 // Record the end now, because the reader may stop polling after the last chunk.
-                this.context.set_body_ended();
+                this.context.body.set_ended();
             }
             match &mut this.form {
                 BodyForm::Plain => this.ready.push_back(bytes),
@@ -166,9 +166,9 @@ mod tests {
         let context = context();
         let body =
             InboundBody::new(Full::new(Bytes::from_static(b"hello")), IDLE_MAX, BodyForm::Plain, Arc::clone(&context));
-        assert_eq!((body.remaining_length().exact(), context.body_ended()), (Some(5), false));
+        assert_eq!((body.remaining_length().exact(), context.body.has_ended()), (Some(5), false));
         let pieces: Vec<Bytes> = body.map(Result::unwrap).collect().await;
-        assert_eq!((pieces.concat().as_slice(), context.body_ended()), (b"hello".as_slice(), true));
+        assert_eq!((pieces.concat().as_slice(), context.body.has_ended()), (b"hello".as_slice(), true));
     }
 
     #[tokio::test]
@@ -182,7 +182,7 @@ mod tests {
             last = Some(piece);
         }
         assert!(last.unwrap().is_err());
-        assert_eq!(context.body_fault(), Some(&BodyFault::Incomplete));
+        assert_eq!(context.body.fault(), Some(&BodyFault::Incomplete));
     }
 
     #[tokio::test]
@@ -192,7 +192,7 @@ mod tests {
             let body = InboundBody::new(Full::new(Bytes::from(bytes)), IDLE_MAX, form, Arc::clone(&context));
             let pieces: Vec<_> = body.collect().await;
             assert_eq!(pieces.iter().all(Result::is_ok), is_signed, "{bytes}");
-            assert_eq!(context.body_fault(), (!is_signed).then_some(&BodyFault::PayloadHash));
+            assert_eq!(context.body.fault(), (!is_signed).then_some(&BodyFault::PayloadHash));
         }
     }
 
@@ -211,7 +211,7 @@ mod tests {
         let waited = tokio::time::Instant::now();
         assert!(body.next().await.unwrap().is_err());
         assert!(waited.elapsed() >= IDLE_MAX && waited.elapsed() < IDLE_MAX * 2);
-        assert_eq!(context.body_fault(), Some(&BodyFault::Idle));
+        assert_eq!(context.body.fault(), Some(&BodyFault::Idle));
         assert!(body.next().await.is_none());
     }
 }

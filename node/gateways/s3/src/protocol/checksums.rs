@@ -357,7 +357,7 @@ fn finish_with(
         let expected = match promised.value {
             Some(value) => value,
             None => {
-                let text = context.as_ref().and_then(|context| context.trailer(header(algorithm)));
+                let text = context.as_ref().and_then(|context| context.body.trailer(header(algorithm)));
                 let text = text.ok_or_else(|| ObjectError::Refused {
                     code: "MalformedTrailerError",
                     message: format!("The request announced the trailer {} and did not contain it.", header(algorithm)),
@@ -381,7 +381,7 @@ fn broken(error: &StdError, context: Option<&RequestContext>) -> StreamError {
     let text = error.to_string();
     let fault = error.downcast_ref::<BrokenBody>().map(|broken| broken.0.clone());
     if let Some(context) = context {
-        context.set_body_fault(fault.unwrap_or_else(|| BodyFault::Disconnected(text.clone())));
+        context.body.set_fault(fault.unwrap_or_else(|| BodyFault::Disconnected(text.clone())));
     }
     StreamError::Client(text)
 }

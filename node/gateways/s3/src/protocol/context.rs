@@ -69,41 +69,13 @@ pub(crate) struct RequestContext {
     /// The span that identifies the request in a distributed trace. If the request is sampled here, this is the
     /// gateway's own span. Otherwise it is the span that the client sent.
     trace_parent: OnceLock<TraceParent>,
-    /// The XML body, for decisions that depend on it.
-    xml: OnceLock<Bytes>,
-    /// The bucket that the request is authorised for.
-    bucket: OnceLock<Arc<BucketRow>>,
-    /// The attributes of the current version, if the request keeps them (`auth::kept`).
-    kept: OnceLock<Box<Attributes>>,
-    /// For DeleteObjects: the positions, in the request's list, of the keys that the sender may not delete.
-    denied: OnceLock<HashSet<usize>>,
-    /// For ListBuckets: the only buckets that the sender may see. Not set if it may see all buckets of its account.
-    usable_buckets: OnceLock<HashSet<String>>,
-    /// The header name of the precondition that failed.
-    condition: OnceLock<&'static str>,
-    /// The request's slot in the concurrency limit of the access key that signed it.
-    place: OnceLock<Arc<KeyPermit>>,
     /// The connection of the request.
     pub connection: Connection,
-    /// The request's slot in the concurrency limit for requests that are not authenticated yet, if it has such a slot.
-    unauthenticated: OnceLock<Place>,
-    /// The trailers of an `aws-chunked` body.
-    trailers: OnceLock<Trailers>,
-    body_fault: OnceLock<BodyFault>,
-    body_ended: AtomicBool,
-    /// The request's fields for the bucket's access log. It is set only if the bucket has such a log.
-    logged: OnceLock<LoggedHead>,
-    /// The keys of a DeleteObjects, for the bucket's access log.
-    deletions: OnceLock<Vec<LoggedDeletion>>,
-    /// Set if the requester pays.
-    charged: AtomicBool,
-    /// Notified when a potentially slow operation has begun.
-    working: Notify,
-    /// Set if the request's causal token (a record of the writes that the client has seen) covers writes that have not
-    /// arrived here yet. The value is the datacenter that accepted those writes.
-    behind: OnceLock<DatacenterId>,
-    /// The error of the operation. It is stored here, because s3s would keep only its code and message.
-    failure: Mutex<Option<S3Error>>,
+    pub body: BodyState,
+    pub granted: Granted,
+    pub log: BucketLogFields,
+    pub outcome: Outcome,
+    slots: Slots,
 }
 
 impl RequestContext {
@@ -118,30 +90,18 @@ impl RequestContext {
             id,
             target,
             connection,
-            unauthenticated: OnceLock::new(),
             peer: peer.map(|peer| peer.address.ip()),
             client: peer,
             secure: peer.is_some_and(|peer| peer.is_secure()),
             trace: OnceLock::new(),
             trace_parent: OnceLock::new(),
-            xml: OnceLock::new(),
-            bucket: OnceLock::new(),
-            kept: OnceLock::new(),
-            denied: OnceLock::new(),
-            usable_buckets: OnceLock::new(),
             operation: OnceLock::new(),
             principal: OnceLock::new(),
-            condition: OnceLock::new(),
-            place: OnceLock::new(),
-            trailers: OnceLock::new(),
-            body_fault: OnceLock::new(),
-            body_ended: AtomicBool::new(false),
-            logged: OnceLock::new(),
-            deletions: OnceLock::new(),
-            charged: AtomicBool::new(false),
-            working: Notify::new(),
-            behind: OnceLock::new(),
-            failure: Mutex::default(),
+            body: BodyState::default(),
+            granted: Granted::default(),
+            log: BucketLogFields::default(),
+            outcome: Outcome::default(),
+            slots: Slots::default(),
         })
     }
 
@@ -185,6 +145,110 @@ impl RequestContext {
         self.trace_parent().map(|parent| parent.context.trace_id())
     }
 
+    /// The request's slot in the concurrency limit of its access key, once its signature was verified.
+    pub fn place(&self) -> Option<&Arc<KeyPermit>> {
+        self.slots.place.get()
+    }
+
+    /// Acquires a slot in the concurrency limit of an access key, after the request's signature was verified. Returns
+    /// false if the access key has no free slot, or if the port's remaining connection slots are reserved for
+    /// administrators.
+    pub fn take_place(&self, limits: &Arc<KeyLimits>, access_key: &str, is_admin: bool) -> bool {
+        if !self.connection.authenticated(is_admin) {
+            return false;
+        }
+        let Some(permit) = limits.acquire(access_key, is_admin) else { return false };
+        let _ = self.slots.place.set(Arc::new(permit));
+        if let Some(place) = self.slots.unauthenticated.get() {
+            place.leave();
+        }
+        true
+    }
+
+    /// Stores the request's slot in the concurrency limit for requests that are not authenticated yet.
+    pub fn set_unauthenticated(&self, place: Place) {
+        let _ = self.slots.unauthenticated.set(place);
+    }
+
+    /// Records how many bytes of an unauthenticated body are in memory. Returns false if there is no room for these
+    /// bytes.
+    pub fn hold(&self, bytes: usize) -> bool {
+        self.slots.unauthenticated.get().is_some_and(|place| place.hold(bytes))
+    }
+}
+
+/// What is known about the body of a request.
+#[derive(Debug, Default)]
+pub(crate) struct BodyState {
+    /// The XML body, for decisions that depend on it.
+    xml: OnceLock<Bytes>,
+    /// The trailers of an `aws-chunked` body.
+    trailers: OnceLock<Trailers>,
+    fault: OnceLock<BodyFault>,
+    ended: AtomicBool,
+}
+
+impl BodyState {
+    pub fn xml(&self) -> Option<&Bytes> {
+        self.xml.get()
+    }
+
+    pub fn set_xml(&self, body: Bytes) {
+        let _ = self.xml.set(body);
+    }
+
+    /// The value of a trailer, once the body has been read.
+    pub fn trailer(&self, wanted: &str) -> Option<&str> {
+        self.trailers.get()?.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    }
+
+    pub fn set_trailers(&self, trailers: Trailers) {
+        let _ = self.trailers.set(trailers);
+    }
+
+    pub fn fault(&self) -> Option<&BodyFault> {
+        self.fault.get()
+    }
+
+    /// The first fault is kept: later ones are its consequences.
+    pub fn set_fault(&self, fault: BodyFault) {
+        let _ = self.fault.set(fault);
+    }
+
+    /// Whether the body was read to its end.
+    pub fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::Acquire)
+    }
+
+    pub fn set_ended(&self) {
+        self.ended.store(true, Ordering::Release);
+    }
+}
+
+/// What the authorisation of a request has found and decided.
+#[derive(Debug, Default)]
+pub(crate) struct Granted {
+    /// The bucket that the request is authorised for.
+    bucket: OnceLock<Arc<BucketRow>>,
+    /// The attributes of the current version, if the request keeps them (`auth::kept`).
+    kept: OnceLock<Box<Attributes>>,
+    /// For DeleteObjects: the positions, in the request's list, of the keys that the sender may not delete.
+    denied: OnceLock<HashSet<usize>>,
+    /// For ListBuckets: the only buckets that the sender may see. Not set if it may see all buckets of its account.
+    usable_buckets: OnceLock<HashSet<String>>,
+    /// Set if the requester pays.
+    charged: AtomicBool,
+}
+
+impl Granted {
+    pub fn bucket(&self) -> Option<&Arc<BucketRow>> {
+        self.bucket.get()
+    }
+
+    pub fn set_bucket(&self, row: Arc<BucketRow>) {
+        let _ = self.bucket.set(row);
+    }
+
     pub fn kept(&self) -> Option<&Attributes> {
         self.kept.get().map(Box::as_ref)
     }
@@ -193,20 +257,21 @@ impl RequestContext {
         let _ = self.kept.set(Box::new(attributes));
     }
 
-    pub fn logged(&self) -> Option<&LoggedHead> {
-        self.logged.get()
+    /// Whether the key at this position of a DeleteObjects may not be deleted.
+    pub fn is_denied(&self, place: usize) -> bool {
+        self.denied.get().is_some_and(|denied| denied.contains(&place))
     }
 
-    pub fn set_logged(&self, head: LoggedHead) {
-        let _ = self.logged.set(head);
+    pub fn set_denied(&self, places: HashSet<usize>) {
+        let _ = self.denied.set(places);
     }
 
-    pub fn deletions(&self) -> &[LoggedDeletion] {
-        self.deletions.get().map_or(&[], Vec::as_slice)
+    pub fn usable_buckets(&self) -> Option<&HashSet<String>> {
+        self.usable_buckets.get()
     }
 
-    pub fn set_deletions(&self, deletions: Vec<LoggedDeletion>) {
-        let _ = self.deletions.set(deletions);
+    pub fn set_usable_buckets(&self, names: HashSet<String>) {
+        let _ = self.usable_buckets.set(names);
     }
 
     /// Whether the requester has agreed to pay.
@@ -216,6 +281,57 @@ impl RequestContext {
 
     pub fn set_charged(&self) {
         self.charged.store(true, Ordering::Relaxed);
+    }
+}
+
+/// What the access log of the request's bucket needs.
+#[derive(Debug, Default)]
+pub(crate) struct BucketLogFields {
+    /// The request's fields for the bucket's access log. It is set only if the bucket has such a log.
+    head: OnceLock<LoggedHead>,
+    /// The keys of a DeleteObjects, for the bucket's access log.
+    deletions: OnceLock<Vec<LoggedDeletion>>,
+}
+
+impl BucketLogFields {
+    pub fn head(&self) -> Option<&LoggedHead> {
+        self.head.get()
+    }
+
+    pub fn set_head(&self, head: LoggedHead) {
+        let _ = self.head.set(head);
+    }
+
+    pub fn deletions(&self) -> &[LoggedDeletion] {
+        self.deletions.get().map_or(&[], Vec::as_slice)
+    }
+
+    pub fn set_deletions(&self, deletions: Vec<LoggedDeletion>) {
+        let _ = self.deletions.set(deletions);
+    }
+}
+
+/// What an operation reports to the stages that send its response.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    /// The header name of the precondition that failed.
+    condition: OnceLock<&'static str>,
+    /// Notified when a potentially slow operation has begun.
+    working: Notify,
+    /// Set if the request's causal token (a record of the writes that the client has seen) covers writes that have not
+    /// arrived here yet. The value is the datacenter that accepted those writes.
+    behind: OnceLock<DatacenterId>,
+    /// The error of the operation. It is stored here, because s3s would keep only its code and message.
+    failure: Mutex<Option<S3Error>>,
+}
+
+impl Outcome {
+    pub fn condition(&self) -> Option<&'static str> {
+        self.condition.get().copied()
+    }
+
+    pub fn set_condition(&self, header: &'static str) {
+        let _ = self.condition.set(header);
     }
 
     /// Signals that the request has been authorised and read, and that the operation may take long.
@@ -237,70 +353,6 @@ impl RequestContext {
         let _ = self.behind.set(datacenter);
     }
 
-    pub fn xml(&self) -> Option<&Bytes> {
-        self.xml.get()
-    }
-
-    pub fn set_xml(&self, body: Bytes) {
-        let _ = self.xml.set(body);
-    }
-
-    pub fn bucket(&self) -> Option<&Arc<BucketRow>> {
-        self.bucket.get()
-    }
-
-    pub fn set_bucket(&self, row: Arc<BucketRow>) {
-        let _ = self.bucket.set(row);
-    }
-
-    /// Whether the key at this position of a DeleteObjects may not be deleted.
-    pub fn is_denied(&self, place: usize) -> bool {
-        self.denied.get().is_some_and(|denied| denied.contains(&place))
-    }
-
-    pub fn set_denied(&self, places: HashSet<usize>) {
-        let _ = self.denied.set(places);
-    }
-
-    pub fn usable_buckets(&self) -> Option<&HashSet<String>> {
-        self.usable_buckets.get()
-    }
-
-    pub fn set_usable_buckets(&self, names: HashSet<String>) {
-        let _ = self.usable_buckets.set(names);
-    }
-
-    /// The request's slot in the concurrency limit of its access key, once its signature was verified.
-    pub fn place(&self) -> Option<&Arc<KeyPermit>> {
-        self.place.get()
-    }
-
-    /// Acquires a slot in the concurrency limit of an access key, after the request's signature was verified. Returns
-    /// false if the access key has no free slot, or if the port's remaining connection slots are reserved for
-    /// administrators.
-    pub fn take_place(&self, limits: &Arc<KeyLimits>, access_key: &str, is_admin: bool) -> bool {
-        if !self.connection.authenticated(is_admin) {
-            return false;
-        }
-        let Some(permit) = limits.acquire(access_key, is_admin) else { return false };
-        let _ = self.place.set(Arc::new(permit));
-        if let Some(place) = self.unauthenticated.get() {
-            place.leave();
-        }
-        true
-    }
-
-    /// Stores the request's slot in the concurrency limit for requests that are not authenticated yet.
-    pub fn set_unauthenticated(&self, place: Place) {
-        let _ = self.unauthenticated.set(place);
-    }
-
-    /// Records how many bytes of an unauthenticated body are in memory. Returns false if there is no room for these
-    /// bytes.
-    pub fn hold(&self, bytes: usize) -> bool {
-        self.unauthenticated.get().is_some_and(|place| place.hold(bytes))
-    }
-
     pub fn take_failure(&self) -> Option<S3Error> {
         self.failure.lock().take()
     }
@@ -308,41 +360,15 @@ impl RequestContext {
     pub fn set_failure(&self, failure: S3Error) {
         *self.failure.lock() = Some(failure);
     }
+}
 
-    /// The value of a trailer, once the body has been read.
-    pub fn trailer(&self, wanted: &str) -> Option<&str> {
-        self.trailers.get()?.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
-    }
-
-    pub fn set_trailers(&self, trailers: Trailers) {
-        let _ = self.trailers.set(trailers);
-    }
-
-    pub fn condition(&self) -> Option<&'static str> {
-        self.condition.get().copied()
-    }
-
-    pub fn set_condition(&self, header: &'static str) {
-        let _ = self.condition.set(header);
-    }
-
-    pub fn body_fault(&self) -> Option<&BodyFault> {
-        self.body_fault.get()
-    }
-
-    /// The first fault is kept: later ones are its consequences.
-    pub fn set_body_fault(&self, fault: BodyFault) {
-        let _ = self.body_fault.set(fault);
-    }
-
-    /// Whether the body was read to its end.
-    pub fn body_ended(&self) -> bool {
-        self.body_ended.load(Ordering::Acquire)
-    }
-
-    pub fn set_body_ended(&self) {
-        self.body_ended.store(true, Ordering::Release);
-    }
+/// The request's slots in the limits on concurrent requests.
+#[derive(Debug, Default)]
+struct Slots {
+    /// The request's slot in the concurrency limit of the access key that signed it.
+    place: OnceLock<Arc<KeyPermit>>,
+    /// The request's slot in the concurrency limit for requests that are not authenticated yet, if it has such a slot.
+    unauthenticated: OnceLock<Place>,
 }
 
 /// The context that `server::respond` attached to the request.
@@ -353,7 +379,7 @@ pub(crate) fn context_of(extensions: &Extensions) -> Option<&Arc<RequestContext>
 /// Signals the start of an operation that may take long.
 pub(crate) fn set_working(extensions: &Extensions) {
     if let Some(context) = context_of(extensions) {
-        context.set_working();
+        context.outcome.set_working();
     }
 }
 
@@ -364,8 +390,8 @@ mod tests {
     #[test]
     fn only_the_first_body_fault_is_kept() {
         let context = RequestContext::new("1".to_owned(), None);
-        context.set_body_fault(BodyFault::Idle);
-        context.set_body_fault(BodyFault::Incomplete);
-        assert_eq!((context.body_fault(), context.operation()), (Some(&BodyFault::Idle), "-"));
+        context.body.set_fault(BodyFault::Idle);
+        context.body.set_fault(BodyFault::Incomplete);
+        assert_eq!((context.body.fault(), context.operation()), (Some(&BodyFault::Idle), "-"));
     }
 }

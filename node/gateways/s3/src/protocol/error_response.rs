@@ -43,7 +43,7 @@ pub(crate) fn error_response(
             "NoSuchBucket" | "NoSuchKey" | "NoSuchVersion" if !details.is_empty() => {}
             "NoSuchBucket" => xml.optional("BucketName", target.bucket()),
             "NoSuchKey" | "NoSuchVersion" => xml.text("Key", target.key()),
-            "PreconditionFailed" => xml.optional("Condition", context.condition()),
+            "PreconditionFailed" => xml.optional("Condition", context.outcome.condition()),
             "MethodNotAllowed" => xml.text("Method", method.as_str()),
             _ => {}
         }
@@ -95,7 +95,7 @@ mod tests {
         let uri: Uri = path.parse().unwrap();
         let target = Target::of(&Domains::new(&[]), &HeaderMap::new(), &uri);
         let context = RequestContext::on(Default::default(), "00000000000000AB".to_owned(), None, target);
-        context.set_condition("If-Match");
+        context.outcome.set_condition("If-Match");
         let response = error_response(&failure, method, path, &context);
         let document = String::from_utf8(response.body().bytes().unwrap().to_vec()).unwrap();
         (response, document)

@@ -120,7 +120,7 @@ pub(crate) fn object_error(failure: ObjectError, context: Option<&RequestContext
         }
         ObjectError::PreconditionFailed(condition) => {
             if let Some(context) = context.filter(|_| !condition.contains(' ')) {
-                context.set_condition(condition);
+                context.outcome.set_condition(condition);
             }
             error(Code::PreconditionFailed, "At least one of the pre-conditions you specified did not hold")
         }
@@ -176,7 +176,7 @@ fn header_value(text: String) -> HeaderValue {
 
 /// The error for a body that was not read to its end. It uses the fault recorded in the context, or else `seen`.
 fn body_fault(context: Option<&RequestContext>, seen: BodyFault) -> S3Error {
-    let fault = context.and_then(RequestContext::body_fault).cloned().unwrap_or(seen);
+    let fault = context.and_then(|context| context.body.fault()).cloned().unwrap_or(seen);
     fault_error(&fault)
 }
 

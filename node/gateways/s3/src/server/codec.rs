@@ -93,7 +93,7 @@ impl Codec {
             tracing::error!(request = context.id, ?failure, "s3s could not write a response");
             internal_error()
         })?;
-        if let Some(failure) = context.take_failure() {
+        if let Some(failure) = context.outcome.take_failure() {
             return Err(failure);
         }
         let status = response.status();
@@ -136,7 +136,7 @@ where
     outcome.map_err(|failure| {
         let shown = S3Error::new(S3ErrorCode::InternalError);
         match context {
-            Some(context) => context.set_failure(failure),
+            Some(context) => context.outcome.set_failure(failure),
             None => return failure,
         }
         shown

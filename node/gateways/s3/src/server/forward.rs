@@ -189,7 +189,7 @@ pub(crate) async fn forwarded(
     // datacenter sends that header only if it has not read the whole request body. So if the header is absent, the body
     // has been read to its end.
     if head.headers.remove(CONNECTION).is_none() {
-        context.set_body_ended();
+        context.body.set_ended();
     }
     head.extensions.insert(Forwarded);
     let body = match written_there(&mut head.headers) {

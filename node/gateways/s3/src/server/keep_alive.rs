@@ -54,7 +54,7 @@ impl Responder {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
         add_ids(response.headers_mut(), &context);
         self.add_cross_origin(cross_origin, &context, response.headers_mut()).await;
-        if may_send_body && !context.body_ended() {
+        if may_send_body && !context.body.has_ended() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             context.connection.unread_body.set();
         }
@@ -74,7 +74,7 @@ async fn in_time(
     interval: Duration,
 ) -> Result<Response<Body>, Pending> {
     let too_long = async {
-        context.working().await;
+        context.outcome.working().await;
         tokio::time::sleep(interval).await;
     };
     tokio::select! {

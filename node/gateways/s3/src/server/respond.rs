@@ -174,13 +174,13 @@ impl Responder {
         if method != Method::OPTIONS {
             self.add_cross_origin(cross_origin, context, response.headers_mut()).await;
         }
-        if may_send_body && !context.body_ended() {
+        if may_send_body && !context.body.has_ended() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             context.connection.unread_body.set();
         }
         self.report(context, &method, uri.path(), &response, request_bytes, started.elapsed());
         let mut note = self.note_of(context, &mut response);
-        if let (false, Some(_), Some(store)) = (is_forwarded, context.logged(), &self.store) {
+        if let (false, Some(_), Some(store)) = (is_forwarded, context.log.head(), &self.store) {
             let objects = &store.objects;
             let logged = LoggedResponse {
                 method: &method,
@@ -366,7 +366,7 @@ impl Responder {
             }
             _ => {}
         }
-        let body = match context.xml() {
+        let body = match context.body.xml() {
             // The operation parses the list of parts itself, because s3s does not support every checksum algorithm that
             // the list can contain. So s3s gets only an empty document.
             Some(_) if authorized.operation() == Operation::CompleteMultipartUpload => {
@@ -422,7 +422,7 @@ impl Responder {
     /// Forwards a read that has timed out while waiting for the writes in its causal token (session-waits-for-token).
     /// The read goes to the datacenter that made these writes. Returns `None` if the read can't be forwarded.
     async fn read_elsewhere(&self, parts: Parts, context: &RequestContext) -> Option<Response<Body>> {
-        let (forward, to) = (self.forward.as_ref()?, context.behind()?);
+        let (forward, to) = (self.forward.as_ref()?, context.outcome.behind()?);
         if !forward.is_other_member(to) || context.principal().is_none() {
             return None;
         }

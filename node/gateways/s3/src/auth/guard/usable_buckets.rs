@@ -56,7 +56,7 @@ impl Guard {
         if usable.is_empty() {
             return Err(refusal);
         }
-        context.set_usable_buckets(usable);
+        context.granted.set_usable_buckets(usable);
         Ok(())
     }
 }

@@ -103,7 +103,7 @@ fn a_recorded_body_fault_determines_the_error_code() {
         (BodyFault::ChunkSignature, "SignatureDoesNotMatch", 403),
     ] {
         let context = RequestContext::new("1".to_owned(), None);
-        context.set_body_fault(fault);
+        context.body.set_fault(fault);
         let failure = ObjectError::Body(StreamError::Client("cut".to_owned()));
         let error = object_error(failure, Some(&context));
         assert_eq!((error.code().as_str(), error.status_code().unwrap().as_u16()), (code, status));
