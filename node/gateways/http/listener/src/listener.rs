@@ -282,7 +282,8 @@ where
             name_host(&mut request);
             request.extensions_mut().insert(connection.clone());
             let (parts, body) = request.into_parts();
-            let (entry, body) = Entry::begin(&shared.listener, &parts, peer, body);
+            let Listener { name, access, limits, .. } = &shared.listener;
+            let (entry, body) = Entry::begin((*name, access.as_ref()), (&parts, peer), body, limits.body_idle_timeout);
             let response = (shared.handler)(Request::from_parts(parts, body), peer);
             response.map(|response| Ok::<_, Infallible>(entry.follow(response)))
         });

@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::task::AtomicWaker;
@@ -25,7 +25,6 @@ use hyper::body::Incoming;
 
 use crate::access::{AccessLog, AccessRecord};
 use crate::head_guard::Stall;
-use crate::listener::Listener;
 use crate::peer::Peer;
 
 /// A piece of a response that has at least this size must be sent before the next piece is produced.
@@ -136,10 +135,15 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    pub fn begin<B>(listener: &Listener, parts: &Parts, peer: Peer, body: B) -> (Self, Metered<B>) {
-        let log = listener.access.as_ref();
+    /// `port` is the name of the port in `log`. The body fails after a pause of `idle_timeout`.
+    pub fn begin<B>(
+        (port, log): (&'static str, Option<&Arc<AccessLog>>),
+        (parts, peer): (&Parts, Peer),
+        body: B,
+        idle_timeout: Option<Duration>,
+    ) -> (Self, Metered<B>) {
         let bytes_in = Arc::new(AtomicU64::new(0));
-        let record = if log.is_some() { record_of(listener.name, parts, peer) } else { AccessRecord::default() };
+        let record = if log.is_some() { record_of(port, parts, peer) } else { AccessRecord::default() };
         let entry = Self {
             log: log.cloned(),
             record,
@@ -148,7 +152,7 @@ impl Entry {
             is_head: parts.method == Method::HEAD,
             held: None,
         };
-        let idle = listener.limits.body_idle_timeout.map(Stall::new);
+        let idle = idle_timeout.map(Stall::new);
         (entry, Metered { body, bytes: bytes_in, idle })
     }
 
