@@ -5,8 +5,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use http::Method;
-use meridian_rest::{Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest};
-use meridian_s3::{AccessExplanation, AccessQuestion, AccessStatement};
+use meridian_rest::{
+    AccessExplanation, AccessQuestion, AccessStatement, Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -1,50 +1,51 @@
-//! The admin interface. This module authenticates admin requests and handles many of them. Responses are JSON.
+//! The admin interface, below `/admin/v1/`. This module authenticates its requests. Responses are JSON.
 //!
 //! Invariants: every admin request is signed with SigV4 (service `meridian`), using an access key that has the admin
 //! policy; an error response does not reveal which access keys exist, nor which check failed.
 
 pub(crate) mod buckets;
-pub(crate) mod comparison;
-pub(crate) mod datacenters;
-pub(crate) mod departures;
-pub(crate) mod drill;
-pub(crate) mod events;
+mod datacenters;
+mod drill;
+mod events;
+pub(crate) mod handlers;
 pub(crate) mod history;
-pub(crate) mod imports;
+mod imports;
 pub(crate) mod kms;
+pub(crate) mod nodes;
+pub(crate) mod replication;
 pub(crate) mod secrets;
+pub(crate) mod status;
 pub(crate) mod usage;
 pub(crate) mod users;
-pub(crate) mod volume_summary;
+pub(crate) mod volumes;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use axum::Json;
 use axum::body::{Body, Bytes, HttpBody};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use meridian_http_api::{Caller, TooMany, refuse};
+use meridian_events::RuleReport;
+use meridian_http_api::{AccessExplanation, AccessQuestion, Caller, TooMany, refuse};
 use meridian_http_listener::{Places, UNAUTHENTICATED_BODY_TIMEOUT};
 use meridian_import::Imports;
-use meridian_maintenance::{Maintenance, VerifyRequest};
+use meridian_maintenance::Maintenance;
 use meridian_object::{ObjectError, Objects};
-use meridian_replication::{
-    CONFLICTS_PAGE_MAX, ConflictQuery, Replication, ReplicationError, RestoreRequest, RetryRequest, WaitRequest,
-};
+use meridian_replication::Replication;
 use meridian_sigv4::{Claim, PayloadHash, SecretKey, Verifier, VerifyError};
-use meridian_types::{BucketName, ObjectKey};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
+use utoipa::ToSchema;
 
+use crate::openapi::Routes;
+use handlers::AdminRoutes;
 use history::History;
 use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
-use users::json_outcome;
+use status::WorkerListing;
 
 /// Longest admin request body, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;
@@ -63,15 +64,6 @@ pub trait AdminKeys: Send + Sync + 'static {
 pub struct Readiness {
     pub ready: bool,
     pub missing: Vec<String>,
-}
-
-/// The response of `/admin/v1/workers`.
-#[derive(Debug, Clone, serde::Serialize, Deserialize)]
-pub struct WorkerListing {
-    /// The node that runs the workers.
-    pub node: String,
-    /// Ordered by name.
-    pub workers: Vec<meridian_workers::WorkerReport>,
 }
 
 /// Gives the REST gateway access to the state and the operations of the node. `meridian-server` implements it.
@@ -96,12 +88,12 @@ pub trait NodeView: Send + Sync + 'static {
     ///
     /// # Errors
     /// Why the rules can't be read now.
-    async fn events(&self) -> Result<Value, String>;
+    async fn events(&self) -> Result<Vec<RuleReport>, String>;
     /// Whether a user may do something, and why.
     ///
     /// # Errors
     /// `InvalidArgument` for a query that can't be evaluated; `UserRefused`, `Unavailable`, `Storage`.
-    async fn explain_access(&self, question: Value) -> Result<Value, ObjectError>;
+    async fn explain_access(&self, question: &AccessQuestion) -> Result<AccessExplanation, ObjectError>;
     /// Updates the gauges before they are rendered.
     fn refresh_metrics(&self);
 }
@@ -121,259 +113,24 @@ pub(crate) struct AdminState {
     pub imports: Arc<Imports>,
 }
 
-/// `?volumes=false` omits the list of volumes, which can be megabytes long.
-#[derive(Deserialize)]
-pub(crate) struct StatusQuery {
-    volumes: Option<bool>,
-}
-
-pub(crate) async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>) -> Response {
-    let volumes = match query {
-        Ok(Query(query)) => query.volumes,
-        Err(unread) => return refuse(StatusCode::BAD_REQUEST, &unread.body_text()),
-    };
-    let mut status = state.view.status().await;
-    if let (Some(false), Some(fields)) = (volumes, status.as_object_mut()) {
-        fields.remove("volumes");
-    }
-    Json(status).into_response()
-}
-
-pub(crate) async fn workers(State(state): State<AdminState>) -> Response {
-    Json(state.view.workers()).into_response()
-}
-
-pub(crate) async fn replication_status(State(state): State<AdminState>) -> Response {
-    Json(state.replication.inspection.status().await).into_response()
-}
-
-pub(crate) async fn replication_wait(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: WaitRequest = match serde_json::from_slice(&body) {
-        Ok(request) => request,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &format!("the wait request is not valid: {error}")),
-    };
-    match state.replication.progress.waits.wait(&request).await {
-        Ok(report) => Json(report).into_response(),
-        Err(error) => refuse_replication(&error),
-    }
-}
-
-/// `?bucket=B&since_ms=T&after=TOKEN&limit=N`, each of them optional.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ConflictsQuery {
-    bucket: Option<String>,
-    since_ms: Option<u64>,
-    after: Option<String>,
-    limit: Option<usize>,
-}
-
-pub(crate) async fn nodes(State(state): State<AdminState>) -> Response {
-    Json(state.replication.nodes.list()).into_response()
-}
-
-/// A request to start or stop draining a node. A draining node accepts no new volumes.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DrainRequest {
-    /// The node's name or its number.
-    pub node: String,
-    pub draining: bool,
-}
-
-pub(crate) async fn drain(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: DrainRequest = match serde_json::from_slice(&body) {
-        Ok(request) => request,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    };
-    match state.replication.nodes.drain(&request.node, request.draining).await {
-        Ok(node) => Json(node).into_response(),
-        Err(error @ ReplicationError::NoSuchNode { .. }) => refuse(StatusCode::NOT_FOUND, &error.to_string()),
-        Err(error) => refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
-    }
-}
-
-/// How a node is removed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Removal {
-    /// The node is permanently lost.
-    #[default]
-    Lost,
-    /// The node's data is moved to other nodes before the node is removed.
-    Leave,
-    /// Cancels the removal of a node that is leaving.
-    Cancel,
-}
-
-/// A request to remove a node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RemoveRequest {
-    /// The node's name or its number.
-    pub node: String,
-    #[serde(default)]
-    pub removal: Removal,
-    /// Only reports which data would move, and changes nothing.
-    #[serde(default)]
-    pub dry_run: bool,
-}
-
-pub(crate) async fn remove(State(state): State<AdminState>, body: Bytes) -> Response {
-    let RemoveRequest { node, removal, dry_run } = match serde_json::from_slice(&body) {
-        Ok(request) => request,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    };
-    let removed = match removal {
-        Removal::Lost => state.replication.nodes.lose_node(&node, dry_run).await,
-        Removal::Leave => state.replication.nodes.leave_node(&node, dry_run).await,
-        Removal::Cancel => state.replication.nodes.keep_node(&node).await,
-    };
-    changed(removed)
-}
-
-pub(crate) async fn add(State(state): State<AdminState>, body: Bytes) -> Response {
-    match serde_json::from_slice(&body) {
-        Ok(node) => changed(state.replication.nodes.add_node(node).await),
-        Err(error) => refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    }
-}
-
-/// The response to a change of nodes or datacenters.
-pub(crate) fn changed<T: Serialize>(changed: Result<T, ReplicationError>) -> Response {
-    match changed {
-        Ok(changed) => Json(changed).into_response(),
-        Err(error @ (ReplicationError::NoSuchNode { .. } | ReplicationError::NoSuchDatacenter { .. })) => {
-            refuse(StatusCode::NOT_FOUND, &error.to_string())
-        }
-        Err(error) if error.is_conflict() => refuse(StatusCode::CONFLICT, &error.to_string()),
-        Err(error @ (ReplicationError::BadNode { .. } | ReplicationError::BadDatacenter { .. })) => {
-            refuse(StatusCode::BAD_REQUEST, &error.to_string())
-        }
-        Err(error) => refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
-    }
-}
-
-pub(crate) async fn repair(State(state): State<AdminState>) -> Response {
-    Json(state.maintenance.repair.listing().await).into_response()
-}
-
-/// Pauses or resumes repair. While repair is paused, it does not begin to copy any further volumes.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RepairRequest {
-    pub paused: bool,
-}
-
-pub(crate) async fn pause_repair(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: RepairRequest = match serde_json::from_slice(&body) {
-        Ok(request) => request,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    };
-    match state.maintenance.repair.pause_repair(request.paused).await {
-        Ok(listing) => Json(listing).into_response(),
-        Err(error) => refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
-    }
-}
-
-pub(crate) async fn verification(State(state): State<AdminState>) -> Response {
-    Json(state.maintenance.scrub.verification().await).into_response()
-}
-
-pub(crate) async fn verify(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: VerifyRequest = match serde_json::from_slice(&body) {
-        Ok(request) => request,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    };
-    match state.maintenance.scrub.verify_now(request).await {
-        Ok(listing) => Json(listing).into_response(),
-        Err(error) => refuse(StatusCode::NOT_FOUND, &error.to_string()),
-    }
-}
-
-pub(crate) async fn volumes(State(state): State<AdminState>) -> Response {
-    Json(state.replication.nodes.volumes().await).into_response()
-}
-
-/// The parameters of a request's query string, or why they can't be parsed.
-type QueryResult<T> = Result<Query<T>, QueryRejection>;
-
-pub(crate) async fn conflicts(State(state): State<AdminState>, query: QueryResult<ConflictsQuery>) -> Response {
-    let query = match query {
-        Ok(Query(query)) => query,
-        Err(unread) => return refuse(StatusCode::BAD_REQUEST, &unread.body_text()),
-    };
-    let bucket = match query.bucket.map(|name| name.parse::<BucketName>()).transpose() {
-        Ok(bucket) => bucket,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    };
-    let (since_ms, after) = (query.since_ms, query.after);
-    let query = ConflictQuery { bucket, since_ms, after, limit: query.limit.unwrap_or(CONFLICTS_PAGE_MAX) };
-    match state.replication.inspection.conflicts(&query).await {
-        Ok(page) => Json(page).into_response(),
-        Err(error) => refuse_replication(&error),
-    }
-}
-
-pub(crate) async fn restore(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: RestoreRequest = match serde_json::from_slice(&body) {
-        Ok(request) => request,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &format!("the restore request is not valid: {error}")),
-    };
-    let (Ok(bucket), Ok(key), Some(loser)) = (request.bucket.parse(), request.key.parse(), request.loser()) else {
-        return refuse(StatusCode::BAD_REQUEST, "give the bucket, the key and the restore id of a listed conflict");
-    };
-    let restored = state.objects.restore_loser(bucket, key, loser).await;
-    json_outcome(restored.map(|outcome| json!({ "etag": outcome.etag, "size": outcome.size })))
-}
-
-pub(crate) async fn parked(State(state): State<AdminState>) -> Response {
-    Json(state.replication.inspection.parked()).into_response()
-}
-
-pub(crate) async fn retry_parked(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: RetryRequest = match serde_json::from_slice(&body) {
-        Ok(request) => request,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &format!("the retry request is not valid: {error}")),
-    };
-    match state.replication.inspection.retry_parked(&request) {
-        Ok(retried) => Json(retried).into_response(),
-        Err(error) => refuse_replication(&error),
-    }
-}
-
-pub(crate) fn refuse_replication(error: &ReplicationError) -> Response {
-    let status = match error {
-        ReplicationError::NoSuchDatacenter { .. }
-        | ReplicationError::BadUntil { .. }
-        | ReplicationError::BadToken { .. } => StatusCode::BAD_REQUEST,
-        ReplicationError::NoSuchBucket { .. } => StatusCode::NOT_FOUND,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    refuse(status, &error.to_string())
-}
-
-/// `?bucket=B&key=K`.
-#[derive(Deserialize)]
-pub(crate) struct ExplainQuery {
-    bucket: String,
-    key: String,
-}
-
-pub(crate) async fn explain(State(state): State<AdminState>, query: QueryResult<ExplainQuery>) -> Response {
-    let query = match query {
-        Ok(Query(query)) => query,
-        Err(unread) => return refuse(StatusCode::BAD_REQUEST, &unread.body_text()),
-    };
-    let names = query.bucket.parse::<BucketName>().and_then(|bucket| Ok((bucket, query.key.parse::<ObjectKey>()?)));
-    let (bucket, key) = match names {
-        Ok(names) => names,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    };
-    match state.replication.inspection.explain(&bucket, &key).await {
-        Ok(explanation) => Json(explanation).into_response(),
-        Err(error) => refuse_replication(&error),
-    }
+/// The routes of all modules. They need the layer `authenticate`.
+pub(crate) fn routes() -> Routes<AdminState> {
+    let modules = [
+        status::routes,
+        nodes::routes,
+        volumes::routes,
+        replication::routes,
+        history::routes,
+        datacenters::routes,
+        drill::routes,
+        secrets::routes,
+        users::routes,
+        kms::routes,
+        buckets::routes,
+        events::routes,
+        imports::routes,
+    ];
+    modules.into_iter().fold(AdminRoutes(Routes::new("admin")), |routes, add| add(routes)).0
 }
 
 /// Verifies the signature over the whole request, including the body, before a handler runs.

@@ -1,15 +1,6 @@
 //! The blob API: clients obtain file ids (fids), and then write, read and delete blobs by URL. A fid consists of a
 //! volume id, a needle key (the number of the blob in the volume) and a random number called the cookie.
 //!
-//! ```text
-//! GET POST              /dir/assign    ?count= &collection= &replication= &ttl= &dataCenter= &rack= &dataNode=
-//! GET POST              /dir/lookup    ?volumeId= or ?fileId=
-//! GET                   /dir/status, /vol/status, /cluster/status
-//! GET POST              /vol/grow      ?replication= &count=
-//! GET POST              /vol/vacuum, /col/delete    not implemented: respond with 501
-//! GET HEAD POST PUT DELETE   /3,01637037d6  /3,01637037d6_1  /3,01637037d6.jpg  /3/01637037d6  /3/01637037d6/name.jpg
-//! ```
-//!
 //! Every response except a blob is JSON. The parameter `?pretty=y` requests indented JSON. A read needs no credentials,
 //! because the random cookie makes the fid impossible to guess. The module `authority` describes the credentials that a
 //! write needs.
@@ -27,18 +18,21 @@ mod write;
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::routing::{MethodRouter, delete, get, post};
+use axum::handler::Handler;
+use axum::http::Method;
 use meridian_object::Objects;
 use meridian_sigv4::Verifier;
+use serde_json::Value;
 
 use crate::admin::{AdminKeys, SIGV4_SERVICE};
+use crate::openapi::{Description, JSON, NOT_FOUND, Routes, UNAVAILABLE};
 use crate::operations::BlobOperation;
+pub use assign::Assigned;
 pub use authority::BlobAuth;
 pub(crate) use authority::{Authority, NotAllowed};
 pub(crate) use frequent::FrequentCall;
-pub(crate) use responses::{argument, json_response, refuse};
-pub(crate) use upload::{Refused as UploadRefused, Upload};
+pub(crate) use responses::{argument, indentable, json_response, refuse};
+pub(crate) use upload::{Refused as UploadRefused, Upload, with_upload};
 pub(crate) use write::ttl;
 
 /// The state that the handlers share.
@@ -63,28 +57,85 @@ impl BlobState {
     }
 }
 
-pub(crate) fn routes(state: BlobState) -> Router {
-    BlobOperation::ALL.iter().copied().fold(Router::new(), with_route).with_state(state)
+/// The forms of a blob's path, each with the ending of its operations' ids.
+const BLOB_PATHS: [(&str, &str); 3] =
+    [("/{fid}", ""), ("/{volume}/{fid}", "_slash"), ("/{volume}/{fid}/{name}", "_name")];
+
+pub(crate) fn routes() -> Routes<BlobState> {
+    BlobOperation::ALL.iter().copied().fold(Routes::new("blob"), with_route)
 }
 
-fn with_route(router: Router<BlobState>, operation: BlobOperation) -> Router<BlobState> {
-    let of_blob = |router: Router<BlobState>, handler: MethodRouter<BlobState>| {
-        let router = router.route("/{fid}", handler.clone()).route("/{volume}/{fid}", handler.clone());
-        router.route("/{volume}/{fid}/{name}", handler)
+fn with_route(routes: Routes<BlobState>, operation: BlobOperation) -> Routes<BlobState> {
+    let status = |id, summary| indentable(Description::new(id, summary)).response::<Value>(200, JSON, "Success");
+    let missing = |id, summary, (parameter, text), reason| {
+        indentable(Description::new(id, summary)).query::<String>(parameter, text).errors(&[(501, reason)])
     };
     match operation {
-        BlobOperation::Assign => router.route("/dir/assign", get(assign::assign).post(assign::assign)),
-        BlobOperation::Lookup => router.route("/dir/lookup", get(assign::lookup).post(assign::lookup)),
-        BlobOperation::Grow => router.route("/vol/grow", get(assign::grow).post(assign::grow)),
-        BlobOperation::Vacuum => router.route("/vol/vacuum", get(status::vacuum).post(status::vacuum)),
-        BlobOperation::DeleteCollection => {
-            router.route("/col/delete", get(status::delete_collection).post(status::delete_collection))
+        BlobOperation::Assign => get_and_post(routes, "/dir/assign", assign::assign, assign::assign_description()),
+        BlobOperation::Lookup => get_and_post(routes, "/dir/lookup", assign::lookup, assign::lookup_description()),
+        BlobOperation::Grow => get_and_post(routes, "/vol/grow", assign::grow, assign::grow_description()),
+        BlobOperation::Vacuum => {
+            let reason = "No vacuum is needed: space is returned automatically";
+            let vacuum = missing("vacuum", "Compact volumes: not implemented", ("garbageThreshold", "Ignored"), reason);
+            get_and_post(routes, "/vol/vacuum", status::vacuum, vacuum)
         }
-        BlobOperation::DirectoryStatus => router.route("/dir/status", get(status::directory)),
-        BlobOperation::VolumeStatus => router.route("/vol/status", get(status::volumes)),
-        BlobOperation::ClusterStatus => router.route("/cluster/status", get(status::cluster)),
-        BlobOperation::Read => of_blob(router, get(read::read)),
-        BlobOperation::Write => of_blob(router, post(write::write).put(write::write)),
-        BlobOperation::Delete => of_blob(router, delete(write::delete)),
+        BlobOperation::DeleteCollection => {
+            let (summary, reason) = ("Delete a collection: not implemented", "Volumes have no collections yet");
+            let delete = missing("deleteCollection", summary, ("collection", "Its name"), reason);
+            get_and_post(routes, "/col/delete", status::delete_collection, delete)
+        }
+        BlobOperation::DirectoryStatus => {
+            let directory = status("directoryStatus", "List nodes and writable volumes");
+            routes.add(Method::GET, "/dir/status", status::directory, directory)
+        }
+        BlobOperation::VolumeStatus => {
+            routes.add(Method::GET, "/vol/status", status::volumes, status("volumeStatus", "List volumes by node"))
+        }
+        BlobOperation::ClusterStatus => {
+            let cluster = status("clusterStatus", "List the nodes that assign fids, which are all nodes");
+            routes.add(Method::GET, "/cluster/status", status::cluster, cluster)
+        }
+        BlobOperation::Read => {
+            let read = read::description();
+            let routes = of_blob(routes, Method::GET, read::read, &read, "");
+            of_blob(routes, Method::HEAD, read::read, &read.named("headBlob"), "")
+        }
+        BlobOperation::Write => {
+            let routes = of_blob(routes, Method::POST, write::write, &write::description(), "_post");
+            of_blob(routes, Method::PUT, write::write, &write::description(), "_put")
+        }
+        BlobOperation::Delete => of_blob(routes, Method::DELETE, write::delete, &write::delete_description(), ""),
     }
+}
+
+/// Adds an operation whose parameters are in the query, or in a form.
+fn get_and_post<T: 'static>(
+    routes: Routes<BlobState>,
+    path: &str,
+    handler: impl Handler<T, BlobState>,
+    description: Description,
+) -> Routes<BlobState> {
+    let post = description.variant("_post").body::<Value>("application/x-www-form-urlencoded");
+    routes.add(Method::GET, path, handler.clone(), description.variant("_get")).add(Method::POST, path, handler, post)
+}
+
+/// Adds an operation for each form of a blob's path. `ending` ends their ids.
+fn of_blob<T: 'static>(
+    routes: Routes<BlobState>,
+    method: Method,
+    handler: impl Handler<T, BlobState>,
+    description: &Description,
+    ending: &str,
+) -> Routes<BlobState> {
+    BLOB_PATHS.into_iter().fold(routes, |routes, (path, form)| {
+        let description = description.variant(&format!("{form}{ending}")).errors(&[NOT_FOUND, UNAVAILABLE]).paths(
+            path,
+            &[
+                ("volume", "The id of the volume"),
+                ("fid", "Such as 3,01637037d6, without the volume if that precedes it; _N and .jpg may follow"),
+                ("name", "A file name, which determines the media type"),
+            ],
+        );
+        routes.add(method.clone(), path, handler.clone(), description)
+    })
 }

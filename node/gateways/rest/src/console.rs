@@ -12,14 +12,14 @@
 //! Invariants: the pages load nothing from elsewhere; a stored object, such as an HTML file, never runs scripts in the
 //! console's origin (`isolate`).
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::Path;
-use axum::http::{HeaderName, HeaderValue, Request, StatusCode, Uri, header};
+use axum::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use meridian_http_api::{S3Handler, refuse};
 use meridian_http_listener::{Peer, RequestBody};
+
+use crate::openapi::{ANY, Description, NOT_FOUND, Routes};
 
 /// The S3 gateway is served below this path.
 const S3_PREFIX: &str = "/ui/s3";
@@ -71,11 +71,16 @@ static ASSETS: [Asset; 15] = assets! {
     "upload.js": SCRIPT,
 };
 
-pub(crate) fn routes() -> Router {
-    Router::new()
-        .route("/ui", get(|| async { ASSETS[0].response() }))
-        .route("/ui/", get(|| async { ASSETS[0].response() }))
-        .route("/ui/{file}", get(file))
+pub(crate) fn routes() -> Routes<()> {
+    let page = Description::new("console", "The web console").response::<String>(200, "text/html", "The page");
+    let asset = Description::new("consoleFile", "A file of the web console. Below /ui/s3/, the S3 gateway responds")
+        .paths("{file}", &[("file", "The name of the file")])
+        .response::<String>(200, ANY, "The file")
+        .errors(&[NOT_FOUND]);
+    Routes::new("node")
+        .add(Method::GET, "/ui", || async { ASSETS[0].response() }, page.clone())
+        .add(Method::GET, "/ui/", || async { ASSETS[0].response() }, page.variant("Directory"))
+        .add(Method::GET, "/ui/{file}", file, asset)
 }
 
 async fn file(Path(file): Path<String>) -> Response {

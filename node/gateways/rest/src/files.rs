@@ -31,29 +31,74 @@ mod session;
 mod tagging;
 mod write;
 
-use axum::Router;
+use std::collections::BTreeMap;
+
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use axum::routing::get;
 use meridian_object::ObjectError;
 
-use crate::blob::{Authority, BlobState, NotAllowed, argument, refuse};
+use crate::blob::{Authority, BlobState, NotAllowed, argument, indentable, refuse, with_upload};
+use crate::openapi::{ANY, BAD_REQUEST, Content, Description, JSON, NOT_FOUND, Routes, UNAVAILABLE};
 use crate::operations::FileOperation;
+use listing::Page;
 use path::FilePath;
+use responses::Written;
 
 /// The parameters that name the source of a move and of a copy.
 const MOVE_FROM: &str = "mv.from";
 const COPY_FROM: &str = "cp.from";
 
-pub(crate) fn routes(state: BlobState) -> Router {
-    Router::new()
-        .route("/buckets", get(file))
-        .route("/buckets/", get(file))
-        .route("/buckets/{*path}", get(file).put(file).post(file).delete(file))
-        .with_state(state)
+const FILE_PATH: &str = "/buckets/{*path}";
+
+pub(crate) fn routes() -> Routes<BlobState> {
+    let signed = |id, summary| indentable(Description::new(id, summary)).signed().errors(&[BAD_REQUEST, UNAVAILABLE]);
+    let of_path = |id, summary| {
+        let path = ("path", "BUCKET/KEY; with a slash at its end, a directory");
+        signed(id, summary).paths("{path}", &[path]).errors(&[NOT_FOUND])
+    };
+    let listing = |description: Description, page| {
+        description
+            .query::<usize>("limit", "The entries of a page, 1 to 1000")
+            .query::<String>("lastFileName", "LastFileName of the previous page")
+            .query::<String>("namePattern", "A name, with * and ?")
+            .response::<Page>(200, JSON, page)
+    };
+    let root = listing(signed("listRoot", "List the buckets as directories"), "A page");
+    let read = listing(of_path("readFile", "Read a file, its tags, or a directory"), "The file, or a page")
+        .query::<String>("tagging", "The tags of the file")
+        .response::<Content>(200, ANY, "")
+        .response::<Content>(206, ANY, "A range of the file")
+        .status(304, "Not modified")
+        .errors(&[(412, "If-Match does not hold"), (416, "The range lies outside of the file")]);
+    let write = with_upload(of_path("writeFile", "Write, append to, copy or move a file, or set its tags"))
+        .body::<BTreeMap<String, String>>(JSON)
+        .query::<String>("ttl", "How long the file lives, such as 3m, 4h, 5d, 6w, 7M, 8y")
+        .query::<String>("op", "append")
+        .query::<String>(COPY_FROM, "/buckets/BUCKET/KEY to copy")
+        .query::<String>(MOVE_FROM, "/buckets/BUCKET/KEY to move")
+        .query::<String>("tagging", "The body is JSON, and holds the tags")
+        .response::<Written>(201, JSON, "The files are stored")
+        .status(204, "The tags are set")
+        .errors(&[(405, "The path names no bucket"), (409, "The file was changed meanwhile")])
+        .errors(&[(412, "A condition does not hold"), (413, "Too large"), (415, "The body is of another type")]);
+    let delete = of_path("deleteFile", "Delete a file, a directory, or the tags of a file")
+        .query::<String>("recursive", "true: all that is in the directory")
+        .query::<String>("tagging", "Only the tags")
+        .status(204, "It is deleted")
+        .errors(&[(409, "The directory is not empty")]);
+    Routes::new("file")
+        .add(Method::GET, "/buckets", file, root.variant("_get"))
+        .add(Method::HEAD, "/buckets", file, root.variant("_head"))
+        .add(Method::GET, "/buckets/", file, root.variant("_slash_get"))
+        .add(Method::HEAD, "/buckets/", file, root.variant("_slash_head"))
+        .add(Method::GET, FILE_PATH, file, read.clone())
+        .add(Method::HEAD, FILE_PATH, file, read.named("headFile"))
+        .add(Method::PUT, FILE_PATH, file, write.variant("_put"))
+        .add(Method::POST, FILE_PATH, file, write.variant("_post"))
+        .add(Method::DELETE, FILE_PATH, file, delete)
 }
 
 async fn file(State(state): State<BlobState>, request: Request) -> Response {

@@ -1,66 +1,306 @@
-//! The OpenAPI document of the REST port. It is maintained by hand. A test in this file compares it with the routes in
-//! the source code, and tests/tests/rest_api.rs compares it with a running server.
+//! Routes together with their OpenAPI document.
+//!
+//! The types of a JSON handler's arguments and result determine its parameters, its request body and its response in
+//! the document (`Signature`), and their docstrings become the descriptions. The handlers of blobs and files read the
+//! request themselves, and are described by hand.
+//!
+//! Invariant: only `Routes` adds routes to a router, and it documents each one. The exception is WebDAV, whose methods
+//! OpenAPI can't describe.
 
-use axum::http::header;
-use axum::response::IntoResponse;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, State};
+use axum::handler::Handler;
+use axum::http::Method;
+use axum::routing::{MethodFilter, on};
+use axum::{Extension, Json, Router};
+use meridian_http_api::ErrorBody;
+use utoipa::openapi::path::{Operation, Parameter, ParameterIn};
+use utoipa::openapi::request_body::RequestBody;
+use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityScheme};
+use utoipa::openapi::{
+    Components, Header, HttpMethod, Info, License, OpenApi, Paths, Ref, RefOr, Required, Response, Schema,
+    SecurityRequirement,
+};
+use utoipa::{IntoParams, PartialSchema, ToSchema};
 
-/// OpenAPI 3.0 as JSON.
-pub(crate) const DOCUMENT: &str = include_str!("openapi.json");
+pub(crate) const ANY: &str = "*/*";
+pub(crate) const JSON: &str = "application/json";
+/// The names of the security schemes.
+const SIGNATURE: &str = "sigv4";
+const TOKEN: &str = "token";
 
-pub(crate) async fn serve() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], DOCUMENT)
+/// A router for handlers with the state `S`, and the description of its operations.
+pub(crate) struct Routes<S> {
+    router: Router<S>,
+    /// The name of the API, which groups the operations in the document.
+    tag: &'static str,
+    operations: Vec<(Method, String, Description)>,
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-    use std::path::Path;
-
-    use serde_json::Value;
-
-    use super::*;
-
-    fn routes_of(directory: &Path, found: &mut BTreeSet<String>) {
-        for entry in std::fs::read_dir(directory).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                routes_of(&path, found);
-            } else if path.extension().is_some_and(|ending| ending == "rs") && !path.ends_with("openapi.rs") {
-                let text = std::fs::read_to_string(&path).unwrap();
-                let routes = text.split(".route(").skip(1).filter_map(|rest| rest.trim_start().strip_prefix('"'));
-                found.extend(routes.filter_map(|rest| Some(rest.split_once('"')?.0.replace("{*", "{"))));
-            }
-        }
+impl<S: Clone + Send + Sync + 'static> Routes<S> {
+    pub fn new(tag: &'static str) -> Self {
+        Self { router: Router::new(), tag, operations: Vec::new() }
     }
 
-    #[test]
-    fn documented_routes_match_the_implemented_ones() {
-        let document: Value = serde_json::from_str(DOCUMENT).unwrap();
-        let documented: BTreeSet<String> = document["paths"].as_object().unwrap().keys().cloned().collect();
-        let mut routes = BTreeSet::new();
-        routes_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut routes);
-        assert_eq!(documented, routes);
-    }
-
-    #[test]
-    fn openapi_references_resolve_and_operation_ids_are_unique() {
-        let document: Value = serde_json::from_str(DOCUMENT).unwrap();
-        for reference in DOCUMENT.split("\"$ref\": \"#").skip(1) {
-            let pointer = reference.split_once('"').unwrap().0;
-            assert!(document.pointer(pointer).is_some(), "{pointer}");
-        }
-        let paths = document["paths"].as_object().unwrap();
-        let operations: Vec<&Value> = paths.values().flat_map(|path| path.as_object().unwrap().values()).collect();
-        let names: BTreeSet<&str> = operations.iter().map(|one| one["operationId"].as_str().unwrap()).collect();
-        assert_eq!(names.len(), operations.len());
-        for (path, methods) in paths {
-            for operation in methods.as_object().unwrap().values() {
-                let parameters = operation["parameters"].as_array().map_or(&[][..], Vec::as_slice);
-                let of_path = parameters.iter().filter(|parameter| parameter["in"] == "path");
-                for name in of_path.map(|parameter| parameter["name"].as_str().unwrap()) {
-                    assert!(path.contains(&format!("{{{name}}}")), "{path}: {name}");
+    /// Adds an operation. A GET also serves HEAD, so a HEAD is only documented.
+    pub fn add<H: Handler<T, S>, T: 'static>(
+        mut self,
+        method: Method,
+        path: &str,
+        handler: H,
+        mut description: Description,
+    ) -> Self {
+        if method == Method::HEAD {
+            description.operation.responses.responses.values_mut().for_each(|response| {
+                if let RefOr::T(response) = response {
+                    response.content.clear();
                 }
-            }
+            });
+        } else {
+            let filter = MethodFilter::try_from(method.clone()).expect("the routes use only standard methods");
+            self.router = self.router.route(path, on(filter, handler));
         }
+        description.operation.tags = Some(vec![self.tag.to_owned()]);
+        self.operations.push((method, path.replace("{*", "{"), description));
+        self
+    }
+
+    /// Adds the operations to `document`, and returns their router.
+    pub fn documented_in(self, document: &mut Document) -> Router<S> {
+        document.operations.extend(self.operations);
+        self.router
     }
 }
+
+/// The operations of all APIs.
+#[derive(Default)]
+pub(crate) struct Document {
+    operations: Vec<(Method, String, Description)>,
+}
+
+impl Document {
+    /// OpenAPI 3.1 as JSON.
+    pub fn text(&self) -> String {
+        let (mut paths, mut components) = (Paths::new(), Components::new());
+        for (method, path, description) in &self.operations {
+            let method = match *method {
+                Method::GET => HttpMethod::Get,
+                Method::HEAD => HttpMethod::Head,
+                Method::PUT => HttpMethod::Put,
+                Method::POST => HttpMethod::Post,
+                Method::DELETE => HttpMethod::Delete,
+                _ => unreachable!("no route has the method {method}"),
+            };
+            paths.add_path_operation(path, vec![method], description.operation.clone());
+            components.schemas.extend(description.schemas.iter().cloned());
+        }
+        let signature = "AWS Signature Version 4, service `meridian`, of a key with the admin policy";
+        let signature = ApiKey::Header(ApiKeyValue::with_description("Authorization", signature));
+        components.add_security_scheme(SIGNATURE, SecurityScheme::ApiKey(signature));
+        let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer);
+        let token = token.description(Some("`auth` of the assignment; valid for ten minutes"));
+        components.add_security_scheme(TOKEN, SecurityScheme::Http(token.build()));
+        let about = "Everything on a node's REST port. Blobs are named by fid, files by path, and all else is for \
+            operators.";
+        let mut info = Info::new("Meridian REST", "1");
+        (info.description, info.license) = (Some(about.to_owned()), Some(License::new("Apache-2.0")));
+        let mut document = OpenApi::new(info, paths);
+        document.components = Some(components);
+        document.to_pretty_json().expect("the keys of a document are strings")
+    }
+
+    /// The names that stand for more than one schema.
+    #[cfg(test)]
+    pub fn ambiguous_names(&self) -> std::collections::BTreeSet<&str> {
+        let all: Vec<_> = self.operations.iter().flat_map(|(_, _, description)| &description.schemas).collect();
+        let differs = |name: &str, schema| all.iter().any(|(other, its)| other == name && its != schema);
+        all.iter().filter(|(name, schema)| differs(name, schema)).map(|(name, _)| name.as_str()).collect()
+    }
+}
+
+/// One operation, and the named schemas that it refers to.
+#[derive(Clone)]
+pub(crate) struct Description {
+    operation: Operation,
+    schemas: Vec<(String, RefOr<Schema>)>,
+}
+
+impl Description {
+    /// `id` is unique in the document; generated clients name their functions after it.
+    pub fn new(id: &str, summary: &str) -> Self {
+        let mut operation = Operation::new();
+        (operation.operation_id, operation.summary) = (Some(id.to_owned()), Some(summary.to_owned()));
+        operation.security = Some(Vec::new());
+        Self { operation, schemas: Vec::new() }
+    }
+
+    /// The same operation with another id.
+    pub fn named(mut self, id: &str) -> Self {
+        self.operation.operation_id = Some(id.to_owned());
+        self
+    }
+
+    /// A copy for another method or path, whose id has this ending.
+    pub fn variant(&self, ending: &str) -> Self {
+        self.clone().named(&format!("{}{ending}", self.operation.operation_id.as_deref().unwrap_or_default()))
+    }
+
+    /// The operation needs the signature of an administrator.
+    pub fn signed(mut self) -> Self {
+        self.operation.security = Some(vec![SecurityRequirement::new(SIGNATURE, [""; 0])]);
+        self.errors(&[(403, "The request has no valid signature or token")])
+    }
+
+    /// The operation needs a signature or a token, unless `rest.blob_auth` is `open`.
+    pub fn authorized(self) -> Self {
+        let mut signed = self.signed();
+        let others = [SecurityRequirement::new(TOKEN, [""; 0]), SecurityRequirement::default()];
+        signed.operation.security.get_or_insert_default().extend(others);
+        signed
+    }
+
+    /// Those of the `known` parameters, each with its meaning, that occur in `path`.
+    pub fn paths(self, path: &str, known: &[(&str, &str)]) -> Self {
+        let present = known.iter().filter(|(name, _)| path.contains(&format!("{{{name}}}")));
+        present.fold(self, |described, (name, text)| {
+            described.parameter(name, text, (ParameterIn::Path, Required::True), String::schema())
+        })
+    }
+
+    /// An optional parameter of the query.
+    pub fn query<T: PartialSchema>(self, name: &str, text: &str) -> Self {
+        self.parameter(name, text, (ParameterIn::Query, Required::False), T::schema())
+    }
+
+    fn parameter(mut self, name: &str, text: &str, place: (ParameterIn, Required), schema: RefOr<Schema>) -> Self {
+        let mut parameter = Parameter::new(name);
+        (parameter.parameter_in, parameter.required) = place;
+        (parameter.description, parameter.schema) = (Some(text.to_owned()), Some(schema));
+        self.operation.parameters.get_or_insert_default().push(RefOr::T(parameter));
+        self
+    }
+
+    /// One of the forms that the request body may have.
+    pub fn body<T: ToSchema>(mut self, media_type: &str) -> Self {
+        let content = self.content::<T>();
+        if let RefOr::T(body) = self.operation.request_body.get_or_insert_with(|| RefOr::T(RequestBody::new())) {
+            body.content.insert(media_type.to_owned(), content);
+        }
+        self
+    }
+
+    /// A response, or a further form of its body.
+    pub fn response<T: ToSchema>(mut self, status: u16, media_type: &str, text: &str) -> Self {
+        let content = self.content::<T>();
+        self.response_of(status, text).content.insert(media_type.to_owned(), content);
+        self
+    }
+
+    /// A response without a body.
+    pub fn status(mut self, status: u16, text: &str) -> Self {
+        self.response_of(status, text);
+        self
+    }
+
+    /// Headers of a response that is described already.
+    pub fn headers(mut self, status: u16, names: &[&str]) -> Self {
+        let headers = names.iter().map(|name| ((*name).to_owned(), RefOr::T(Header::new(String::schema()))));
+        self.response_of(status, "").headers.extend(headers);
+        self
+    }
+
+    /// Error responses, each with its status and meaning.
+    pub fn errors(self, errors: &[(u16, &str)]) -> Self {
+        errors.iter().fold(self, |described, (status, text)| described.response::<ErrorBody>(*status, JSON, text))
+    }
+
+    fn response_of(&mut self, status: u16, text: &str) -> &mut Response {
+        let responses = &mut self.operation.responses.responses;
+        match responses.entry(status.to_string()).or_insert_with(|| RefOr::T(Response::new(text))) {
+            RefOr::T(response) => response,
+            RefOr::Ref(_) => unreachable!("no response is a reference"),
+        }
+    }
+
+    fn content<T: ToSchema>(&mut self) -> RefOr<utoipa::openapi::Content> {
+        T::schemas(&mut self.schemas);
+        let mut schema = T::schema();
+        // The names of containers and plain values don't tell their schemas apart.
+        if !["Vec", "BTreeMap", "String", "Value"].contains(&&*T::name()) {
+            let reference = RefOr::Ref(Ref::from_schema_name(T::name()));
+            self.schemas.push((T::name().into_owned(), std::mem::replace(&mut schema, reference)));
+        }
+        RefOr::T(utoipa::openapi::Content::new(Some(schema)))
+    }
+}
+
+/// The bytes of a blob or of a file.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[allow(dead_code, reason = "it only describes a body")]
+pub(crate) struct Content(String);
+
+/// Errors of most operations.
+pub(crate) const BAD_REQUEST: (u16, &str) = (400, "Something in the request is wrong; the text says what");
+pub(crate) const NOT_FOUND: (u16, &str) = (404, "It does not exist, or there is no such path");
+pub(crate) const UNAVAILABLE: (u16, &str) = (503, "Not now; Retry-After, if present, says when to retry");
+
+/// An argument or the result of a handler.
+pub(crate) trait Described {
+    /// Adds what the type says about the operation.
+    fn describe(description: Description) -> Description {
+        description
+    }
+}
+
+impl<S> Described for State<S> {}
+impl<T> Described for Extension<T> {}
+/// The parameters are named in the path of the route.
+impl<T> Described for Path<T> {}
+
+impl<T: IntoParams> Described for Query<T> {
+    fn describe(mut description: Description) -> Description {
+        let parameters = T::into_params(|| Some(ParameterIn::Query));
+        description.operation.parameters.get_or_insert_default().extend(parameters.into_iter().map(RefOr::T));
+        description
+    }
+}
+
+impl<T: ToSchema> Described for Json<T> {
+    fn describe(description: Description) -> Description {
+        description.response::<T>(200, JSON, "Success")
+    }
+}
+
+impl<T: Described, E> Described for Result<T, E> {
+    fn describe(description: Description) -> Description {
+        T::describe(description)
+    }
+}
+
+/// The parameters of a request's query, or why they can't be parsed.
+pub(crate) type QueryResult<T> = Result<Query<T>, QueryRejection>;
+
+/// A handler whose arguments, `A`, and whose result describe its operation.
+pub(crate) trait Signature<A> {
+    fn describe(description: Description) -> Description;
+}
+
+macro_rules! signature {
+    ($($argument:ident)*) => {
+        impl<H, F, $($argument: Described),*> Signature<($($argument,)*)> for H
+        where
+            H: FnOnce($($argument),*) -> F,
+            F: Future<Output: Described>,
+        {
+            fn describe(description: Description) -> Description {
+                $(let description = $argument::describe(description);)*
+                <F::Output as Described>::describe(description)
+            }
+        }
+    };
+}
+
+signature!(A);
+signature!(A B);
+signature!(A B C);

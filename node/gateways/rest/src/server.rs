@@ -6,12 +6,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use axum::{Json, Router};
 use meridian_http_api::{Caller, S3Handler, refuse};
 use meridian_http_listener::{
@@ -22,18 +21,17 @@ use meridian_maintenance::Maintenance;
 use meridian_object::Objects;
 use meridian_replication::Replication;
 use meridian_sigv4::Verifier;
+use serde_json::Value;
 use tokio::net::TcpListener;
 use tower::ServiceExt;
 
-use crate::admin::history::{self, History};
-use crate::admin::{
-    self, AdminKeys, AdminState, NodeView, buckets, comparison, datacenters, departures, drill, events, imports,
-    secrets, users, volume_summary,
-};
+use crate::admin::history::History;
+use crate::admin::{self, AdminKeys, AdminState, NodeView, Readiness};
 use crate::blob::{self, BlobAuth, BlobState, FrequentCall};
 use crate::console::{self, isolate, respond_to_s3, uri_for_s3};
+use crate::files;
 use crate::metrics::{NodeMetrics, RequestKind};
-use crate::{files, openapi};
+use crate::openapi::{Description, Document, JSON, Routes};
 use unread::end_with_unread_body;
 
 /// How long a connection may take to send the headers of a request.
@@ -82,6 +80,8 @@ pub struct RestConfig {
 struct OpenState {
     view: Arc<dyn NodeView>,
     metrics: Arc<NodeMetrics>,
+    /// The OpenAPI document.
+    document: Bytes,
 }
 
 /// Serves until `shutdown`, then waits a bounded time for requests in flight.
@@ -165,8 +165,44 @@ impl Gateway {
     }
 }
 
+/// The routers of all APIs except WebDAV, still without their states, and the document that describes them.
+struct Apis {
+    open: Router<OpenState>,
+    admin: Router<AdminState>,
+    console: Router,
+    blob: Router<BlobState>,
+    files: Router<BlobState>,
+    document: Document,
+}
+
+impl Apis {
+    fn new() -> Self {
+        let mut document = Document::default();
+        Self {
+            open: open_routes().documented_in(&mut document),
+            admin: admin::routes().documented_in(&mut document),
+            console: console::routes().documented_in(&mut document),
+            blob: blob::routes().documented_in(&mut document),
+            files: files::routes().documented_in(&mut document),
+            document,
+        }
+    }
+}
+
+fn open_routes() -> Routes<OpenState> {
+    let text = |id, summary, body| Description::new(id, summary).response::<String>(200, "text/plain", body);
+    let readiness = Description::new("readyz", "Whether the node serves")
+        .response::<Readiness>(200, JSON, "It serves")
+        .response::<Readiness>(503, JSON, "What is missing");
+    let itself = Description::new("openapi", "This document").response::<Value>(200, JSON, "OpenAPI 3");
+    Routes::new("node")
+        .add(Method::GET, "/healthz", || async { "ok\n" }, text("healthz", "Whether the process responds", "ok"))
+        .add(Method::GET, "/readyz", ready, readiness)
+        .add(Method::GET, "/metrics", metrics, text("metrics", "The metrics of the node", "Prometheus text"))
+        .add(Method::GET, "/openapi.json", openapi, itself)
+}
+
 fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Router {
-    let open = OpenState { view: Arc::clone(&config.view), metrics: Arc::clone(&config.metrics) };
     let admin_state = AdminState {
         view: Arc::clone(&config.view),
         replication: config.replication.clone(),
@@ -178,47 +214,18 @@ fn router(config: &RestConfig, blobs: &BlobState, history: &Arc<History>) -> Rou
         history: Arc::clone(history),
         imports: Arc::clone(&config.imports),
     };
-    let admin = Router::new()
-        .route("/admin/v1/status", get(admin::status))
-        .route("/admin/v1/workers", get(admin::workers))
-        .route("/admin/v1/nodes", get(admin::nodes))
-        .route("/admin/v1/nodes/drain", post(admin::drain))
-        .route("/admin/v1/nodes/remove", post(admin::remove))
-        .route("/admin/v1/nodes/add", post(admin::add))
-        .route("/admin/v1/repair", get(admin::repair).post(admin::pause_repair))
-        .route("/admin/v1/secrets", get(secrets::list).post(secrets::step))
-        .route("/admin/v1/verification", get(admin::verification).post(admin::verify))
-        .route("/admin/v1/volumes", get(admin::volumes))
-        .route("/admin/v1/replication/status", get(admin::replication_status))
-        .route("/admin/v1/replication/wait", post(admin::replication_wait))
-        .route("/admin/v1/replication/conflicts", get(admin::conflicts))
-        .route("/admin/v1/replication/restore", post(admin::restore))
-        .route("/admin/v1/replication/parked", get(admin::parked))
-        .route("/admin/v1/replication/parked/retry", post(admin::retry_parked))
-        .route("/admin/v1/replication/explain", get(admin::explain))
-        .merge(comparison::routes())
-        .merge(datacenters::routes())
-        .merge(departures::routes())
-        .merge(users::routes())
-        .merge(crate::admin::kms::routes())
-        .merge(buckets::routes())
-        .merge(drill::routes())
-        .merge(events::routes())
-        .merge(history::routes())
-        .merge(imports::routes())
-        .merge(volume_summary::routes())
-        .layer(from_fn_with_state(admin_state.clone(), admin::authenticate))
-        .with_state(admin_state);
-    Router::new()
-        .route("/healthz", get(|| async { "ok\n" }))
-        .route("/readyz", get(ready))
-        .route("/metrics", get(metrics))
-        .route("/openapi.json", get(openapi::serve))
+    let Apis { open: open_routes, admin, console, blob, files, document } = Apis::new();
+    let open = OpenState {
+        view: Arc::clone(&config.view),
+        metrics: Arc::clone(&config.metrics),
+        document: document.text().into(),
+    };
+    open_routes
         .with_state(open)
-        .merge(admin)
-        .merge(console::routes())
-        .merge(blob::routes(blobs.clone()))
-        .merge(files::routes(blobs.clone()))
+        .merge(admin.layer(from_fn_with_state(admin_state.clone(), admin::authenticate)).with_state(admin_state))
+        .merge(console)
+        .merge(blob.with_state(blobs.clone()))
+        .merge(files.with_state(blobs.clone()))
         .merge(meridian_webdav::routes(&config.s3, &config.objects, config.webdav))
         .fallback(|| async { refuse(StatusCode::NOT_FOUND, "there is no such path") })
         .method_not_allowed_fallback(|| async {
@@ -231,6 +238,10 @@ async fn ready(State(state): State<OpenState>) -> Response {
     let readiness = state.view.readiness();
     let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(readiness)).into_response()
+}
+
+async fn openapi(State(state): State<OpenState>) -> Response {
+    ([(header::CONTENT_TYPE, JSON)], state.document).into_response()
 }
 
 async fn metrics(State(state): State<OpenState>) -> Response {
@@ -290,13 +301,4 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_refusal_announces_its_length() {
-        let text = std::str::from_utf8(REFUSAL).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        assert!(head.ends_with(&format!("Content-Length: {}", body.len())), "{}", body.len());
-    }
-}
+mod tests;

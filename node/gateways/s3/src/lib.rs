@@ -23,7 +23,7 @@ mod object;
 mod protocol;
 mod server;
 
-pub use auth::access_check::{AccessCheck, AccessExplanation, AccessQuestion, AccessStatement};
+pub use auth::access_check::AccessCheck;
 pub use auth::catalog_users::CatalogUsers;
 pub use auth::credentials::{CredentialsError, CredentialsProvider};
 pub use object::DurableEverywhere;

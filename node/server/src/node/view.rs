@@ -7,14 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use meridian_control::{Control, DatacenterMap, NodeState, PLACEMENT_FREE_BYTES_MIN};
 use meridian_env::Room;
-use meridian_events::Events;
+use meridian_events::{Events, RuleReport};
 use meridian_gossip::{ChitchatMembership, Membership};
 use meridian_maintenance::Maintenance;
 use meridian_object::ObjectError;
 use meridian_partitions::Meta;
 use meridian_replication::{FullCopyProgress, Replication};
-use meridian_rest::{NodeView, Readiness, SealedReport, SecretsListing, SecretsStep, WorkerListing};
-use meridian_s3::{AccessCheck, AccessQuestion};
+use meridian_rest::{
+    AccessExplanation, AccessQuestion, NodeView, Readiness, SealedReport, SecretsListing, SecretsStep, WorkerListing,
+};
+use meridian_s3::AccessCheck;
 use meridian_sigv4::SecretKey;
 use meridian_traces::Tracer;
 use meridian_types::{NodeId, PartitionId};
@@ -260,17 +262,12 @@ impl NodeView for View {
         changed.map_err(|error| format!("{error:#}"))
     }
 
-    async fn events(&self) -> Result<Value, String> {
-        let report = self.events.report(self.storage.clock.wall()).await.map_err(|error| error.to_string())?;
-        serde_json::to_value(report).map_err(|error| error.to_string())
+    async fn events(&self) -> Result<Vec<RuleReport>, String> {
+        self.events.report(self.storage.clock.wall()).await.map_err(|error| error.to_string())
     }
 
-    async fn explain_access(&self, question: Value) -> Result<Value, ObjectError> {
-        let invalid =
-            |error: serde_json::Error| ObjectError::InvalidArgument { argument: "question", reason: error.to_string() };
-        let question: AccessQuestion = serde_json::from_value(question).map_err(invalid)?;
-        let found = self.access.explain(&question).await?;
-        serde_json::to_value(found).map_err(|error| ObjectError::Storage(error.to_string()))
+    async fn explain_access(&self, question: &AccessQuestion) -> Result<AccessExplanation, ObjectError> {
+        self.access.explain(question).await
     }
 
     fn refresh_metrics(&self) {

@@ -1,12 +1,14 @@
 //! What the APIs of the REST port share, which are those of `meridian-rest` and `meridian-webdav`: the form of an error
 //! response, conditional headers, the limit on the requests of one caller, and the way to the S3 gateway.
 
+mod access;
 mod caller;
 mod conditions;
 mod media;
 mod refusal;
 mod s3_handler;
 
+pub use access::{AccessExplanation, AccessQuestion, AccessStatement};
 pub use caller::{Caller, TooMany};
 pub use conditions::{allows_range, http_date, preconditions, range};
 pub use media::type_of;

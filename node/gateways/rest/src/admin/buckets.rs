@@ -1,33 +1,18 @@
 //! Administration of buckets, for the `meridian bucket` commands.
-//!
-//! ```text
-//! GET POST  /admin/v1/buckets                 list; create {"name", "owner", "replication", "home"}
-//! GET PUT   /admin/v1/buckets/{bucket}        {"replication": "110"} or null for the cluster's default
-//! PUT       /admin/v1/buckets/{bucket}/home   {"home": "dc-b"}, or "none": every datacenter accepts writes
-//! PUT       /admin/v1/buckets/{bucket}/quota  {"bytes": 1073741824, "objects": null}; null: no limit
-//! PUT       /admin/v1/buckets/{bucket}/max-loss   {"max_loss_ms": 30000, "when_unreachable": "refuse"}
-//! ```
-//!
-//! `max-loss` sets the bucket's loss budget (`LossBudgetInfo`): the longest time span of writes that may be lost with a
-//! datacenter. A request with `"max_loss_ms": null` removes the budget.
 
-use axum::Router;
-use axum::body::Bytes;
+use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use axum::response::Response;
-use axum::routing::{get, put};
-use meridian_http_api::refuse;
 use meridian_object::{
     ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, SettingChange,
     UsageReport,
 };
 use meridian_types::{BucketName, ReplicaCode};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::AdminState;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
-use super::users::{json_outcome, parse};
 
 /// A bucket; field names are part of the interface.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -70,11 +55,12 @@ pub struct LossBudgetInfo {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BucketRequest {
+    #[schema(required = true)]
     pub name: String,
     /// The name of the user who will own the bucket. The default is the administrator.
     pub owner: Option<String>,
     pub replication: Option<String>,
-    /// The name of a datacenter, or `none`.
+    /// The only datacenter that accepts writes, or `none`.
     pub home: Option<String>,
 }
 
@@ -82,6 +68,7 @@ pub struct BucketRequest {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BucketChangeRequest {
+    /// A replica code such as `110`; `None`: the cluster's default.
     pub replication: Option<String>,
 }
 
@@ -89,110 +76,37 @@ pub struct BucketChangeRequest {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BucketHomeRequest {
-    /// The name of a datacenter, or `none`.
+    /// The name of a datacenter, or `none`: every datacenter accepts writes.
     pub home: String,
 }
 
-pub(crate) fn routes() -> Router<AdminState> {
-    Router::new()
-        .route("/admin/v1/buckets", get(list_buckets).post(create_bucket))
-        .route("/admin/v1/buckets/{bucket}", get(show_bucket).put(change_bucket))
-        .route("/admin/v1/buckets/{bucket}/home", put(change_home))
-        .route("/admin/v1/buckets/{bucket}/quota", put(change_quota))
-        .route("/admin/v1/buckets/{bucket}/max-loss", put(change_max_loss))
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("buckets", list, "listBuckets", "List the buckets")
+        .post("buckets", create, "createBucket", "Create a bucket")
+        .get("buckets/{bucket}", show, "showBucket", "Show a bucket")
+        .put("buckets/{bucket}", change_code, "changeBucket", "Change a bucket's replica code")
+        .put("buckets/{bucket}/home", change_home, "moveBucketHome", "Set, move or remove the home of a bucket")
+        .put("buckets/{bucket}/quota", change_quota, "setBucketQuota", "Limit what a bucket stores")
+        .put("buckets/{bucket}/max-loss", change_max_loss, "setBucketLossBudget", "Limit what a bucket may lose")
 }
 
-async fn list_buckets(State(state): State<AdminState>) -> Response {
-    let buckets = state.objects.buckets().list_buckets().await;
-    let objects = &state.objects;
-    let usage = known_usage(objects).await;
-    let info = |row: BucketRow| BucketInfo::new(objects, &row, usage.as_ref());
-    json_outcome(buckets.map(|rows| rows.into_iter().map(info).collect::<Vec<_>>()))
+/// Parses the bucket in a path.
+pub(super) fn bucket_named(name: &str) -> Result<BucketName, Refusal> {
+    name.parse().map_err(|_| Refusal::not_found(format!("there is no bucket {name:?}")))
 }
 
-async fn show_bucket(State(state): State<AdminState>, Path(bucket): Path<String>) -> Response {
-    let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    let bucket = match state.objects.buckets().head_bucket(&name).await {
-        Ok(row) => Ok(BucketInfo::of(&state.objects, &row).await),
-        Err(error) => Err(error),
-    };
-    json_outcome(bucket)
+async fn list(State(state): State<AdminState>) -> Reply<Vec<BucketInfo>> {
+    let rows = state.objects.buckets().list_buckets().await?;
+    let usage = known_usage(&state.objects).await;
+    Ok(Json(rows.iter().map(|row| BucketInfo::new(&state.objects, row, usage.as_ref())).collect()))
 }
 
-async fn change_quota(State(state): State<AdminState>, Path(bucket): Path<String>, body: Bytes) -> Response {
-    let request: QuotaInfo = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
-    };
-    let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    json_outcome(changed_quota(&state.objects, &name, request).await)
-}
-
-async fn changed_quota(objects: &Objects, name: &BucketName, quota: QuotaInfo) -> Result<BucketInfo, ObjectError> {
-    let row = objects.buckets().set_bucket_quota(name, quota.into()).await?;
-    Ok(BucketInfo::of(objects, &row).await)
-}
-
-async fn change_max_loss(State(state): State<AdminState>, Path(bucket): Path<String>, body: Bytes) -> Response {
-    let request: LossBudgetInfo = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
-    };
-    let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    json_outcome(changed_max_loss(&state.objects, &name, request).await)
-}
-
-async fn changed_max_loss(
-    objects: &Objects,
-    name: &BucketName,
-    request: LossBudgetInfo,
-) -> Result<BucketInfo, ObjectError> {
-    let choice = request.when_unreachable.as_deref().map(str::parse).transpose();
-    let when_unreachable = choice.map_err(|error: meridian_object::WhenUnreachableError| {
-        ObjectError::InvalidArgument { argument: "when_unreachable", reason: error.to_string() }
-    })?;
-    let budget = request.max_loss_ms;
-    let budget =
-        budget.map(|max_loss_ms| LossBudget { max_loss_ms, when_unreachable: when_unreachable.unwrap_or_default() });
-    let row = objects.buckets().set_loss_budget(name, budget).await?;
-    Ok(BucketInfo::of(objects, &row).await)
-}
-
-async fn change_home(State(state): State<AdminState>, Path(bucket): Path<String>, body: Bytes) -> Response {
-    let request: BucketHomeRequest = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
-    };
-    let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    json_outcome(changed_home(&state.objects, &name, &request.home).await)
-}
-
-async fn changed_home(objects: &Objects, name: &BucketName, home: &str) -> Result<BucketInfo, ObjectError> {
-    let home = objects.buckets().home_named(home)?;
-    let row = objects.buckets().set_home(name, home).await?;
-    Ok(BucketInfo::of(objects, &row).await)
-}
-
-pub(crate) fn no_bucket(name: &str) -> Response {
-    refuse(StatusCode::NOT_FOUND, &format!("there is no bucket {name:?}"))
-}
-
-async fn create_bucket(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: BucketRequest = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
-    };
+async fn create(State(state): State<AdminState>, request: Sent<BucketRequest>) -> Reply<BucketInfo> {
+    let (request, objects) = (request.read_as("request")?, &state.objects);
     let Ok(name) = request.name.parse::<BucketName>() else {
-        return refuse(StatusCode::BAD_REQUEST, &format!("{:?} is not a bucket name", request.name));
+        return Err(Refusal::bad_request(format!("{:?} is not a bucket name", request.name)));
     };
-    json_outcome(created_bucket(&state.objects, name, request).await)
-}
-
-async fn created_bucket(
-    objects: &Objects,
-    name: BucketName,
-    request: BucketRequest,
-) -> Result<BucketInfo, ObjectError> {
     let code = checked_code(objects, request.replication.as_deref())?;
     let owner = match request.owner.as_deref() {
         None | Some(ADMINISTRATOR) => ADMINISTRATOR.to_owned(),
@@ -202,29 +116,68 @@ async fn created_bucket(
     let settings = BucketSettings { code, home, ..BucketSettings::default() };
     let outcome = objects.buckets().create_bucket(&name, settings, &owner).await?;
     if outcome.existed {
-        return Err(ObjectError::BucketAlreadyOwnedByYou(name));
+        return Err(ObjectError::BucketAlreadyOwnedByYou(name).into());
     }
-    Ok(BucketInfo::of(objects, &outcome.bucket).await)
+    reply(objects, &outcome.bucket).await
 }
 
-async fn change_bucket(State(state): State<AdminState>, Path(bucket): Path<String>, body: Bytes) -> Response {
-    let request: BucketChangeRequest = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
-    };
-    let Ok(name) = bucket.parse::<BucketName>() else { return no_bucket(&bucket) };
-    json_outcome(changed_bucket(&state.objects, &name, request).await)
+async fn show(State(state): State<AdminState>, Path(bucket): Path<String>) -> Reply<BucketInfo> {
+    let row = state.objects.buckets().head_bucket(&bucket_named(&bucket)?).await?;
+    reply(&state.objects, &row).await
 }
 
-async fn changed_bucket(
-    objects: &Objects,
-    name: &BucketName,
-    request: BucketChangeRequest,
-) -> Result<BucketInfo, ObjectError> {
-    let code = checked_code(objects, request.replication.as_deref())?;
-    objects.buckets().change_bucket(name, SettingChange::Code(code)).await?;
-    let row = objects.buckets().head_bucket(name).await?;
-    Ok(BucketInfo::of(objects, &row).await)
+async fn change_code(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<BucketChangeRequest>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let code = checked_code(&state.objects, request.replication.as_deref())?;
+    state.objects.buckets().change_bucket(&name, SettingChange::Code(code)).await?;
+    let row = state.objects.buckets().head_bucket(&name).await?;
+    reply(&state.objects, &row).await
+}
+
+async fn change_home(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<BucketHomeRequest>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let home = state.objects.buckets().home_named(&request.home)?;
+    let row = state.objects.buckets().set_home(&name, home).await?;
+    reply(&state.objects, &row).await
+}
+
+async fn change_quota(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    quota: Sent<QuotaInfo>,
+) -> Reply<BucketInfo> {
+    let (quota, name) = (quota.read_as("request")?, bucket_named(&bucket)?);
+    let row = state.objects.buckets().set_bucket_quota(&name, quota.into()).await?;
+    reply(&state.objects, &row).await
+}
+
+async fn change_max_loss(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<LossBudgetInfo>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let choice = request.when_unreachable.as_deref().map(str::parse).transpose();
+    let when_unreachable = choice.map_err(|error: meridian_object::WhenUnreachableError| {
+        ObjectError::InvalidArgument { argument: "when_unreachable", reason: error.to_string() }
+    })?;
+    let budget = request.max_loss_ms;
+    let budget =
+        budget.map(|max_loss_ms| LossBudget { max_loss_ms, when_unreachable: when_unreachable.unwrap_or_default() });
+    let row = state.objects.buckets().set_loss_budget(&name, budget).await?;
+    reply(&state.objects, &row).await
+}
+
+async fn reply(objects: &Objects, row: &BucketRow) -> Reply<BucketInfo> {
+    Ok(Json(BucketInfo::new(objects, row, known_usage(objects).await.as_ref())))
 }
 
 fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaCode>, ObjectError> {
@@ -237,10 +190,6 @@ fn checked_code(objects: &Objects, text: Option<&str>) -> Result<Option<ReplicaC
 }
 
 impl BucketInfo {
-    async fn of(objects: &Objects, row: &BucketRow) -> Self {
-        Self::new(objects, row, known_usage(objects).await.as_ref())
-    }
-
     fn new(objects: &Objects, row: &BucketRow, usage: Option<&UsageReport>) -> Self {
         let of_bucket = |report: &UsageReport| report.buckets.get(&row.id).copied().unwrap_or_default();
         BucketInfo {

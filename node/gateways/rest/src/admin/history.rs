@@ -10,15 +10,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::State;
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
 use meridian_replication::{LinkStatus, Replication};
 use parking_lot::Mutex;
 use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::AdminState;
+use super::handlers::AdminRoutes;
 
 /// The maximum number of links: enough for 20 datacenters. A link is the replication from one datacenter to another.
 const LINKS_MAX: usize = 380;
@@ -105,12 +105,12 @@ impl History {
     }
 }
 
-pub(crate) fn routes() -> Router<AdminState> {
-    Router::new().route("/admin/v1/replication/history", get(history))
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes.get("replication/history", history, "replicationHistory", "Show the lag of each link in the last week")
 }
 
-async fn history(State(state): State<AdminState>) -> Response {
-    Json(state.history.links()).into_response()
+async fn history(State(state): State<AdminState>) -> Json<Vec<LinkPast>> {
+    Json(state.history.links())
 }
 
 #[cfg(test)]

@@ -1,42 +1,35 @@
-//! The admin endpoints for `meridian import`.
-//!
-//! ```text
-//! GET  /admin/v1/imports           all imports with their buckets
-//! POST /admin/v1/imports           starts an import into existing buckets; the body has the source's secret key
-//! POST /admin/v1/imports/{import}  changes an import; the body is a ChangeRequest, such as {"paused": true},
-//!                                  {"cut_over": true} or {"verify": true}
-//! ```
+//! Imports from other stores, for `meridian import`.
 //!
 //! Invariant: no response contains a secret key.
 
-use axum::Router;
-use axum::body::Bytes;
+use axum::Json;
 use axum::extract::{Path, State};
-use axum::response::Response;
-use axum::routing::{get, post};
-use meridian_import::{ChangeRequest, StartRequest};
+use meridian_import::{ChangeRequest, ImportReport, StartRequest};
 
 use super::AdminState;
-use super::users::{json_outcome, parse};
+use super::handlers::{AdminRoutes, Done, Reply, Sent};
 
-pub(crate) fn routes() -> Router<AdminState> {
-    Router::new().route("/admin/v1/imports", get(list).post(start)).route("/admin/v1/imports/{import}", post(change))
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("imports", list, "listImports", "List the imports from other stores, with their buckets")
+        .post("imports", start, "startImport", "Start an import from another store into existing buckets")
+        .post("imports/{import}", change, "changeImport", "Pause, continue, verify or end an import")
 }
 
-async fn list(State(state): State<AdminState>) -> Response {
-    json_outcome(state.imports.report().await)
+async fn list(State(state): State<AdminState>) -> Reply<Vec<ImportReport>> {
+    Ok(Json(state.imports.report().await?))
 }
 
-async fn start(State(state): State<AdminState>, body: Bytes) -> Response {
-    match parse::<StartRequest>(&body) {
-        Ok(request) => json_outcome(state.imports.start(&request).await.map(|()| serde_json::json!({}))),
-        Err(refusal) => *refusal,
-    }
+async fn start(State(state): State<AdminState>, request: Sent<StartRequest>) -> Reply<Done> {
+    state.imports.start(&request.read_as("request")?).await?;
+    Ok(Json(Done {}))
 }
 
-async fn change(State(state): State<AdminState>, Path(name): Path<String>, body: Bytes) -> Response {
-    match parse::<ChangeRequest>(&body) {
-        Ok(request) => json_outcome(state.imports.change(&name, &request).await.map(|()| serde_json::json!({}))),
-        Err(refusal) => *refusal,
-    }
+async fn change(
+    State(state): State<AdminState>,
+    Path(name): Path<String>,
+    request: Sent<ChangeRequest>,
+) -> Reply<Done> {
+    state.imports.change(&name, &request.read_as("request")?).await?;
+    Ok(Json(Done {}))
 }

@@ -1,19 +1,14 @@
 //! Administration of the named keys of SSE-KMS, for `meridian kms`.
-//!
-//! ```text
-//! GET   /admin/v1/kms-keys
-//! POST  /admin/v1/kms-keys    {"id": "reports", "change": "create"}; or rotate, disable, enable
-//! ```
 
-use axum::Router;
-use axum::body::Bytes;
+use axum::Json;
 use axum::extract::State;
-use axum::response::Response;
-use axum::routing::get;
+use meridian_object::KmsKey;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::AdminState;
-use super::users::{change_outcome, json_outcome, parse};
+use super::handlers::{AdminRoutes, Reply, Sent};
+use super::users::RightsChanged;
 
 /// A request to change a KMS key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -32,24 +27,32 @@ pub enum KmsKeyAction {
     Enable,
 }
 
-pub(crate) fn routes() -> Router<AdminState> {
-    Router::new().route("/admin/v1/kms-keys", get(list_keys).post(change_key))
+/// A key after a change.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct KmsKeyChanged {
+    pub disabled: bool,
+    pub id: String,
+    #[serde(flatten)]
+    pub change: RightsChanged,
+    pub versions: u32,
 }
 
-async fn list_keys(State(state): State<AdminState>) -> Response {
-    json_outcome(state.objects.kms().kms_keys().await)
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    let routes = routes.get("kms-keys", list_keys, "listKmsKeys", "List the named keys of SSE-KMS");
+    routes.post("kms-keys", change_key, "changeKmsKey", "Create, rotate, disable or enable a named key of SSE-KMS")
 }
 
-async fn change_key(State(state): State<AdminState>, body: Bytes) -> Response {
-    let KmsKeyRequest { id, change } = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
+async fn list_keys(State(state): State<AdminState>) -> Reply<Vec<KmsKey>> {
+    Ok(Json(state.objects.kms().kms_keys().await?))
+}
+
+async fn change_key(State(state): State<AdminState>, request: Sent<KmsKeyRequest>) -> Reply<KmsKeyChanged> {
+    let KmsKeyRequest { id, change } = request.read_as("request")?;
+    let KmsKey { id, versions, disabled } = match change {
+        KmsKeyAction::Create => state.objects.kms().create_kms_key(&id).await?,
+        KmsKeyAction::Rotate => state.objects.kms().rotate_kms_key(&id).await?,
+        KmsKeyAction::Disable => state.objects.kms().set_kms_key_disabled(&id, true).await?,
+        KmsKeyAction::Enable => state.objects.kms().set_kms_key_disabled(&id, false).await?,
     };
-    let key = match change {
-        KmsKeyAction::Create => state.objects.kms().create_kms_key(&id).await,
-        KmsKeyAction::Rotate => state.objects.kms().rotate_kms_key(&id).await,
-        KmsKeyAction::Disable => state.objects.kms().set_kms_key_disabled(&id, true).await,
-        KmsKeyAction::Enable => state.objects.kms().set_kms_key_disabled(&id, false).await,
-    };
-    change_outcome(&state, key.map(|key| serde_json::json!(key))).await
+    Ok(Json(KmsKeyChanged { disabled, id, change: RightsChanged::now(&state).await, versions }))
 }

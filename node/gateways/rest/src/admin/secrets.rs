@@ -6,16 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use meridian_http_api::refuse;
 use meridian_sigv4::SecretKey;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::AdminState;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 
 /// A secret that all nodes share. Nodes store the index of the variant, so add new variants only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -166,21 +165,20 @@ pub struct SealedReport {
 #[derive(Clone)]
 pub(crate) struct SignedWith(pub SecretKey);
 
-pub(crate) async fn list(State(state): State<AdminState>) -> Response {
-    Json(state.view.secrets().await).into_response()
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    let routes = routes.get("secrets", list, "secrets", "List the versions of the secrets, and which nodes have them");
+    routes.post("secrets", step, "changeSecrets", "Take one of the steps that `meridian secrets rotate` takes in order")
 }
 
-pub(crate) async fn step(
+async fn list(State(state): State<AdminState>) -> Json<SecretsListing> {
+    Json(state.view.secrets().await)
+}
+
+async fn step(
     State(state): State<AdminState>,
     Extension(SignedWith(secret)): Extension<SignedWith>,
-    body: Bytes,
-) -> Response {
-    let step: SecretsStep = match serde_json::from_slice(&body) {
-        Ok(step) => step,
-        Err(error) => return refuse(StatusCode::BAD_REQUEST, &error.to_string()),
-    };
-    match state.view.change_secrets(step, &secret).await {
-        Ok(report) => Json(report).into_response(),
-        Err(reason) => refuse(StatusCode::CONFLICT, &reason),
-    }
+    step: Sent<SecretsStep>,
+) -> Reply<SealedReport> {
+    let report = state.view.change_secrets(step.read()?, &secret).await;
+    report.map(Json).map_err(|reason| Refusal::new(StatusCode::CONFLICT, reason))
 }

@@ -2,6 +2,7 @@
 
 use meridian_object::{Objects, Quota, Usage, UsageReport};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The usage of a bucket, or of all buckets of a user, in the responding datacenter. Field names are part of the
 /// interface.

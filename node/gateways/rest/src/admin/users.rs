@@ -1,42 +1,21 @@
 //! Administration of users and groups, for the commands `meridian user` and `meridian group`.
 //!
-//! ```text
-//! GET POST          /admin/v1/users                          list; create, which returns the secret key once
-//! GET DELETE        /admin/v1/users/{user}
-//! PUT               /admin/v1/users/{user}/quota             {"bytes": 1073741824, "objects": null}; null: no limit
-//! GET POST          /admin/v1/users/{user}/keys
-//! PUT DELETE        /admin/v1/users/{user}/keys/{key}        {"active": false} deactivates it
-//! PUT DELETE        /admin/v1/users/{user}/policies/{policy} {"document": "..."}
-//! PUT DELETE        /admin/v1/users/{user}/groups/{group}
-//! GET POST          /admin/v1/groups
-//! DELETE            /admin/v1/groups/{group}
-//! PUT DELETE        /admin/v1/groups/{group}/policies/{policy}
-//! POST              /admin/v1/access                         {"user": "ann", "action": "s3:GetObject", "bucket": "b",
-//!                                                            "key": "k"}: whether that is allowed, and why
-//! ```
-//!
-//! The response to a change of a right lists in `not_confirmed_by` the datacenters that may not have the change yet.
-//!
 //! Invariants: a secret key is returned only once, in the response to the request that created it.
 
 use std::collections::{BTreeMap, HashMap};
 
-use axum::body::Bytes;
+use axum::Json;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
-use axum::{Json, Router};
-use meridian_http_api::refuse;
+use meridian_http_api::{AccessExplanation, AccessQuestion};
 use meridian_object::{
-    GroupChange, GroupRow, NewKey, NewUser, ObjectError, Objects, PlainKey, Quota, Usage, UserChange, UserRefusal,
-    UserRow, present,
+    GroupChange, GroupRow, NewKey, NewUser, Objects, PlainKey, Quota, Usage, UserChange, UserRow, present,
 };
 use meridian_policy::{DocumentKind, Policy};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::AdminState;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
 /// A user; field names are part of the interface.
@@ -89,6 +68,7 @@ pub struct Created {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct UserRequest {
+    #[schema(required = true)]
     pub name: String,
     pub id: Option<String>,
     pub display_name: Option<String>,
@@ -109,92 +89,98 @@ pub struct KeyRequest {
     pub secret_key: Option<String>,
 }
 
-#[derive(Deserialize)]
+/// A request to enable or disable an access key.
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct ActiveRequest {
-    active: bool,
+pub struct ActiveRequest {
+    pub active: bool,
 }
 
-#[derive(Deserialize)]
+/// A request to set a policy of a user or of a group.
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct PolicyRequest {
-    document: String,
+pub struct PolicyRequest {
+    /// The policy, as JSON text.
+    pub document: String,
 }
 
-#[derive(Deserialize)]
+/// A request to create a group.
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct GroupRequest {
-    name: String,
+pub struct GroupRequest {
+    pub name: String,
 }
 
-pub(crate) fn routes() -> Router<AdminState> {
-    Router::new()
-        .route("/admin/v1/users", get(list_users).post(create_user))
-        .route("/admin/v1/users/{user}", get(show_user).delete(delete_user))
-        .route("/admin/v1/users/{user}/quota", put(change_quota))
-        .route("/admin/v1/users/{user}/keys", get(list_keys).post(create_key))
-        .route("/admin/v1/users/{user}/keys/{key}", put(set_key).delete(delete_key))
-        .route("/admin/v1/users/{user}/policies/{policy}", put(put_policy).delete(delete_policy))
-        .route("/admin/v1/users/{user}/groups/{group}", put(join_group).delete(leave_group))
-        .route("/admin/v1/groups", get(list_groups).post(create_group))
-        .route("/admin/v1/groups/{group}", delete(delete_group))
-        .route("/admin/v1/groups/{group}/policies/{policy}", put(put_group_policy).delete(delete_group_policy))
-        .route("/admin/v1/access", post(explain_access))
+/// The response to a change that may take a right away.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct RightsChanged {
+    /// The datacenters that may not have the change yet. The old rights may still hold there.
+    #[serde(default)]
+    pub not_confirmed_by: Vec<String>,
 }
 
-async fn explain_access(State(state): State<AdminState>, body: Bytes) -> Response {
-    match parse::<serde_json::Value>(&body) {
-        Ok(question) => json_outcome(state.view.explain_access(question).await),
-        Err(refusal) => *refusal,
+impl RightsChanged {
+    /// Call this after the change.
+    pub(super) async fn now(state: &AdminState) -> Self {
+        Self { not_confirmed_by: state.replication.inspection.datacenters_without_catalog_changes().await }
     }
 }
 
-async fn list_users(State(state): State<AdminState>) -> Response {
-    let users = match state.objects.accounts().list_users().await {
-        Ok(rows) => Ok(with_usage(&state.objects, rows).await),
-        Err(error) => Err(error),
-    };
-    json_outcome(users)
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("users", list_users, "listUsers", "List the users")
+        .post("users", create_user, "createUser", "Create a user; only this response contains its secret key")
+        .get("users/{user}", show_user, "showUser", "Show a user")
+        .delete("users/{user}", delete_user, "deleteUser", "Remove a user")
+        .put("users/{user}/quota", change_quota, "setUserQuota", "Limit what all buckets of a user store")
+        .get("users/{user}/keys", list_keys, "listKeys", "List the access keys of a user")
+        .post("users/{user}/keys", create_key, "createKey", "Create an access key")
+        .put("users/{user}/keys/{key}", set_key, "setKey", "Enable or disable an access key")
+        .delete("users/{user}/keys/{key}", delete_key, "deleteKey", "Remove an access key")
+        .put("users/{user}/policies/{policy}", put_policy, "putUserPolicy", "Set a policy of a user")
+        .delete("users/{user}/policies/{policy}", delete_policy, "deleteUserPolicy", "Remove a policy of a user")
+        .put("users/{user}/groups/{group}", join_group, "joinGroup", "Add a user to a group")
+        .delete("users/{user}/groups/{group}", leave_group, "leaveGroup", "Take a user out of a group")
+        .get("groups", list_groups, "listGroups", "List the groups")
+        .post("groups", create_group, "createGroup", "Create a group")
+        .delete("groups/{group}", delete_group, "deleteGroup", "Remove a group")
+        .put("groups/{group}/policies/{policy}", put_group_policy, "putGroupPolicy", "Set a policy of a group")
+        .delete("groups/{group}/policies/{policy}", delete_group_policy, "deleteGroupPolicy", "Remove a group's policy")
+        .post("access", explain_access, "checkAccess", "Say whether a user may do something, and why")
 }
 
-async fn create_user(State(state): State<AdminState>, body: Bytes) -> Response {
-    let request: UserRequest = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
-    };
-    let key = match new_key(request.access_key, request.secret_key) {
-        Ok(key) => key,
-        Err(refusal) => return *refusal,
-    };
-    let new = NewUser {
-        name: request.name,
-        id: request.id,
-        display_name: request.display_name,
-        email: request.email,
-        tenant: request.tenant,
-        account: request.account,
-        admin: request.admin,
-        key,
-    };
-    json_outcome(state.objects.accounts().create_user(new).await.map(|(user, key)| created(Some(user), key)))
+/// The two parameters of a path.
+type Names = Path<(String, String)>;
+
+async fn explain_access(State(state): State<AdminState>, question: Sent<AccessQuestion>) -> Reply<AccessExplanation> {
+    Ok(Json(state.view.explain_access(&question.read_as("request")?).await?))
 }
 
-async fn show_user(State(state): State<AdminState>, Path(user): Path<String>) -> Response {
-    json_outcome(one_with_usage(&state.objects, state.objects.accounts().existing_user(&user).await).await)
+async fn list_users(State(state): State<AdminState>) -> Reply<Vec<UserInfo>> {
+    let rows = state.objects.accounts().list_users().await?;
+    Ok(Json(with_usage(&state.objects, rows).await))
 }
 
-async fn change_quota(State(state): State<AdminState>, Path(user): Path<String>, body: Bytes) -> Response {
-    let quota: QuotaInfo = match parse(&body) {
-        Ok(quota) => quota,
-        Err(refusal) => return *refusal,
-    };
-    json_outcome(
-        one_with_usage(&state.objects, state.objects.accounts().set_user_quota(&user, quota.into()).await).await,
-    )
+async fn create_user(State(state): State<AdminState>, request: Sent<UserRequest>) -> Reply<Created> {
+    let UserRequest { name, id, display_name, email, tenant, account, admin, access_key, secret_key } =
+        request.read_as("request")?;
+    let new = NewUser { name, id, display_name, email, tenant, account, admin, key: new_key(access_key, secret_key)? };
+    let (user, key) = state.objects.accounts().create_user(new).await?;
+    Ok(Json(created(Some(user), key)))
 }
 
-async fn one_with_usage(objects: &Objects, row: Result<UserRow, ObjectError>) -> Result<UserInfo, ObjectError> {
-    Ok(with_usage(objects, vec![row?]).await.remove(0))
+async fn show_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<UserInfo> {
+    let row = state.objects.accounts().existing_user(&user).await?;
+    Ok(Json(with_usage(&state.objects, vec![row]).await.remove(0)))
+}
+
+async fn change_quota(
+    State(state): State<AdminState>,
+    Path(user): Path<String>,
+    quota: Sent<QuotaInfo>,
+) -> Reply<UserInfo> {
+    let row = state.objects.accounts().set_user_quota(&user, quota.read_as("request")?.into()).await?;
+    Ok(Json(with_usage(&state.objects, vec![row]).await.remove(0)))
 }
 
 /// Converts user rows for a response, and adds the total usage of each user's buckets.
@@ -215,118 +201,91 @@ async fn with_usage(objects: &Objects, rows: Vec<UserRow>) -> Vec<UserInfo> {
     rows.into_iter().map(info).collect()
 }
 
-async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) -> Response {
+async fn delete_user(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Delete).await
 }
 
-async fn list_keys(State(state): State<AdminState>, Path(user): Path<String>) -> Response {
-    json_outcome(state.objects.accounts().existing_user(&user).await.map(|user| UserInfo::from(user).access_keys))
+async fn list_keys(State(state): State<AdminState>, Path(user): Path<String>) -> Reply<Vec<KeyInfo>> {
+    Ok(Json(UserInfo::from(state.objects.accounts().existing_user(&user).await?).access_keys))
 }
 
-async fn create_key(State(state): State<AdminState>, Path(user): Path<String>, body: Bytes) -> Response {
-    let request: KeyRequest = match parse(&body) {
-        Ok(request) => request,
-        Err(refusal) => return *refusal,
-    };
-    let key = match new_key(request.access_key, request.secret_key) {
-        Ok(key) => key,
-        Err(refusal) => return *refusal,
-    };
-    json_outcome(state.objects.accounts().create_access_key(&user, key).await.map(|key| created(None, Some(key))))
+async fn create_key(
+    State(state): State<AdminState>,
+    Path(user): Path<String>,
+    request: Sent<KeyRequest>,
+) -> Reply<Created> {
+    let KeyRequest { access_key, secret_key } = request.read_as("request")?;
+    let key = state.objects.accounts().create_access_key(&user, new_key(access_key, secret_key)?).await?;
+    Ok(Json(created(None, Some(key))))
 }
 
 async fn set_key(
     State(state): State<AdminState>,
-    Path((user, access_key)): Path<(String, String)>,
-    body: Bytes,
-) -> Response {
-    match parse::<ActiveRequest>(&body) {
-        Ok(ActiveRequest { active }) => {
-            change(&state, &user, UserChange::SetAccessKeyActive { access_key, active }).await
-        }
-        Err(refusal) => *refusal,
-    }
+    Path((user, access_key)): Names,
+    request: Sent<ActiveRequest>,
+) -> Reply<RightsChanged> {
+    let ActiveRequest { active } = request.read_as("request")?;
+    change(&state, &user, UserChange::SetAccessKeyActive { access_key, active }).await
 }
 
-async fn delete_key(State(state): State<AdminState>, Path((user, access_key)): Path<(String, String)>) -> Response {
+async fn delete_key(State(state): State<AdminState>, Path((user, access_key)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::DeleteAccessKey { access_key }).await
 }
 
 async fn put_policy(
     State(state): State<AdminState>,
-    Path((user, name)): Path<(String, String)>,
-    body: Bytes,
-) -> Response {
-    match policy_document(&body) {
-        Ok(document) => change(&state, &user, UserChange::Policy { name, document: Some(document) }).await,
-        Err(refusal) => *refusal,
-    }
+    Path((user, name)): Names,
+    request: Sent<PolicyRequest>,
+) -> Reply<RightsChanged> {
+    let document = Some(checked_policy(request.read_as("request")?.document)?);
+    change(&state, &user, UserChange::Policy { name, document }).await
 }
 
-async fn delete_policy(State(state): State<AdminState>, Path((user, name)): Path<(String, String)>) -> Response {
+async fn delete_policy(State(state): State<AdminState>, Path((user, name)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Policy { name, document: None }).await
 }
 
-async fn join_group(State(state): State<AdminState>, Path((user, name)): Path<(String, String)>) -> Response {
+async fn join_group(State(state): State<AdminState>, Path((user, name)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Group { name, member: true }).await
 }
 
-async fn leave_group(State(state): State<AdminState>, Path((user, name)): Path<(String, String)>) -> Response {
+async fn leave_group(State(state): State<AdminState>, Path((user, name)): Names) -> Reply<RightsChanged> {
     change(&state, &user, UserChange::Group { name, member: false }).await
 }
 
-async fn list_groups(State(state): State<AdminState>) -> Response {
-    let groups = state.objects.accounts().list_groups().await;
-    json_outcome(groups.map(|groups| groups.into_iter().map(GroupInfo::from).collect::<Vec<_>>()))
+async fn list_groups(State(state): State<AdminState>) -> Reply<Vec<GroupInfo>> {
+    Ok(Json(state.objects.accounts().list_groups().await?.into_iter().map(GroupInfo::from).collect()))
 }
 
-async fn create_group(State(state): State<AdminState>, body: Bytes) -> Response {
-    match parse::<GroupRequest>(&body) {
-        Ok(GroupRequest { name }) => change_group(&state, &name, GroupChange::Create).await,
-        Err(refusal) => *refusal,
-    }
+async fn create_group(State(state): State<AdminState>, request: Sent<GroupRequest>) -> Reply<RightsChanged> {
+    change_group(&state, &request.read_as("request")?.name, GroupChange::Create).await
 }
 
-async fn delete_group(State(state): State<AdminState>, Path(group): Path<String>) -> Response {
+async fn delete_group(State(state): State<AdminState>, Path(group): Path<String>) -> Reply<RightsChanged> {
     change_group(&state, &group, GroupChange::Delete).await
 }
 
 async fn put_group_policy(
     State(state): State<AdminState>,
-    Path((group, name)): Path<(String, String)>,
-    body: Bytes,
-) -> Response {
-    match policy_document(&body) {
-        Ok(document) => change_group(&state, &group, GroupChange::Policy { name, document: Some(document) }).await,
-        Err(refusal) => *refusal,
-    }
+    Path((group, name)): Names,
+    request: Sent<PolicyRequest>,
+) -> Reply<RightsChanged> {
+    let document = Some(checked_policy(request.read_as("request")?.document)?);
+    change_group(&state, &group, GroupChange::Policy { name, document }).await
 }
 
-async fn delete_group_policy(State(state): State<AdminState>, Path((group, name)): Path<(String, String)>) -> Response {
+async fn delete_group_policy(State(state): State<AdminState>, Path((group, name)): Names) -> Reply<RightsChanged> {
     change_group(&state, &group, GroupChange::Policy { name, document: None }).await
 }
 
-async fn change(state: &AdminState, user: &str, change: UserChange) -> Response {
-    change_outcome(state, state.objects.accounts().change_user(user, change).await.map(|()| serde_json::json!({})))
-        .await
+async fn change(state: &AdminState, user: &str, change: UserChange) -> Reply<RightsChanged> {
+    state.objects.accounts().change_user(user, change).await?;
+    Ok(Json(RightsChanged::now(state).await))
 }
 
-async fn change_group(state: &AdminState, group: &str, change: GroupChange) -> Response {
-    change_outcome(state, state.objects.accounts().change_group(group, change).await.map(|()| serde_json::json!({})))
-        .await
-}
-
-/// The response to a change that may take a right away. Adds the field `not_confirmed_by` to a JSON object: the
-/// datacenters in which the old rights may still hold.
-pub(crate) async fn change_outcome(
-    state: &AdminState,
-    mut outcome: Result<serde_json::Value, ObjectError>,
-) -> Response {
-    if let Ok(fields) = &mut outcome {
-        let behind = state.replication.inspection.datacenters_without_catalog_changes().await;
-        fields["not_confirmed_by"] = behind.into();
-    }
-    json_outcome(outcome)
+async fn change_group(state: &AdminState, group: &str, change: GroupChange) -> Reply<RightsChanged> {
+    state.objects.accounts().change_group(group, change).await?;
+    Ok(Json(RightsChanged::now(state).await))
 }
 
 impl From<UserRow> for UserInfo {
@@ -366,58 +325,19 @@ fn created(user: Option<UserRow>, key: Option<PlainKey>) -> Created {
     Created { user: user.map(UserInfo::from), access_key, secret_key }
 }
 
-fn new_key(access_key: Option<String>, secret_key: Option<String>) -> Result<NewKey, Box<Response>> {
+fn new_key(access_key: Option<String>, secret_key: Option<String>) -> Result<NewKey, Refusal> {
     match (access_key, secret_key) {
         (None, None) => Ok(NewKey::Generated),
         (Some(access_key), Some(secret_key)) => Ok(NewKey::Given(PlainKey { access_key, secret_key })),
-        _ => {
-            let text = "give an access key and its secret key, or neither";
-            Err(Box::new(refuse(StatusCode::BAD_REQUEST, text)))
-        }
+        _ => Err(Refusal::bad_request("give an access key and its secret key, or neither")),
     }
 }
 
-/// Parses the policy in a request. An invalid policy is refused here. If it were stored, it would grant no access, and
-/// no error would show why.
-fn policy_document(body: &Bytes) -> Result<String, Box<Response>> {
-    let PolicyRequest { document } = parse(body)?;
+/// Refuses an invalid policy. If it were stored, it would grant no access, and no error would show why.
+fn checked_policy(document: String) -> Result<String, Refusal> {
     match Policy::parse(&document, DocumentKind::Identity) {
         Ok(_) => Ok(document),
-        Err(failure) => Err(Box::new(refuse(StatusCode::BAD_REQUEST, &format!("the policy is malformed: {failure}")))),
-    }
-}
-
-pub(crate) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Box<Response>> {
-    serde_json::from_slice(body)
-        .map_err(|error| Box::new(refuse(StatusCode::BAD_REQUEST, &format!("the request is not valid: {error}"))))
-}
-
-pub(crate) fn json_outcome<T: Serialize>(outcome: Result<T, ObjectError>) -> Response {
-    match outcome {
-        Ok(value) => Json(value).into_response(),
-        Err(error) => refuse(status_of(&error), &error.to_string()),
-    }
-}
-
-fn status_of(error: &ObjectError) -> StatusCode {
-    match error {
-        ObjectError::UserRefused { refusal, .. } => match refusal {
-            UserRefusal::NotFound
-            | UserRefusal::NoSuchAccessKey
-            | UserRefusal::NoSuchPolicy
-            | UserRefusal::NoSuchGroup => StatusCode::NOT_FOUND,
-            UserRefusal::Exists
-            | UserRefusal::AccessKeyTaken
-            | UserRefusal::IdTaken
-            | UserRefusal::EmailTaken
-            | UserRefusal::TooMany => StatusCode::CONFLICT,
-            UserRefusal::Malformed => StatusCode::BAD_REQUEST,
-        },
-        ObjectError::NoSuchBucket(_) => StatusCode::NOT_FOUND,
-        ObjectError::BucketAlreadyExists(_) | ObjectError::BucketAlreadyOwnedByYou(_) => StatusCode::CONFLICT,
-        ObjectError::InvalidArgument { .. } | ObjectError::Refused { .. } => StatusCode::BAD_REQUEST,
-        ObjectError::Storage(_) => StatusCode::INTERNAL_SERVER_ERROR,
-        _ => StatusCode::SERVICE_UNAVAILABLE,
+        Err(failure) => Err(Refusal::bad_request(format!("the policy is malformed: {failure}"))),
     }
 }
 
@@ -429,29 +349,22 @@ mod tests {
     fn access_keys_are_set_with_their_secret_or_not_at_all() {
         assert!(matches!(new_key(None, None), Ok(NewKey::Generated)));
         assert!(matches!(new_key(Some("a".into()), Some("s".into())), Ok(NewKey::Given(_))));
-        assert_eq!(new_key(Some("a".into()), None).err().unwrap().status(), StatusCode::BAD_REQUEST);
+        assert_eq!(new_key(Some("a".into()), None).err().unwrap().status.as_u16(), 400);
     }
 
     #[test]
     fn unknown_fields_are_refused() {
-        assert!(parse::<UserRequest>(&Bytes::from_static(b"{\"name\":\"a\",\"secret\":\"x\"}")).is_err());
-        assert_eq!(parse::<UserRequest>(&Bytes::from_static(b"{\"name\":\"a\"}")).ok().unwrap().name, "a");
+        assert!(serde_json::from_str::<UserRequest>("{\"name\":\"a\",\"secret\":\"x\"}").is_err());
+        assert_eq!(serde_json::from_str::<UserRequest>("{\"name\":\"a\"}").ok().unwrap().name, "a");
     }
 
     #[test]
     fn malformed_policies_are_refused() {
-        let put =
-            |document: &str| policy_document(&Bytes::from(serde_json::json!({ "document": document }).to_string()));
+        let put = |document: &str| checked_policy(document.to_owned());
         let good = r#"{"Statement":{"Effect":"Allow","Action":"s3:*","Resource":"*"}}"#;
         assert_eq!(put(good).ok().as_deref(), Some(good));
         for bad in ["", "{}", r#"{"Statement":{"Effect":"Allow","Action":"s3:*"}}"#] {
-            assert_eq!(put(bad).err().unwrap().status(), StatusCode::BAD_REQUEST, "{bad}");
+            assert_eq!(put(bad).err().unwrap().status.as_u16(), 400, "{bad}");
         }
-    }
-
-    #[test]
-    fn user_refusals_map_to_http_statuses() {
-        let status = |refusal| status_of(&ObjectError::UserRefused { name: "a".into(), refusal }).as_u16();
-        assert_eq!((status(UserRefusal::NotFound), status(UserRefusal::Exists)), (404, 409));
     }
 }

@@ -11,12 +11,14 @@ use axum::response::Response;
 use http_body_util::{BodyExt, Limited};
 use meridian_object::{BlobError, BlobNode};
 use meridian_types::{Fid, NodeId, ReplicaCode, VolumeId};
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use utoipa::ToSchema;
 
 use super::BlobState;
-use super::responses::{json_response, refuse, refuse_blob};
+use super::responses::{indentable, json_response, refuse, refuse_blob};
 use super::write::ttl_ms;
+use crate::openapi::{BAD_REQUEST, Description, JSON, NOT_FOUND, UNAVAILABLE};
 
 /// Maximum size of a form with arguments, in bytes.
 const FORM_SIZE_MAX: usize = 8 << 10;
@@ -59,14 +61,75 @@ impl Arguments {
     }
 }
 
-#[derive(Serialize)]
+/// Assigned fids.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-struct Assigned<'a> {
-    fid: String,
-    url: &'a str,
-    public_url: &'a str,
-    count: u64,
-    auth: &'a str,
+pub struct Assigned {
+    /// The first fid. The others are `FID_1`, `FID_2` and so on.
+    pub fid: String,
+    /// The address of the node that stores the blobs.
+    pub url: String,
+    pub public_url: String,
+    pub count: u64,
+    /// The token with which the blobs may be written and deleted.
+    pub auth: String,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Locations {
+    locations: Vec<Location>,
+    volume_id: String,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct Location {
+    public_url: String,
+    url: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Grown {
+    /// How many volumes accept appends.
+    count: usize,
+}
+
+/// Describes the errors of `Arguments`.
+fn with_arguments(id: &str, summary: &str) -> Description {
+    let errors = [BAD_REQUEST, (413, "The form is too large"), (415, "The form is of another type")];
+    indentable(Description::new(id, summary)).errors(&errors)
+}
+
+pub(super) fn assign_description() -> Description {
+    with_arguments("assign", "Assign fids")
+        .authorized()
+        .query::<u64>("count", "How many fids in a row, at most 32768")
+        .query::<String>("collection", "Accepted, and ignored")
+        .query::<String>("replication", "A replica code such as 110")
+        .query::<String>("ttl", "How long the blobs live, such as 3m, 4h, 5d, 6w, 7M, 8y")
+        .query::<String>("dataCenter", "The name of this datacenter")
+        .query::<String>("rack", "A rack of this datacenter")
+        .query::<String>("dataNode", "A node of this datacenter: its name, id or address")
+        .response::<Assigned>(200, JSON, "The fids")
+        .errors(&[(307, "Call another node"), (406, "The code or the place is not available"), UNAVAILABLE])
+}
+
+pub(super) fn lookup_description() -> Description {
+    with_arguments("lookup", "Find a volume")
+        .query::<String>("volumeId", "A volume")
+        .query::<String>("fileId", "A fid")
+        .response::<Locations>(200, JSON, "The nodes of this datacenter that store it")
+        .errors(&[NOT_FOUND])
+}
+
+pub(super) fn grow_description() -> Description {
+    with_arguments("grow", "Prepare a volume with a replica code on this node")
+        .authorized()
+        .query::<String>("replication", "A replica code such as 110")
+        .query::<u32>("count", "At least one volume is prepared")
+        .response::<Grown>(200, JSON, "Success")
+        .errors(&[(406, "What is missing for the code"), UNAVAILABLE])
 }
 
 fn parse(text: &[u8]) -> Vec<(String, String)> {
@@ -104,10 +167,10 @@ async fn assigned(state: &BlobState, arguments: &Arguments, uri: &Uri) -> Result
     let grant = state.objects.blobs().assign_blobs(count, code, ttl_ms).await?;
     let response = Assigned {
         fid: grant.first.to_string(),
-        url: &node.rest,
-        public_url: &node.rest,
+        url: node.rest.clone(),
+        public_url: node.rest,
         count: grant.count,
-        auth: &grant.token,
+        auth: grant.token,
     };
     Ok(json_response(uri, StatusCode::OK, &response))
 }
@@ -173,8 +236,9 @@ pub(crate) async fn lookup(State(state): State<BlobState>, request: Request) -> 
         Some(Ok(holders)) => {
             let nodes = state.objects.blobs().blob_nodes();
             let held = nodes.iter().filter(|node| holders.contains(&node.id));
-            let locations: Vec<Value> = held.map(|node| json!({ "url": node.rest, "publicUrl": node.rest })).collect();
-            json_response(&parts.uri, StatusCode::OK, &json!({ "volumeId": volume, "locations": locations }))
+            let locations =
+                held.map(|node| Location { public_url: node.rest.clone(), url: node.rest.clone() }).collect();
+            json_response(&parts.uri, StatusCode::OK, &Locations { locations, volume_id: volume.to_owned() })
         }
     }
 }
@@ -194,7 +258,7 @@ pub(crate) async fn grow(State(state): State<BlobState>, request: Request) -> Re
         state.objects.blobs().grow_volumes(code).await
     };
     match grown.await {
-        Ok(count) => json_response(&parts.uri, StatusCode::OK, &json!({ "count": count })),
+        Ok(count) => json_response(&parts.uri, StatusCode::OK, &Grown { count }),
         Err(error) => refuse_blob(&parts.uri, &error),
     }
 }

@@ -17,10 +17,27 @@ use super::address::NamedBlob;
 use super::picture::{PictureError, Wanted};
 use super::responses::{argument, refuse, refuse_blob};
 use super::write::no_such_path;
+use crate::openapi::{ANY, BAD_REQUEST, Content, Description};
 
 /// The maximum number of headers in a response. This capacity is reserved in advance, so that the header map is
 /// allocated only once.
 const HEADERS_MAX: usize = 12;
+
+pub(super) fn description() -> Description {
+    let headers = ["ETag", "Last-Modified", "Accept-Ranges"];
+    Description::new("readBlob", "Read a blob")
+        .query::<String>("dl", "true: as a download")
+        .query::<u32>("width", "Of a picture, in pixels")
+        .query::<u32>("height", "Of a picture, in pixels")
+        .query::<String>("mode", "How a picture is scaled: fit or fill")
+        .response::<Content>(200, ANY, "The blob")
+        .headers(200, &headers)
+        .response::<Content>(206, ANY, "A range of it")
+        .headers(206, &headers)
+        .status(304, "Not modified")
+        .errors(&[BAD_REQUEST, (412, "If-Match does not hold"), (413, "The picture has too many pixels")])
+        .errors(&[(415, "The blob is not a picture"), (416, "The range lies outside of the blob")])
+}
 
 pub(crate) async fn read(State(state): State<BlobState>, request: Request) -> Response {
     let (parts, _) = request.into_parts();

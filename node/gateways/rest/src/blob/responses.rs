@@ -3,9 +3,11 @@
 use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
+use meridian_http_api::ErrorBody;
 use meridian_object::BlobError;
 use serde::Serialize;
-use serde_json::json;
+
+use crate::openapi::Description;
 
 /// `Retry-After` of responses with status 503, in seconds.
 const RETRY_AFTER_S: u16 = 2;
@@ -14,6 +16,11 @@ const RETRY_AFTER_S: u16 = 2;
 pub(crate) fn argument(uri: &Uri, name: &str) -> Option<String> {
     let pairs = form_urlencoded::parse(uri.query()?.as_bytes());
     pairs.filter(|(found, _)| found == name).last().map(|(_, value)| value.into_owned())
+}
+
+/// Describes the parameter that `json_response` reads.
+pub(crate) fn indentable(description: Description) -> Description {
+    description.query::<String>("pretty", "y: indented JSON")
 }
 
 pub(crate) fn json_response(uri: &Uri, status: StatusCode, value: &impl Serialize) -> Response {
@@ -34,7 +41,7 @@ pub(crate) fn json_response(uri: &Uri, status: StatusCode, value: &impl Serializ
 }
 
 pub(crate) fn refuse(uri: &Uri, status: StatusCode, message: &str) -> Response {
-    json_response(uri, status, &json!({ "error": message }))
+    json_response(uri, status, &ErrorBody { error: message.to_owned() })
 }
 
 pub(super) fn refuse_blob(uri: &Uri, error: &BlobError) -> Response {

@@ -13,6 +13,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use meridian_object::{ByteStream, StreamError};
+use utoipa::ToSchema;
+
+use crate::openapi::{ANY, Content, Description};
 
 /// Maximum size of a form, not counting its file, in bytes.
 const FORM_OVERHEAD_MAX: u64 = 64 << 10;
@@ -40,6 +43,19 @@ pub(crate) struct Refused(pub(crate) StatusCode, pub(crate) String);
 
 fn refused(status: StatusCode, reason: impl Into<String>) -> Refused {
     Refused(status, reason.into())
+}
+
+/// A form, of which the first file is stored.
+#[derive(ToSchema)]
+#[allow(dead_code, reason = "it only describes the form")]
+struct Form {
+    #[schema(format = Binary)]
+    file: String,
+}
+
+/// Describes the bodies that `Upload` takes.
+pub(crate) fn with_upload(description: Description) -> Description {
+    description.body::<Content>(ANY).body::<Form>("multipart/form-data")
 }
 
 impl Upload {

@@ -5,19 +5,44 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use meridian_object::{ACK_HEADER, BLOB_SIZE_MAX, PutBlob};
 use serde::Serialize;
-use serde_json::json;
+use utoipa::ToSchema;
 
 use super::BlobState;
 use super::address::NamedBlob;
 use super::responses::{argument, json_response, refuse, refuse_blob};
-use super::upload::{Refused, Upload};
+use super::upload::{Refused, Upload, with_upload};
+use crate::openapi::{BAD_REQUEST, Description, JSON};
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Stored<'a> {
     name: &'a str,
     size: u64,
     #[serde(rename = "eTag")]
     etag: &'a str,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Deleted {
+    /// In bytes.
+    size: u64,
+}
+
+pub(super) fn description() -> Description {
+    with_upload(Description::new("writeBlob", "Write a blob"))
+        .authorized()
+        .query::<u64>("ts", "The modification time, in seconds since the Unix epoch")
+        .query::<String>("ttl", "How long it lives, at most as long as its fid allows: 3m, 4h, 5d, 6w, 7M, 8y")
+        .query::<String>("jwt", "The token, where no header can be sent")
+        .response::<Stored>(201, JSON, "The blob is stored")
+        .errors(&[BAD_REQUEST, (409, "The fid names other bytes, or belongs to another datacenter")])
+        .errors(&[(413, "Larger than a blob may be"), (415, "Another kind of multipart, or an encoded body")])
+}
+
+pub(super) fn delete_description() -> Description {
+    Description::new("deleteBlob", "Delete a blob")
+        .authorized()
+        .query::<String>("jwt", "The token, where no header can be sent")
+        .response::<Deleted>(202, JSON, "The blob is deleted")
 }
 
 pub(crate) async fn write(State(state): State<BlobState>, request: Request) -> Response {
@@ -79,7 +104,7 @@ pub(crate) async fn delete(State(state): State<BlobState>, request: Request) -> 
         return error.response(uri);
     }
     match state.objects.blobs().delete_blob(blob.address).await {
-        Ok(size) => json_response(uri, StatusCode::ACCEPTED, &json!({ "size": size })),
+        Ok(size) => json_response(uri, StatusCode::ACCEPTED, &Deleted { size }),
         Err(error) => refuse_blob(uri, &error),
     }
 }

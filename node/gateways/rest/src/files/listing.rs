@@ -9,6 +9,7 @@ use axum::response::Response;
 use meridian_http_api::http_date;
 use meridian_object::{ListRequest, ListedObject, ObjectError, Objects};
 use serde::Serialize;
+use utoipa::ToSchema;
 
 use super::path::Directory;
 use super::responses::invalid;
@@ -21,7 +22,7 @@ const LIMIT_MAX: usize = 1000;
 const LOOKED_AT_MAX: usize = 10_000;
 
 /// A file or directory; field names are part of the interface.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 #[serde(rename_all = "PascalCase")]
 struct Entry {
     full_path: String,
@@ -32,9 +33,9 @@ struct Entry {
     etag: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, ToSchema)]
 #[serde(rename_all = "PascalCase")]
-struct Page {
+pub(super) struct Page {
     path: String,
     entries: Vec<Entry>,
     limit: usize,

@@ -19,10 +19,9 @@ use meridian_object::{
     Stored, Versioning,
 };
 use meridian_types::{BucketName, ObjectKey};
-use serde_json::json;
 
 use super::path::{Directory, FileName, FilePath};
-use super::responses::{invalid, refused};
+use super::responses::{Written, invalid, refused};
 use crate::blob::{argument, json_response};
 
 /// Maximum number of files of one directory that are copied at the same time.
@@ -55,7 +54,7 @@ pub(super) async fn transfer(
         }
         (FilePath::Root, _) | (_, FilePath::Root) => return Err(invalid("path", "it names no bucket")),
     };
-    Ok(json_response(uri, StatusCode::CREATED, &json!({ "count": count })))
+    Ok(json_response(uri, StatusCode::CREATED, &Written { count: Some(count), ..Written::default() }))
 }
 
 /// `condition` applies to the destination.

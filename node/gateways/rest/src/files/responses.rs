@@ -1,10 +1,27 @@
-//! Maps errors of object operations to the status codes of this API.
+//! The responses to writes, and the status codes for errors of object operations.
 
 use axum::http::{StatusCode, Uri, header};
 use axum::response::Response;
 use meridian_object::ObjectError;
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use crate::blob::refuse;
+
+/// What a write has stored. A copy or a move reports only `count`, and a new directory has no `eTag`.
+#[derive(Default, Serialize, ToSchema)]
+pub(super) struct Written {
+    /// The number of files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub count: Option<usize>,
+    #[serde(rename = "eTag", skip_serializing_if = "Option::is_none")]
+    pub etag: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// In bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+}
 
 pub(super) fn refuse_object(uri: &Uri, error: &ObjectError) -> Response {
     let status = status_of(error);

@@ -20,10 +20,9 @@ use meridian_object::{
 use meridian_sigv4::{PayloadHash, PayloadHasher};
 use meridian_types::limits::PART_SIZE_MAX;
 use parking_lot::Mutex;
-use serde_json::json;
 
 use super::path::{Directory, FileName, FilePath};
-use super::responses::{invalid, refused};
+use super::responses::{Written, invalid, refused};
 use crate::blob::{Authority, Upload, UploadRefused, argument, json_response, ttl};
 
 const METADATA_PREFIX: &str = "x-amz-meta-";
@@ -89,7 +88,7 @@ pub(super) async fn write(
         }
         error => error,
     })?;
-    let response = json!({ "name": name, "size": stored.size, "eTag": stored.etag });
+    let response = Written { count: None, etag: Some(stored.etag), name: Some(name), size: Some(stored.size) };
     Ok(json_response(&parts.uri, StatusCode::CREATED, &response))
 }
 
@@ -116,7 +115,8 @@ async fn make_directory(
         ObjectError::BodyTooLong { .. } => invalid("path", "a directory has no bytes: name a file, or send a form"),
         error => error,
     })?;
-    Ok(json_response(&parts.uri, StatusCode::CREATED, &json!({ "name": directory.path(), "size": 0 })))
+    let response = Written { name: Some(directory.path()), size: Some(0), ..Written::default() };
+    Ok(json_response(&parts.uri, StatusCode::CREATED, &response))
 }
 
 /// Appends the new bytes to the current content. The whole file is written again as a new version, because versions

@@ -6,12 +6,12 @@
 //! its checks are repeated afterwards, and all policies are searched for statements that apply.
 
 use http::{HeaderMap, Uri};
+use meridian_http_api::{AccessExplanation, AccessQuestion, AccessStatement};
 use meridian_http_listener::TlsVersion;
 use meridian_object::{ADMINISTRATOR, ExplainedUser, ObjectError, Objects, present};
 use meridian_policy::{Caller, Context, DocumentKind, Effect, Policy, UserCaller};
 use meridian_sigv4::SecretKey;
 use s3s::{S3Error, S3ErrorCode};
-use serde::{Deserialize, Serialize};
 
 use crate::auth::actions::{attributes_rule, rule_of};
 use crate::auth::guard::Guard;
@@ -24,41 +24,6 @@ use crate::protocol::principal::Principal;
 use crate::protocol::target::Target;
 
 const BUCKET_POLICY: &str = "bucket policy";
-
-/// The access to check. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AccessQuestion {
-    /// `None` for requests without a signature.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub user: Option<String>,
-    /// The action as it is written in policies, such as `s3:GetObject`.
-    pub action: String,
-    pub bucket: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key: Option<String>,
-}
-
-/// Whether the access is allowed, and why. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessExplanation {
-    pub allowed: bool,
-    /// The reason for the decision, in one sentence.
-    pub reason: String,
-    /// All statements that apply. A statement that denies overrides all others.
-    pub statements: Vec<AccessStatement>,
-}
-
-/// A statement that applies.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessStatement {
-    /// The policy that contains the statement, such as `policy readers of group staff`, or `bucket policy`.
-    pub policy: String,
-    /// The statement's `Sid`, or its position in the policy if it has no `Sid`.
-    pub statement: String,
-    /// `allow` or `deny`.
-    pub effect: String,
-}
 
 /// Evaluates an `AccessQuestion`.
 #[derive(Clone)]

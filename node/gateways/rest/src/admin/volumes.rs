@@ -1,19 +1,19 @@
-//! Summarizes the volumes of a datacenter for the console, because a full list of 10,000 volumes is megabytes long.
+//! The volumes of this datacenter, their repair and their verification.
 //!
-//! `GET /admin/v1/volumes/summary`. Invariant: the response has a bounded length. It lists at most `LISTED_MAX`
-//! incomplete volumes, which are volumes with a missing or unreachable copy. `incomplete_count` also counts the
-//! incomplete volumes that are not listed.
+//! The console shows a summary, because a full list of 10,000 volumes is megabytes long. Invariant: the summary has a
+//! bounded length. It lists at most `LISTED_MAX` incomplete volumes.
 
 use std::collections::BTreeMap;
 
+use axum::Json;
 use axum::extract::State;
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
+use meridian_maintenance::{RepairListing, VerificationListing, VerifyRequest};
 use meridian_replication::{CopyListing, VolumeListing};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::AdminState;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 
 /// Maximum number of volumes that are listed.
 const LISTED_MAX: usize = 50;
@@ -39,12 +39,45 @@ struct CopiesSummary {
     occupied_bytes: u64,
 }
 
-pub(crate) fn routes() -> Router<AdminState> {
-    Router::new().route("/admin/v1/volumes/summary", get(summary))
+/// Pauses or resumes repair. While repair is paused, it does not begin to copy any further volumes.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RepairRequest {
+    pub paused: bool,
 }
 
-async fn summary(State(state): State<AdminState>) -> Response {
-    Json(summarized(state.replication.nodes.volumes().await)).into_response()
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("volumes", list, "volumes", "List the volumes of this datacenter with all copies")
+        .get("volumes/summary", summary, "volumeSummary", "Count the volumes, and list those that miss a copy")
+        .get("repair", repair, "repair", "Show the repair of missing copies")
+        .post("repair", pause_repair, "pauseRepair", "Pause repair, or continue it")
+        .get("verification", verification, "verification", "Show how far volumes were read again, and what is damaged")
+        .post("verification", verify, "verifyVolumes", "Read a volume, or all, again now")
+}
+
+async fn list(State(state): State<AdminState>) -> Json<Vec<VolumeListing>> {
+    Json(state.replication.nodes.volumes().await)
+}
+
+async fn summary(State(state): State<AdminState>) -> Json<VolumeSummary> {
+    Json(summarized(state.replication.nodes.volumes().await))
+}
+
+async fn repair(State(state): State<AdminState>) -> Json<RepairListing> {
+    Json(state.maintenance.repair.listing().await)
+}
+
+async fn pause_repair(State(state): State<AdminState>, request: Sent<RepairRequest>) -> Reply<RepairListing> {
+    state.maintenance.repair.pause_repair(request.read()?.paused).await.map(Json).map_err(Refusal::unavailable)
+}
+
+async fn verification(State(state): State<AdminState>) -> Json<VerificationListing> {
+    Json(state.maintenance.scrub.verification().await)
+}
+
+async fn verify(State(state): State<AdminState>, request: Sent<VerifyRequest>) -> Reply<VerificationListing> {
+    state.maintenance.scrub.verify_now(request.read()?).await.map(Json).map_err(Refusal::not_found)
 }
 
 fn is_available(copy: &CopyListing) -> bool {

@@ -1,0 +1,89 @@
+//! The nodes of this datacenter, for `meridian node`.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use meridian_replication::{AddedNode, NodeEntry, NodeListing, RemovedNode, ReplicationError};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::AdminState;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+
+/// A request to start or stop draining a node. A draining node accepts no new volumes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DrainRequest {
+    /// The node's name or its number.
+    pub node: String,
+    pub draining: bool,
+}
+
+/// How a node is removed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Removal {
+    /// The node is permanently lost.
+    #[default]
+    Lost,
+    /// The node's data is moved to other nodes before the node is removed.
+    Leave,
+    /// Cancels the removal of a node that is leaving.
+    Cancel,
+}
+
+/// A request to remove a node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RemoveRequest {
+    /// The node's name or its number.
+    pub node: String,
+    #[serde(default)]
+    pub removal: Removal,
+    /// Only reports which data would move, and changes nothing.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("nodes", list, "nodes", "List the nodes of this datacenter")
+        .post("nodes/drain", drain, "drainNode", "Let a node take no further volumes, or take them again")
+        .post("nodes/remove", remove, "removeNode", "Remove a node that is lost, or whose data then moves to others")
+        .post("nodes/add", add, "addNode", "Register a node that may join; `meridian node add` also writes its files")
+}
+
+async fn list(State(state): State<AdminState>) -> Json<Vec<NodeListing>> {
+    Json(state.replication.nodes.list())
+}
+
+async fn drain(State(state): State<AdminState>, request: Sent<DrainRequest>) -> Reply<NodeListing> {
+    let request = request.read()?;
+    state.replication.nodes.drain(&request.node, request.draining).await.map(Json).map_err(|error| match error {
+        ReplicationError::NoSuchNode { .. } => Refusal::not_found(error),
+        _ => Refusal::unavailable(error),
+    })
+}
+
+async fn remove(State(state): State<AdminState>, request: Sent<RemoveRequest>) -> Reply<RemovedNode> {
+    let RemoveRequest { node, removal, dry_run } = request.read()?;
+    changed(match removal {
+        Removal::Lost => state.replication.nodes.lose_node(&node, dry_run).await,
+        Removal::Leave => state.replication.nodes.leave_node(&node, dry_run).await,
+        Removal::Cancel => state.replication.nodes.keep_node(&node).await,
+    })
+}
+
+async fn add(State(state): State<AdminState>, node: Sent<NodeEntry>) -> Reply<AddedNode> {
+    changed(state.replication.nodes.add_node(node.read()?).await)
+}
+
+/// The response to a change of nodes or datacenters.
+pub(super) fn changed<T>(changed: Result<T, ReplicationError>) -> Reply<T> {
+    changed.map(Json).map_err(|error| match error {
+        ReplicationError::NoSuchNode { .. } | ReplicationError::NoSuchDatacenter { .. } => Refusal::not_found(error),
+        _ if error.is_conflict() => Refusal::new(StatusCode::CONFLICT, error),
+        ReplicationError::BadNode { .. } | ReplicationError::BadDatacenter { .. } => Refusal::bad_request(error),
+        _ => Refusal::unavailable(error),
+    })
+}
