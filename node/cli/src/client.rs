@@ -13,7 +13,7 @@ use futures::stream::FuturesOrdered;
 use http::{Method, Request, Response, StatusCode};
 use meridian_authorities::{Authorities, client_config};
 use meridian_env::SystemClock;
-use meridian_rest::SealedReport;
+use meridian_rest::{ErrorBody, SealedReport};
 use meridian_s3_client::{HttpClient, InvalidRequest, SendError, Signer};
 use meridian_server::UsageError;
 use meridian_server::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
@@ -316,10 +316,9 @@ pub fn read_ca(path: &Path) -> Result<String> {
 }
 
 fn error_text(status: StatusCode, body: &[u8]) -> String {
-    serde_json::from_slice::<serde_json::Value>(body)
-        .ok()
-        .and_then(|value| value.get("error")?.as_str().map(str::to_owned))
-        .unwrap_or_else(|| format!("the endpoint responded {status}; is it the REST port of a node?"))
+    serde_json::from_slice::<ErrorBody>(body)
+        .map(|body| body.error)
+        .unwrap_or_else(|_| format!("the endpoint responded {status}; is it the REST port of a node?"))
 }
 
 /// Whether an endpoint is one of the cluster's nodes.

@@ -9,11 +9,11 @@ use anyhow::{Context, Result, bail};
 use http::header::AUTHORIZATION;
 use http::{Method, Request, StatusCode};
 use meridian_env::SystemClock;
+use meridian_rest::Assigned;
 use meridian_s3_client::{Signer, xml};
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use serde::Deserialize;
 use tokio::task::JoinSet;
 
 use super::connection::{Connections, ServerResponse};
@@ -75,13 +75,6 @@ pub struct Load {
     signer: Signer,
     /// The results of `blob-put`: the URL of each blob by its number.
     blobs: Mutex<Vec<String>>,
-}
-
-/// The response of `/dir/assign`.
-#[derive(Deserialize)]
-struct Assigned {
-    fid: String,
-    url: String,
 }
 
 impl Load {

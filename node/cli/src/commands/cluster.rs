@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use meridian_env::{Clock, SystemClock};
 use meridian_maintenance::{NodeVerification, VerificationListing};
-use meridian_replication::RebuildListing;
+use meridian_rest::{NodeSummary, Readiness, ShortVolume, Status};
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
 use meridian_server::setup::{ClusterPlan, read_ready};
-use serde_json::Value;
+use serde::Deserialize;
 
 use super::{short_bytes, verify, workers};
 use crate::arguments::{ConnectionArgs, InitArgs};
@@ -79,101 +79,95 @@ pub async fn ready(connection: &ConnectionArgs) -> Result<ExitCode> {
         say_json(&response)?;
     } else if serves {
         say(format!("{endpoint} serves"))?;
-    } else if response["missing"].is_null() {
-        return Err(UsageError(format!("{endpoint} responded {status}; is it the REST port of a node?")).into());
+    } else if let Ok(Readiness { missing, .. }) = serde_json::from_value(response) {
+        say(format!("{endpoint} is not ready: {}", missing.join("; ")))?;
     } else {
-        let missing = response["missing"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        say(format!("{endpoint} is not ready: {}", missing.collect::<Vec<_>>().join("; ")))?;
+        return Err(UsageError(format!("{endpoint} responded {status}; is it the REST port of a node?")).into());
     }
     Ok(if serves { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
 /// Prints the nodes, partitions and volumes of the datacenter.
 pub async fn status(connection: &ConnectionArgs) -> Result<ExitCode> {
-    let status: Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
-    let ready = status["ready"].as_bool().unwrap_or(false);
-    let has_all_copies = status["short_volumes"].as_array().is_none_or(Vec::is_empty);
-    // A node of an older release does not send this field, so a missing field is treated as an empty listing.
-    let verification: VerificationListing = serde_json::from_value(status["verification"].clone()).unwrap_or_default();
-    let damaged_stores = damaged_stores(&status["nodes"]);
-    let is_intact = !verification.nodes.iter().any(NodeVerification::has_damage) && damaged_stores.is_none();
-    let rebuilds: Vec<RebuildListing> = serde_json::from_value(status["rebuilds"].clone()).unwrap_or_default();
-    let code =
-        if ready && has_all_copies && is_intact && rebuilds.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) };
+    // `--json` also shows the fields that a newer node has added.
+    let response: serde_json::Value = AdminClient::connect(connection)?.get("/admin/v1/status").await?;
+    let status = Status::deserialize(&response).context("read the status of the node")?;
+    let Readiness { ready, missing } = &status.readiness;
+    let damaged_stores = damaged_stores(&status.nodes);
+    let is_intact = !status.verification.nodes.iter().any(NodeVerification::has_damage) && damaged_stores.is_none();
+    let is_well = *ready && status.short_volumes.is_empty() && is_intact && status.rebuilds.is_empty();
+    let code = if is_well { ExitCode::SUCCESS } else { ExitCode::from(1) };
     if connection.json {
-        say_json(&status)?;
+        say_json(&response)?;
         return Ok(code);
     }
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let missing: Vec<String> = status["missing"].as_array().into_iter().flatten().map(&text).collect();
-    let mut state = if ready { "READY".to_owned() } else { format!("NOT READY: {}", missing.join("; ")) };
-    let unreachable: Vec<String> =
-        status["unreachable_datacenters"].as_array().into_iter().flatten().map(&text).collect();
+    let mut state = if *ready { "READY".to_owned() } else { format!("NOT READY: {}", missing.join("; ")) };
+    let unreachable = &status.unreachable_datacenters;
     if !unreachable.is_empty() {
         state += &format!("; can't reach {}: see `meridian replication status`", unreachable.join(" and "));
     }
-    say(format!("cluster {}   datacenter {}   {state}\n", text(&status["cluster"]), text(&status["datacenter"])))?;
-    print_rows(&status["nodes"], &["NODE", "RACK", "S3", "REST", "BOOTS", "GOSSIP", "FREE"], |row| {
-        let mut cells =
-            ["name", "rack", "s3", "rest", "boot_counter", "gossip"].map(|field| text(&row[field])).to_vec();
-        cells.push(row["free_bytes"].as_u64().map_or_else(|| "?".to_owned(), short_bytes));
-        cells
+    say(format!("cluster {}   datacenter {}   {state}\n", status.cluster, status.datacenter))?;
+    print_rows(&status.nodes, &["NODE", "RACK", "S3", "REST", "BOOTS", "GOSSIP", "FREE"], |node| {
+        let NodeSummary { name, rack, s3, rest, boot_counter, gossip, free_bytes, .. } = node.clone();
+        let free = free_bytes.map_or_else(|| "?".to_owned(), short_bytes);
+        vec![name, rack, s3, rest, boot_counter.to_string(), gossip, free]
     })?;
-    let name_of = |id: &Value| {
-        let known = status["nodes"].as_array().into_iter().flatten().find(|node| node["id"] == *id);
-        known.map_or_else(|| "?".to_owned(), |node| text(&node["name"]))
-    };
-    print_rows(&status["partitions"], &["PARTITION", "LEADER", "TERM", "SERVED HERE"], |row| {
-        let served_here = if row["serving"] == true { "yes" } else { "" };
-        vec![text(&row["partition"]), name_of(&row["leader"]), text(&row["term"]), served_here.to_owned()]
-    })?;
-    print_rows(&status["volumes"], &["VOLUME", "CODE", "ROLE", "STATE", "SIZE", "NEEDLES", "DAMAGED"], |row| {
-        let state = match (row["failed"].is_null(), row["sealed"].as_bool()) {
-            (false, _) => "failed",
-            (true, Some(true)) => "sealed",
-            _ => "open",
-        };
+    print_rows(&status.partitions, &["PARTITION", "LEADER", "TERM", "SERVED HERE"], |row| {
+        let leader = status.nodes.iter().find(|node| Some(node.id) == row.leader);
         vec![
-            text(&row["volume"]),
-            text(&row["code"]),
-            text(&row["role"]),
-            state.to_owned(),
-            short_bytes(row["committed_bytes"].as_u64().unwrap_or(0)),
-            text(&row["needles"]),
-            text(&row["damaged_ranges"]),
+            row.partition.clone(),
+            leader.map_or_else(|| "?".to_owned(), |node| node.name.clone()),
+            row.term.map_or_else(|| "null".to_owned(), |term| term.to_string()),
+            if row.serving { "yes" } else { "" }.to_owned(),
         ]
     })?;
-    for rebuild in rebuilds {
+    let volumes = status.volumes.as_deref().unwrap_or_default();
+    print_rows(volumes, &["VOLUME", "CODE", "ROLE", "STATE", "SIZE", "NEEDLES", "DAMAGED"], |row| {
+        let state = match (&row.failed, row.sealed) {
+            (Some(_), _) => "failed",
+            (None, true) => "sealed",
+            (None, false) => "open",
+        };
+        vec![
+            row.volume.to_string(),
+            row.code.clone(),
+            row.role.clone(),
+            state.to_owned(),
+            short_bytes(row.committed_bytes),
+            row.needles.to_string(),
+            row.damaged_ranges.to_string(),
+        ]
+    })?;
+    for rebuild in &status.rebuilds {
         say(format!("DISKS LOST: {}", rebuild.text))?;
     }
-    if let Some(line) = short_of_copies(&status["short_volumes"]) {
+    if let Some(line) = short_of_copies(&status.short_volumes) {
         say(line)?;
     }
     if let Some(line) = damaged_stores {
         say(line)?;
     }
-    if let Some(line) = expiring(&status["nodes"], SystemClock::new().wall().unix_ms()) {
+    if let Some(line) = expiring(&status.nodes, SystemClock::new().wall().unix_ms()) {
         say(line)?;
     }
-    workers::say_failing(&status["failing_workers"])?;
-    verify::say_damage(&VerificationListing { silent: BTreeMap::new(), ..verification })?;
+    workers::say_failing(&status.failing_workers)?;
+    verify::say_damage(&VerificationListing { silent: BTreeMap::new(), ..status.verification })?;
     Ok(code)
 }
 
 /// Returns a warning that names the nodes whose metadata store is damaged.
-fn damaged_stores(nodes: &Value) -> Option<String> {
-    let damaged = nodes.as_array().into_iter().flatten().filter(|node| node["metadata_damaged"] == true);
-    let names = damaged.filter_map(|node| node["name"].as_str()).collect::<Vec<_>>().join(", ");
+fn damaged_stores(nodes: &[NodeSummary]) -> Option<String> {
+    let damaged = nodes.iter().filter(|node| node.metadata_damaged);
+    let names = damaged.map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
     let advice = "`meridian ready` on such a node shows the state of its repair";
     (!names.is_empty()).then(|| format!("DAMAGED METADATA on {names}; {advice}"))
 }
 
 /// Returns a warning if any certificates expire soon or have expired. The warning lists the affected nodes.
-fn expiring(nodes: &Value, now_unix_ms: u64) -> Option<String> {
-    let nodes = nodes.as_array().into_iter().flatten();
-    let days = nodes.filter_map(|node| {
-        let left_ms = node["certificate_expires_ms"].as_u64()?.saturating_sub(now_unix_ms);
-        Some((left_ms / DAY_MS, node["name"].as_str()?))
+fn expiring(nodes: &[NodeSummary], now_unix_ms: u64) -> Option<String> {
+    let days = nodes.iter().filter_map(|node| {
+        let left_ms = node.certificate_expires_ms?.saturating_sub(now_unix_ms);
+        Some((left_ms / DAY_MS, node.name.as_str()))
     });
     let soon: Vec<(u64, &str)> = days.filter(|(days, _)| *days < EXPIRY_WARNING_DAYS).collect();
     let (first, _) = soon.iter().min()?;
@@ -184,13 +178,11 @@ fn expiring(nodes: &Value, now_unix_ms: u64) -> Option<String> {
 
 /// Returns a warning if volumes have fewer copies than their replica code requires. It names the nodes whose copies are
 /// missing.
-fn short_of_copies(volumes: &Value) -> Option<String> {
-    let volumes = volumes.as_array().filter(|volumes| !volumes.is_empty())?;
-    let without: BTreeSet<&str> = volumes
-        .iter()
-        .flat_map(|row| row["without"].as_array().into_iter().flatten())
-        .filter_map(Value::as_str)
-        .collect();
+fn short_of_copies(volumes: &[ShortVolume]) -> Option<String> {
+    if volumes.is_empty() {
+        return None;
+    }
+    let without: BTreeSet<&str> = volumes.iter().flat_map(|volume| &volume.without).map(String::as_str).collect();
     let nodes = without.into_iter().collect::<Vec<_>>().join(", ");
     Some(format!(
         "SHORT OF COPIES: {} volumes are missing their copies on {nodes} (`meridian volume list` shows them)",
@@ -198,9 +190,9 @@ fn short_of_copies(volumes: &Value) -> Option<String> {
     ))
 }
 
-fn print_rows(rows: &Value, header: &[&str], cells: impl Fn(&Value) -> Vec<String>) -> Result<()> {
+fn print_rows<Row>(rows: &[Row], header: &[&str], cells: impl Fn(&Row) -> Vec<String>) -> Result<()> {
     let mut table = table(header);
-    for row in rows.as_array().into_iter().flatten() {
+    for row in rows {
         table.add_row(cells(row));
     }
     say(format!("{table}\n")).map(drop)

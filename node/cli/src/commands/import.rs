@@ -15,9 +15,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use meridian_import::{ChangeRequest, ImportFailure, ImportReport, ImportState, StartBucket, StartRequest};
 use meridian_replication::short_duration;
+use meridian_rest::Done;
 use meridian_server::UsageError;
 use meridian_types::short_bytes;
-use serde_json::Value;
 
 use self::settings::Settings;
 use self::source::Store;
@@ -108,7 +108,7 @@ async fn start(connection: &ConnectionArgs, args: &StartArgs) -> Result<ExitCode
         changes.append(&mut settings.changes);
         request.buckets.push(StartBucket { name, expected });
     }
-    client.post::<Value>(PATH, &request, START_DEADLINE).await?;
+    client.post::<Done>(PATH, &request, START_DEADLINE).await?;
     left_out.iter().for_each(|what| remark(format!("not imported: {what}")));
     changes.iter().for_each(|what| remark(format!("changes: {what}")));
     if connection.json {
@@ -131,7 +131,7 @@ async fn one(client: &AdminClient, name: &str) -> Result<ImportReport> {
 
 async fn change(connection: &ConnectionArgs, name: &str, request: ChangeRequest) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
-    client.post::<Value>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
+    client.post::<Done>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
     let report = one(&client, name).await?;
     show(connection, &report, || screen(std::slice::from_ref(&report)))
 }
@@ -140,7 +140,7 @@ async fn change(connection: &ConnectionArgs, name: &str, request: ChangeRequest)
 async fn verify(connection: &ConnectionArgs, name: &str) -> Result<ExitCode> {
     let client = AdminClient::connect(connection)?;
     let request = ChangeRequest { verify: true, ..ChangeRequest::default() };
-    client.post::<Value>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
+    client.post::<Done>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
     let mut problem = String::new();
     let report = loop {
         let report = one(&client, name).await?;
@@ -171,7 +171,7 @@ async fn cut_over(connection: &ConnectionArgs, name: &str, no_wait: bool, withou
     }
     let client = AdminClient::connect(connection)?;
     let given_up = if without_source { one(&client, name).await?.objects_left } else { 0 };
-    client.post::<Value>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
+    client.post::<Done>(&format!("{PATH}/{}", encode(name)), &request, CALL_DEADLINE).await?;
     let mut problem = String::new();
     loop {
         let report = one(&client, name).await?;

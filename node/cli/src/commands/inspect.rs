@@ -9,8 +9,8 @@ use meridian_env::{Clock, SystemClock};
 use meridian_replication::{
     CONFLICTS_PAGE_MAX, Conflict, ConflictPage, Explanation, ParkedVolume, RestoreRequest, RetryRequest,
 };
+use meridian_rest::Restored;
 use meridian_server::UsageError;
-use serde_json::Value;
 
 use super::short_bytes;
 use super::user::show;
@@ -119,8 +119,8 @@ pub async fn replication_restore(connection: &ConnectionArgs, object: &str, id: 
     let (bucket, key) = bucket_and_key(object)?;
     let request = RestoreRequest { bucket: bucket.to_owned(), key: key.to_owned(), id };
     let client = AdminClient::connect(connection)?;
-    let restored: Value = client.post("/admin/v1/replication/restore", &request, RESTORE_DEADLINE).await?;
-    let size = short_bytes(restored["size"].as_u64().unwrap_or(0));
+    let restored: Restored = client.post("/admin/v1/replication/restore", &request, RESTORE_DEADLINE).await?;
+    let size = short_bytes(restored.size);
     show(connection, &restored, || format!("Restored {object}, {size}."))
 }
 

@@ -13,14 +13,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use meridian_object::{KMS_CATALOG_LEVEL, KmsKey};
-use meridian_rest::{KmsKeyAction, KmsKeyRequest};
+use meridian_rest::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest, Status};
 use meridian_server::UsageError;
 use meridian_server::config::NodeConfig;
 use meridian_server::secrets::key_list::KeyList;
 use meridian_server::setup::node_files;
-use serde_json::Value;
 
-use super::user::{show, show_change};
+use super::user::{show, warn_unconfirmed};
 use crate::arguments::{ConnectionArgs, KeyPlace, KmsCommand};
 use crate::client::{AdminClient, CALL_DEADLINE, ready_path};
 use crate::output::{Table, remark, table};
@@ -60,11 +59,12 @@ async fn in_catalog(
         let keys: Vec<KmsKey> = client.get(PATH).await?;
         return show(connection, &keys, || rows_of(&keys));
     };
-    let done: Value = client.post(PATH, request, CALL_DEADLINE).await?;
-    let versions = u32::try_from(done["versions"].as_u64().context("the response has no versions")?)?;
-    let key = KmsKey { id: request.id.clone(), versions, disabled: done["disabled"] == true };
+    let done: KmsKeyChanged = client.post(PATH, request, CALL_DEADLINE).await?;
+    let key = KmsKey { id: request.id.clone(), versions: done.versions, disabled: done.disabled };
     let still = if key.disabled { "the key still works" } else { "the key keeps its old state" };
-    show_change(connection, &done, still, || rows_of(&[key]))
+    let code = show(connection, &done, || rows_of(&[key]))?;
+    warn_unconfirmed(&done.change, still);
+    Ok(code)
 }
 
 /// Why the catalog can't hold keys now, if that is so.
@@ -72,8 +72,8 @@ async fn why_no_catalog(client: &AdminClient) -> Option<&'static str> {
     if client.texts("/healthz").await.iter().all(|(_, text)| text.is_none()) {
         return Some("no node responds");
     }
-    let status: Value = client.get("/admin/v1/status").await.ok()?;
-    let is_old = status["log_feature_level"].as_u64() < Some(u64::from(KMS_CATALOG_LEVEL.0));
+    let status: Status = client.get("/admin/v1/status").await.ok()?;
+    let is_old = status.log_feature_level < KMS_CATALOG_LEVEL.0;
     is_old.then_some("not all datacenters have confirmed that they keep keys in the catalog")
 }
 

@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_replication::{AddedNode, NodeEntry, NodeListing, RemovedNode, short_duration};
-use meridian_rest::{Removal, RemoveRequest};
+use meridian_rest::{Removal, RemoveRequest, Status};
 use meridian_server::UsageError;
 use meridian_server::setup::new_node::{ClusterDirectory, Place};
 use serde::Serialize;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::secrets::advise_rotation;
@@ -30,7 +29,7 @@ const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The lowest feature level (the version of the formats that all nodes understand) at which a datacenter has a cluster
 /// map.
-const MAP_LEVEL: u64 = 2;
+const MAP_LEVEL: u16 = 2;
 
 /// The `--json` output for a node that was or would be added.
 #[derive(Serialize)]
@@ -105,8 +104,8 @@ pub async fn replace(connection: &ConnectionArgs, args: &ReplaceNodeArgs) -> Res
     // As long as a lost node is a member, it blocks every change that all nodes must agree to, such as the creation of
     // the first cluster map. So if the datacenter has no cluster map yet, remove the lost node before adding the new
     // one.
-    let status: Value = client.get("/admin/v1/status").await?;
-    let has_map = status["feature_level"].as_u64() >= Some(MAP_LEVEL);
+    let status: Status = client.get("/admin/v1/status").await?;
+    let has_map = status.feature_level >= MAP_LEVEL;
     let removed = if is_lost && !has_map { Some(remove(false).await?) } else { None };
     let wait = if removed.is_some() { MAP_WAIT_MAX } else { Duration::ZERO };
     // In all other cases, add the new node before removing the old one. The old node's data is then copied directly to

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use http::Method;
 use meridian_rest::{
-    AccessExplanation, AccessQuestion, AccessStatement, Created, GroupInfo, KeyInfo, KeyRequest, UserInfo, UserRequest,
+    AccessExplanation, AccessQuestion, AccessStatement, ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo,
+    KeyRequest, PolicyRequest, RightsChanged, UserInfo, UserRequest,
 };
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::inspect::{encode, time_of};
 use super::usage;
@@ -57,7 +57,7 @@ pub async fn user(connection: &ConnectionArgs, command: UserCommand) -> Result<E
             show(connection, &user, || one_user(&user))
         }
         UserCommand::Delete { name } => {
-            let done: Value = client.send(Method::DELETE, &user_path(&name), NO_BODY).await?;
+            let done: RightsChanged = client.send(Method::DELETE, &user_path(&name), NO_BODY).await?;
             show_change(connection, &done, "the user's keys still work", || {
                 format!("Deleted user {name}; its buckets stay.")
             })
@@ -111,7 +111,7 @@ async fn key(connection: &ConnectionArgs, client: &AdminClient, command: KeyComm
         KeyCommand::Enable { user, access_key } => set_active(connection, client, &user, &access_key, true).await,
         KeyCommand::Delete { user, access_key } => {
             let path = format!("{}/keys/{}", user_path(&user), encode(&access_key));
-            let done: Value = client.send(Method::DELETE, &path, NO_BODY).await?;
+            let done: RightsChanged = client.send(Method::DELETE, &path, NO_BODY).await?;
             show_change(connection, &done, KEY_WORKS, || format!("Deleted access key {access_key} of user {user}."))
         }
     }
@@ -125,7 +125,7 @@ async fn set_active(
     active: bool,
 ) -> Result<ExitCode> {
     let path = format!("{}/keys/{}", user_path(user), encode(access_key));
-    let done: Value = client.send(Method::PUT, &path, Some(&json!({ "active": active }))).await?;
+    let done: RightsChanged = client.send(Method::PUT, &path, Some(&ActiveRequest { active })).await?;
     let (state, still) = if active { ("enabled", "the key is still refused") } else { ("disabled", KEY_WORKS) };
     show_change(connection, &done, still, || format!("Access key {access_key} of user {user} is {state}."))
 }
@@ -140,12 +140,12 @@ async fn policy(
     match command {
         PolicyCommand::Put { name, policy, file } => {
             let document = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
-            let request = json!({ "document": document });
-            let done: Value = client.send(Method::PUT, &path(&name, &policy), Some(&request)).await?;
+            let request = PolicyRequest { document };
+            let done: RightsChanged = client.send(Method::PUT, &path(&name, &policy), Some(&request)).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("{name} has policy {policy} now."))
         }
         PolicyCommand::Delete { name, policy } => {
-            let done: Value = client.send(Method::DELETE, &path(&name, &policy), NO_BODY).await?;
+            let done: RightsChanged = client.send(Method::DELETE, &path(&name, &policy), NO_BODY).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("{name} no longer has policy {policy}."))
         }
     }
@@ -156,7 +156,8 @@ pub async fn group(connection: &ConnectionArgs, command: GroupCommand) -> Result
     let member = |group: &str, user: &str| format!("{}/groups/{}", user_path(user), encode(group));
     match command {
         GroupCommand::Create { name } => {
-            let done: Value = client.send(Method::POST, "/admin/v1/groups", Some(&json!({ "name": name }))).await?;
+            let done: RightsChanged =
+                client.send(Method::POST, "/admin/v1/groups", Some(&GroupRequest { name: name.clone() })).await?;
             show(connection, &done, || format!("Created group {name}."))
         }
         GroupCommand::List => {
@@ -165,15 +166,15 @@ pub async fn group(connection: &ConnectionArgs, command: GroupCommand) -> Result
         }
         GroupCommand::Delete { name } => {
             let path = format!("/admin/v1/groups/{}", encode(&name));
-            let done: Value = client.send(Method::DELETE, &path, NO_BODY).await?;
+            let done: RightsChanged = client.send(Method::DELETE, &path, NO_BODY).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("Deleted group {name}."))
         }
         GroupCommand::Add { name, user } => {
-            let done: Value = client.send(Method::PUT, &member(&name, &user), NO_BODY).await?;
+            let done: RightsChanged = client.send(Method::PUT, &member(&name, &user), NO_BODY).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("User {user} is in group {name}."))
         }
         GroupCommand::Remove { name, user } => {
-            let done: Value = client.send(Method::DELETE, &member(&name, &user), NO_BODY).await?;
+            let done: RightsChanged = client.send(Method::DELETE, &member(&name, &user), NO_BODY).await?;
             show_change(connection, &done, RIGHTS_HOLD, || format!("User {user} is no longer in group {name}."))
         }
         GroupCommand::Policy { command } => policy(connection, &client, "groups", command).await,
@@ -194,25 +195,27 @@ pub(super) fn show<T: Display>(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Like `show`, for the response `done` to a change of rights. If other datacenters have not confirmed the change,
-/// warns that `still` holds there.
-pub(super) fn show_change<T: Display>(
+/// Like `show`, for the response `done` to a change of rights.
+fn show_change<T: Display>(
     connection: &ConnectionArgs,
-    done: &Value,
+    done: &RightsChanged,
     still: &str,
     text: impl FnOnce() -> T,
 ) -> Result<ExitCode> {
     let code = show(connection, done, text)?;
-    let behind: Vec<&str> =
-        done["not_confirmed_by"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    if !behind.is_empty() {
-        let names = behind.join(",");
+    warn_unconfirmed(done, still);
+    Ok(code)
+}
+
+/// If other datacenters have not confirmed a change, warns that `still` holds there.
+pub(super) fn warn_unconfirmed(done: &RightsChanged, still: &str) {
+    if !done.not_confirmed_by.is_empty() {
+        let names = done.not_confirmed_by.join(",");
         remark(format!(
             "warning: not confirmed by {names}: {still} there until the change arrives; wait for it with `meridian \
              replication wait --until now --in {names}`"
         ));
     }
-    Ok(code)
 }
 
 fn created(made: &Created) -> String {

@@ -3,10 +3,9 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use meridian_rest::WorkerListing;
+use meridian_rest::{FailingWorker, WorkerListing};
 use meridian_server::UsageError;
 use meridian_workers::{WorkerReport, WorkerState};
-use serde_json::Value;
 
 use crate::arguments::ConnectionArgs;
 use crate::client::AdminClient;
@@ -49,10 +48,9 @@ fn cells(worker: &WorkerReport) -> Vec<String> {
     ]
 }
 
-/// Prints a line for each entry of the field `failing_workers` of a status.
-pub(super) fn say_failing(failing: &Value) -> Result<()> {
-    for worker in failing.as_array().into_iter().flatten() {
-        let [node, name, error] = ["node", "name", "error"].map(|field| worker[field].as_str().unwrap_or("?"));
+/// Prints a line for each worker.
+pub(super) fn say_failing(failing: &[FailingWorker]) -> Result<()> {
+    for FailingWorker { node, name, error } in failing {
         say(format!("WORKER FAILS on {node}: {name}: {error}"))?;
     }
     Ok(())

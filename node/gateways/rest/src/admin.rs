@@ -38,14 +38,13 @@ use meridian_object::{ObjectError, Objects};
 use meridian_replication::Replication;
 use meridian_sigv4::{Claim, PayloadHash, SecretKey, Verifier, VerifyError};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::openapi::Routes;
 use handlers::AdminRoutes;
 use history::History;
 use secrets::{SealedReport, SecretsListing, SecretsStep, SignedWith};
-use status::WorkerListing;
+use status::{Status, WorkerListing};
 
 /// Longest admin request body, in bytes.
 const BODY_SIZE_MAX: usize = 64 << 10;
@@ -73,7 +72,7 @@ pub trait NodeView: Send + Sync + 'static {
     /// The node's wall clock, in milliseconds since the Unix epoch.
     fn now_unix_ms(&self) -> u64;
     /// The response of `/admin/v1/status`.
-    async fn status(&self) -> Value;
+    async fn status(&self) -> Status;
     /// The background workers of this node.
     fn workers(&self) -> WorkerListing;
     /// The versions of the cluster's secrets, and which nodes have them.

@@ -34,7 +34,9 @@ pub use admin::secrets::{
     NewCertificate, NodePlace, NodeSecrets, SealedReport, SealedTexts, SecretKind, SecretsListing, SecretsStep,
     StepReport, VersionListing,
 };
-pub use admin::status::WorkerListing;
+pub use admin::status::{
+    FailingWorker, LocalVolume, NodeSummary, PartitionSummary, ShortVolume, Status, WorkerListing,
+};
 pub use admin::usage::{QuotaInfo, UsageInfo};
 pub use admin::users::{
     ActiveRequest, Created, GroupInfo, GroupRequest, KeyInfo, KeyRequest, PolicyRequest, RightsChanged, UserInfo,

@@ -14,14 +14,14 @@ use meridian_object::ObjectError;
 use meridian_partitions::Meta;
 use meridian_replication::{FullCopyProgress, Replication};
 use meridian_rest::{
-    AccessExplanation, AccessQuestion, NodeView, Readiness, SealedReport, SecretsListing, SecretsStep, WorkerListing,
+    AccessExplanation, AccessQuestion, LocalVolume, NodeSummary, NodeView, PartitionSummary, Readiness, SealedReport,
+    SecretsListing, SecretsStep, ShortVolume, Status, WorkerListing,
 };
 use meridian_s3::AccessCheck;
 use meridian_sigv4::SecretKey;
 use meridian_traces::Tracer;
 use meridian_types::{NodeId, PartitionId};
 use meridian_workers::Workers;
-use serde_json::{Value, json};
 
 use crate::config::NodeConfig;
 use crate::figures::{self, Figures, events};
@@ -147,104 +147,97 @@ impl NodeView for View {
         self.storage.clock.wall().unix_ms()
     }
 
-    async fn status(&self) -> Value {
+    async fn status(&self) -> Status {
         let datacenter = &self.config.datacenter;
         let live: BTreeSet<String> = self.gossip.live().iter().map(|member| member.name.to_string()).collect();
-        let nodes: Vec<Value> = self
+        let nodes = self
             .control
             .nodes()
             .into_iter()
-            .map(|node| {
-                json!({
-                    "id": node.id.0,
-                    "name": node.info.name.to_string(),
-                    "rack": node.info.rack,
-                    "s3": node.info.s3,
-                    "rest": node.info.rest,
-                    "boot_counter": node.boot_counter,
-                    "gossip": if live.contains(node.info.name.as_str()) { "live" } else { "silent" },
-                    "free_bytes": free_space::of(&self.gossip, node.id),
-                    "metadata_damaged": damaged_store::is_announced(&self.gossip, node.id),
-                    "certificate_expires_ms": secrets::expiry_of(&self.gossip, node.id),
-                })
+            .map(|node| NodeSummary {
+                id: node.id.0,
+                name: node.info.name.to_string(),
+                rack: node.info.rack,
+                s3: node.info.s3,
+                rest: node.info.rest,
+                boot_counter: node.boot_counter,
+                gossip: if live.contains(node.info.name.as_str()) { "live" } else { "silent" }.to_owned(),
+                free_bytes: free_space::of(&self.gossip, node.id),
+                metadata_damaged: damaged_store::is_announced(&self.gossip, node.id),
+                certificate_expires_ms: secrets::expiry_of(&self.gossip, node.id),
             })
             .collect();
         let map = self.control.map();
         let running: BTreeSet<NodeId> = self.gossip.live().iter().map(|member| member.node).collect();
-        let partitions: Vec<Value> = self
+        let partitions = self
             .meta
             .partitions()
             .map(|partition| {
                 let leader = self.meta.leader(partition);
-                json!({
-                    "partition": if partition.is_catalog() { "catalog".to_owned() } else { partition.to_string() },
-                    "leader": leader.map(|(node, _)| node.0),
-                    "term": leader.map(|(_, term)| term),
-                    "serving": self.meta.serving(partition),
-                    "writable": self.is_writable(partition, map.as_ref(), &running),
-                })
+                PartitionSummary {
+                    partition: if partition.is_catalog() { "catalog".to_owned() } else { partition.to_string() },
+                    leader: leader.map(|(node, _)| node.0),
+                    term: leader.map(|(_, term)| term),
+                    serving: self.meta.serving(partition),
+                    writable: self.is_writable(partition, map.as_ref(), &running),
+                }
             })
             .collect();
-        let volumes: Vec<Value> = self
+        let volumes = self
             .storage
             .volumes
             .states()
             .into_iter()
-            .map(|volume| {
-                json!({
-                    "volume": volume.header.volume.get(),
-                    "code": volume.header.code.to_string(),
-                    "owner": volume.header.volume.datacenter().get(),
-                    "role": if volume.mirror { "mirror" } else { "primary" },
-                    "sealed": volume.sealed,
-                    "committed_bytes": volume.committed,
-                    "needles": volume.needles,
-                    "damaged_ranges": volume.damaged.len(),
-                    "failed": volume.failed,
-                })
+            .map(|volume| LocalVolume {
+                volume: volume.header.volume.get(),
+                code: volume.header.code.to_string(),
+                owner: volume.header.volume.datacenter().get(),
+                role: if volume.mirror { "mirror" } else { "primary" }.to_owned(),
+                sealed: volume.sealed,
+                committed_bytes: volume.committed,
+                needles: volume.needles,
+                damaged_ranges: volume.damaged.len(),
+                failed: volume.failed,
             })
             .collect();
         let name_of = |id: &NodeId| {
             let named = self.control.nodes().into_iter().find(|node| node.id == *id);
             named.map_or_else(|| id.to_string(), |node| node.info.name.to_string())
         };
-        let short_volumes: Vec<Value> = self
+        let short_volumes = self
             .control
             .short_volumes()
             .into_iter()
-            .map(|(record, missed)| {
-                json!({
-                    "volume": record.id.get(),
-                    "code": record.code.to_string(),
-                    "sealed": record.sealed_length.is_some(),
-                    "without": missed.iter().map(name_of).collect::<Vec<_>>(),
-                })
+            .map(|(record, missed)| ShortVolume {
+                volume: record.id.get(),
+                code: record.code.to_string(),
+                sealed: record.sealed_length.is_some(),
+                without: missed.iter().map(name_of).collect(),
             })
             .collect();
         let verification = self.maintenance.scrub.verification().await;
         let readiness = self.readiness();
         let own = (self.config.member.id, self.config.member.name.as_str());
-        json!({
-            "cluster": self.config.cluster_name,
-            "cluster_id": self.config.cluster.to_string(),
-            "datacenter": datacenter.name.to_string(),
-            "datacenter_id": datacenter.id.get(),
-            "node": self.config.member.name.to_string(),
-            "ready": readiness.ready,
-            "missing": readiness.missing,
-            "control_leader": self.control.leader().map(|(node, _)| node.0),
-            "nodes": nodes,
-            "partitions": partitions,
-            "volumes": volumes,
-            "short_volumes": short_volumes,
-            "verification": verification,
-            "rebuilds": self.replication.reporter.rebuilds(),
-            "unreachable_datacenters": self.replication.peers.unreachable_datacenters(),
-            "failing_workers": workers::failing(own, &self.workers, &self.gossip),
-            "stable": self.replication.progress.stable.status(),
-            "feature_level": self.control.feature_level().0,
-            "log_feature_level": self.replication.progress.stable.log_feature_level().0,
-        })
+        Status {
+            cluster: self.config.cluster_name.clone(),
+            cluster_id: self.config.cluster.to_string(),
+            datacenter: datacenter.name.to_string(),
+            datacenter_id: datacenter.id.get(),
+            node: self.config.member.name.to_string(),
+            readiness,
+            control_leader: self.control.leader().map(|(node, _)| node.0),
+            nodes,
+            partitions,
+            volumes: Some(volumes),
+            short_volumes,
+            verification,
+            rebuilds: self.replication.reporter.rebuilds(),
+            unreachable_datacenters: self.replication.peers.unreachable_datacenters(),
+            failing_workers: workers::failing(own, &self.workers, &self.gossip),
+            stable: self.replication.progress.stable.status(),
+            feature_level: self.control.feature_level().0,
+            log_feature_level: self.replication.progress.stable.log_feature_level().0,
+        }
     }
 
     fn workers(&self) -> WorkerListing {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_gossip::{ChitchatMembership, Membership, VALUE_LENGTH_MAX};
+use meridian_rest::FailingWorker;
 use meridian_types::NodeId;
 use meridian_workers::{WorkerReport, Workers, end_process};
-use serde::Serialize;
 use tokio_util::sync::DropGuard;
 
 /// How long the servers may take to complete their requests.
@@ -38,14 +38,6 @@ impl NodeWorkers {
             tracing::warn!("some requests did not finish in time");
         }
     }
-}
-
-/// A worker that keeps failing, in the status of a datacenter. Field names are part of the API.
-#[derive(Debug, Serialize)]
-pub(super) struct FailingWorker {
-    node: String,
-    name: String,
-    error: String,
 }
 
 /// Starts the worker that announces which workers of this node keep failing.

@@ -13,9 +13,10 @@ use http::Method;
 use meridian_env::entropy;
 use meridian_import::{MinioGroup, MinioIam, MinioUser};
 use meridian_object::ADMINISTRATOR;
-use meridian_rest::{Created, GroupInfo, KeyRequest, UserInfo, UserRequest};
+use meridian_rest::{
+    ActiveRequest, Created, GroupInfo, GroupRequest, KeyRequest, PolicyRequest, RightsChanged, UserInfo, UserRequest,
+};
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::super::inspect::encode;
 use super::super::user::show;
@@ -104,8 +105,8 @@ impl<'a> Creation<'a> {
                     && self.known.iter().filter(|user| user.groups.contains(&group.name)).all(is_imported)
             }
             None => {
-                let created: Result<Value> =
-                    self.client.send(Method::POST, GROUPS_PATH, Some(&json!({ "name": group.name }))).await;
+                let created: Result<RightsChanged> =
+                    self.client.send(Method::POST, GROUPS_PATH, Some(&GroupRequest { name: group.name.clone() })).await;
                 self.keep_existing(&format!("group {}", group.name), created)?
             }
         };
@@ -161,7 +162,7 @@ impl<'a> Creation<'a> {
         self.keys(user, &path, true, &had).await?;
         if is_new || had.contains(&placeholder) {
             let (path, nothing) = (format!("{path}/keys/{}", encode(&placeholder)), None::<&()>);
-            self.client.send::<Value>(Method::DELETE, &path, nothing).await?;
+            self.client.send::<RightsChanged>(Method::DELETE, &path, nothing).await?;
         }
         Ok(true)
     }
@@ -187,7 +188,7 @@ impl<'a> Creation<'a> {
 
     async fn disable(&self, user_path: &str, access_key: &str) -> Result<()> {
         let path = format!("{user_path}/keys/{}", encode(access_key));
-        self.client.send::<Value>(Method::PUT, &path, Some(&json!({ "active": false }))).await.map(drop)
+        self.client.send::<RightsChanged>(Method::PUT, &path, Some(&ActiveRequest { active: false })).await.map(drop)
     }
 
     /// Gives a user its policies and groups. Stops at a policy with a `Deny` that can't be attached, and returns it.
@@ -201,7 +202,7 @@ impl<'a> Creation<'a> {
                 Some(Membership::Copy(policies)) => self.policies(path, policies).await,
                 Some(Membership::Join) | None => {
                     let path = format!("{path}/groups/{}", encode(group));
-                    self.client.send::<Value>(Method::PUT, &path, None::<&()>).await?;
+                    self.client.send::<RightsChanged>(Method::PUT, &path, None::<&()>).await?;
                     None
                 }
             };
@@ -234,7 +235,10 @@ impl<'a> Creation<'a> {
         let iam = self.iam;
         let Some(document) = iam.policies.get(name) else { return true };
         let path = format!("{of}/policies/{}", encode(name));
-        let given = self.client.send::<Value>(Method::PUT, &path, Some(&json!({ "document": document }))).await;
+        let given = self
+            .client
+            .send::<RightsChanged>(Method::PUT, &path, Some(&PolicyRequest { document: document.clone() }))
+            .await;
         if let Err(error) = &given {
             self.left_out.push(format!("policy {name}: {error:#}"));
         }
@@ -341,6 +345,8 @@ impl UsersReport {
 #[cfg(test)]
 mod tests {
     use meridian_import::MinioKey;
+
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -2,14 +2,108 @@
 
 use axum::Json;
 use axum::extract::{Query, State};
+use meridian_maintenance::VerificationListing;
+use meridian_replication::{RebuildListing, StableStatus};
 use meridian_workers::WorkerReport;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
-use super::AdminState;
 use super::handlers::{AdminRoutes, Reply};
+use super::{AdminState, Readiness};
 use crate::openapi::QueryResult;
+
+/// A datacenter, as one of its nodes sees it. Field names are part of the API.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Status {
+    pub cluster: String,
+    pub cluster_id: String,
+    pub datacenter: String,
+    pub datacenter_id: u8,
+    /// The responding node.
+    pub node: String,
+    #[serde(flatten)]
+    pub readiness: Readiness,
+    /// The id of the node that leads the control group.
+    pub control_leader: Option<u32>,
+    pub nodes: Vec<NodeSummary>,
+    pub partitions: Vec<PartitionSummary>,
+    /// The volumes on the responding node. Omitted on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<Vec<LocalVolume>>,
+    pub short_volumes: Vec<ShortVolume>,
+    pub verification: VerificationListing,
+    pub rebuilds: Vec<RebuildListing>,
+    pub unreachable_datacenters: Vec<String>,
+    pub failing_workers: Vec<FailingWorker>,
+    pub stable: StableStatus,
+    /// The feature level of this datacenter.
+    pub feature_level: u16,
+    /// The feature level that all datacenters have confirmed.
+    pub log_feature_level: u16,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct NodeSummary {
+    pub id: u32,
+    pub name: String,
+    pub rack: String,
+    pub s3: String,
+    pub rest: String,
+    pub boot_counter: u64,
+    /// `live` or `silent`.
+    pub gossip: String,
+    pub free_bytes: Option<u64>,
+    pub metadata_damaged: bool,
+    /// In milliseconds since the Unix epoch.
+    pub certificate_expires_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct PartitionSummary {
+    /// Its number, or `catalog`.
+    pub partition: String,
+    /// The id of a node. Only a node with a replica knows the leader and its term.
+    pub leader: Option<u32>,
+    pub term: Option<u64>,
+    /// Whether the responding node serves it.
+    pub serving: bool,
+    /// Whether it can be written through the responding node.
+    pub writable: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct LocalVolume {
+    pub volume: u32,
+    pub code: String,
+    /// The id of the datacenter that writes it.
+    pub owner: u8,
+    /// `primary` or `mirror`.
+    pub role: String,
+    pub sealed: bool,
+    pub committed_bytes: u64,
+    pub needles: u64,
+    pub damaged_ranges: usize,
+    /// Why it has failed.
+    pub failed: Option<String>,
+}
+
+/// A volume with fewer copies than its replica code requires.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ShortVolume {
+    pub volume: u32,
+    pub code: String,
+    pub sealed: bool,
+    /// The nodes whose copies are missing.
+    pub without: Vec<String>,
+}
+
+/// A worker that keeps failing.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct FailingWorker {
+    pub node: String,
+    pub name: String,
+    pub error: String,
+}
 
 /// The background workers of a node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -31,11 +125,11 @@ struct StatusQuery {
     volumes: Option<bool>,
 }
 
-async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>) -> Reply<Value> {
+async fn status(State(state): State<AdminState>, query: QueryResult<StatusQuery>) -> Reply<Status> {
     let Query(StatusQuery { volumes }) = query?;
     let mut status = state.view.status().await;
-    if let (Some(false), Some(fields)) = (volumes, status.as_object_mut()) {
-        fields.remove("volumes");
+    if volumes == Some(false) {
+        status.volumes = None;
     }
     Ok(Json(status))
 }
