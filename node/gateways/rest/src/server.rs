@@ -21,6 +21,7 @@ use meridian_maintenance::Maintenance;
 use meridian_object::Objects;
 use meridian_replication::Replication;
 use meridian_sigv4::Verifier;
+use meridian_workers::Workers;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tower::ServiceExt;
@@ -74,6 +75,8 @@ pub struct RestConfig {
     /// Passes the S3 requests of the web console to the S3 gateway.
     pub s3: S3Handler,
     pub imports: Arc<Imports>,
+    /// Runs the background work of the gateway, until this group stops.
+    pub workers: Workers,
 }
 
 #[derive(Clone)]
@@ -102,7 +105,7 @@ pub async fn serve(config: RestConfig, listener: TcpListener, shutdown: impl Fut
         counts,
         access: config.access.clone(),
     };
-    let history = Arc::new(History::default());
+    let history = History::start(&config.replication, &config.workers);
     let (gateway, keys) = (Arc::new(Gateway::new(&config, &history)), Arc::clone(&config.key_limits));
     let s3 = Arc::clone(&config.s3);
     let is_logged = config.access.is_some();
@@ -128,10 +131,7 @@ pub async fn serve(config: RestConfig, listener: TcpListener, shutdown: impl Fut
             response
         }
     };
-    tokio::select! {
-        () = port.serve(listener, handler, shutdown) => {}
-        () = history.follow(&config.replication) => {}
-    }
+    port.serve(listener, handler, shutdown).await;
 }
 
 /// Handles the requests of all connections.

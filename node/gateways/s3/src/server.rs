@@ -25,6 +25,7 @@ use http::Request;
 use meridian_http_listener::{Connection, Listener, ListenerLimits, RequestBody, RequestIds};
 use meridian_object::Objects;
 use meridian_sigv4::Verifier;
+use meridian_workers::Workers;
 use s3s::S3;
 use tokio::net::TcpListener;
 
@@ -57,19 +58,23 @@ pub enum ServeError {
 }
 
 /// Serves S3 on `listener` until `shutdown` resolves, then gives running requests up to `shutdown_timeout` to finish.
+/// The writer of the access logs of buckets runs in `workers`, and ends after the last request.
 ///
 /// # Errors
 /// If the listener is unusable. The failure of a single connection is not an error.
 pub async fn serve(
     config: S3Config,
     objects: Objects,
+    workers: &Workers,
     listener: TcpListener,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
     let guard = Guard::new(objects.clone());
     let store = store(&config, objects.clone(), guard.clone());
-    let operations = Operations { object: store.gateway.clone(), bucket: BucketGateway::new(objects) };
-    serve_with(config, operations, Access::Guarded(guard), Some(store), listener, shutdown).await
+    let operations = Operations { object: store.gateway.clone(), bucket: BucketGateway::new(objects.clone()) };
+    let (logs, interval) = (Arc::clone(&store.logs), config.bucket_logs_interval);
+    let serving = serve_with(config, operations, Access::Guarded(guard), Some(store), listener, shutdown);
+    logs.follow(serving, &objects, (interval, workers)).await
 }
 
 /// Like `serve`, but with any implementation of the S3 operations. For test implementations, `store` is `None`.
@@ -106,11 +111,7 @@ pub(crate) async fn serve_with(
         // moved.
         async move { responder.respond(request, Some(peer), connection).await }.boxed()
     };
-    let serving = port.serve(listener, respond, shutdown);
-    match &responder.store {
-        None => serving.await,
-        Some(store) => store.logs.follow(serving, &store.objects, config.bucket_logs_interval).await,
-    }
+    port.serve(listener, respond, shutdown).await;
     Ok(())
 }
 

@@ -30,6 +30,7 @@ use meridian_files::{FileAttributes, FileKind, percent_encoded};
 use meridian_http_api::{allows_range, http_date, type_of};
 use meridian_http_listener::KeyLimits;
 use meridian_types::limits::{OBJECT_SIZE_MAX, PART_NUMBER_MAX};
+use meridian_workers::contain_panics;
 
 use crate::failure::Failure;
 use crate::headers::header_text;
@@ -314,10 +315,10 @@ struct Unfinished(Option<(Session, Call)>);
 impl Drop for Unfinished {
     fn drop(&mut self) {
         let Some((session, abort)) = self.0.take() else { return };
-        tokio::spawn(async move {
+        tokio::spawn(contain_panics(async move {
             if let Err(failure) = session.call(&abort, Bytes::new()).await {
                 tracing::debug!(reason = failure.message, "an upload was not aborted; a lifecycle rule can remove it");
             }
-        });
+        }));
     }
 }

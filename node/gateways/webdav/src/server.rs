@@ -18,6 +18,7 @@ use meridian_http_api::{Caller, S3Handler, TooMany, refuse};
 use meridian_http_listener::{KeyLimits, KeyPermit, Peer};
 use meridian_object::Objects;
 use meridian_sigv4::{Credentials, SecretKey};
+use meridian_workers::contain_panics;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -125,13 +126,13 @@ async fn run(
         // These methods have several steps. They run in a task, so that they don't stop between two steps when the
         // client disconnects.
         DavMethod::Delete | DavMethod::Copy | DavMethod::Move => {
-            let steps = tokio::spawn(async move {
+            let steps = tokio::spawn(contain_panics(async move {
                 let _held = permit;
                 match method {
                     DavMethod::Delete => Box::pin(folders::delete(&session, &target, &parts)).await,
                     _ => Box::pin(transfer::run(&session, &target, &parts)).await,
                 }
-            });
+            }));
             steps.await.map_err(Failure::unavailable)?
         }
     }

@@ -17,6 +17,7 @@ use meridian_http_api::{S3Body, S3Handler};
 use meridian_http_listener::{Peer, RequestBody};
 use meridian_object::Objects;
 use meridian_types::Timestamp;
+use meridian_workers::contain_panics;
 use tokio::io::AsyncWriteExt;
 
 /// The bytes that can be in flight in each direction, and the size of the buffers at both ends.
@@ -63,7 +64,7 @@ impl InMemory {
             let responding = s3(request.map(RequestBody::unmeasured), peer);
             async move { Ok::<_, Infallible>(responding.await.unwrap_or_else(starting)) }
         });
-        tokio::spawn(async move {
+        tokio::spawn(contain_panics(async move {
             // An error can be ignored here, because the client side of the connection reports it too.
             let _ = hyper::server::conn::http1::Builder::new()
                 .max_buf_size(CONNECTION_BYTES)
@@ -73,11 +74,11 @@ impl InMemory {
             // refusal.
             let _ = far.shutdown().await;
             let _ = tokio::io::copy(&mut far, &mut tokio::io::sink()).await;
-        });
+        }));
         let mut client = hyper::client::conn::http1::Builder::new();
         let connecting = client.max_buf_size(CONNECTION_BYTES).handshake(TokioIo::new(near));
         let (mut sender, connection) = connecting.await.map_err(inside)?;
-        tokio::spawn(connection); // this task ends when `sender` and the response are dropped
+        tokio::spawn(contain_panics(connection)); // this task ends when `sender` and the response are dropped
         let (mut parts, body) = request.into_parts();
         if let Some(path) = parts.uri.path_and_query().cloned() {
             parts.uri = path.into();

@@ -68,9 +68,9 @@ pub(super) fn serve(
         ..s3_config(&config, Arc::clone(&users), &metrics, &ports)
     };
     serving.run_to_end("S3 port", |_| {
-        let (objects, stopped) = (objects.clone(), serving.stopped());
+        let (objects, serving) = (objects.clone(), serving.clone());
         async move {
-            if let Err(error) = meridian_s3::serve(s3, objects, listeners.s3, stopped).await {
+            if let Err(error) = meridian_s3::serve(s3, objects, &serving, listeners.s3, serving.stopped()).await {
                 tracing::error!(%error, "the S3 port failed");
             }
         }
@@ -107,6 +107,7 @@ pub(super) fn serve(
         unauthenticated: Arc::clone(&ports.unauthenticated),
         s3: forwarding::of_console(consensus.forwarded.clone()),
         imports,
+        workers: serving.clone(),
         webdav: view.config.rest.webdav.unwrap_or(true),
         blob_auth: match view.config.rest.blob_auth {
             BlobAuthSetting::Token => BlobAuth::Token,

@@ -8,11 +8,13 @@
 //! the coarse resolution shows the worst state during its interval, so that a short outage stays visible.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use meridian_replication::{LinkStatus, Replication};
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -95,13 +97,23 @@ impl History {
         known.iter().map(past).collect()
     }
 
-    /// Records the state of all links periodically, until the future is dropped.
-    pub(crate) async fn follow(&self, replication: &Replication) {
-        loop {
-            let status = replication.inspection.status().await;
-            self.record(status.now_ms, &status.links);
-            tokio::time::sleep(Duration::from_millis(FINE.interval_ms)).await;
-        }
+    /// Starts the worker that records the state of all links.
+    pub(crate) fn start(replication: &Replication, workers: &Workers) -> Arc<Self> {
+        let history = Arc::new(Self::default());
+        let (recorded, replication) = (Arc::clone(&history), replication.clone());
+        workers.now_and_every(
+            "record the history of replication",
+            Duration::from_millis(FINE.interval_ms),
+            move || {
+                let (history, replication) = (Arc::clone(&recorded), replication.clone());
+                async move {
+                    let status = replication.inspection.status().await;
+                    history.record(status.now_ms, &status.links);
+                    Ok(())
+                }
+            },
+        );
+        history
     }
 }
 

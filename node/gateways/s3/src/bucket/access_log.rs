@@ -20,6 +20,7 @@ use bytes::Bytes;
 use meridian_http_listener::RequestIds;
 use meridian_object::{Attributes, Condition, DocumentKind, ObjectError, Objects, PutRequest, computed_checksum};
 use meridian_types::BucketName;
+use meridian_workers::{Health, Workers};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -85,31 +86,36 @@ impl BucketLogs {
 
     /// Runs `serving` and writes the buffered lines periodically. When `serving` completes, no more requests can
     /// arrive, and the remaining lines are written.
-    pub async fn follow(&self, serving: impl Future<Output = ()>, objects: &Objects, interval: Duration) {
-        let writing = async {
-            while !self.is_closed.load(Ordering::Acquire) {
-                let _ = tokio::time::timeout(interval, self.is_much.notified()).await;
-                self.write_all(objects).await;
+    pub async fn follow<T>(
+        self: &Arc<Self>,
+        serving: impl Future<Output = T>,
+        objects: &Objects,
+        (interval, workers): (Duration, &Workers),
+    ) -> T {
+        let (logs, objects) = (Arc::clone(self), objects.clone());
+        let mut writing = workers.run_to_end("write the access logs of buckets", |health| async move {
+            while !logs.is_closed.load(Ordering::Acquire) {
+                let _ = tokio::time::timeout(interval, logs.is_much.notified()).await;
+                logs.write_all(&objects, &health).await;
             }
-            self.write_all(objects).await;
-        };
-        tokio::pin!(serving, writing);
-        tokio::select! {
-            () = &mut serving => {}
-            () = &mut writing => return, // unreachable: the loop ends when the log is closed
-        }
+            logs.write_all(&objects, &health).await;
+        });
+        let served = serving.await;
         self.is_closed.store(true, Ordering::Release);
         self.is_much.notify_one();
-        if tokio::time::timeout(LAST_TIMEOUT, writing).await.is_err() {
+        if tokio::time::timeout(LAST_TIMEOUT, &mut writing).await.is_err() {
+            writing.abort();
             tracing::warn!("the last bucket access log lines could not be written in time, and are lost");
         }
+        served
     }
 
-    async fn write_all(&self, objects: &Objects) {
+    async fn write_all(&self, objects: &Objects, health: &Health) {
         let Waiting { lines, dropped, .. } = std::mem::take(&mut *self.waiting.lock());
         if dropped > 0 {
             tracing::warn!(dropped, "bucket access log lines were dropped: the buffer was full");
         }
+        let mut retried = None;
         for (bucket, lines) in lines {
             match self.write(objects, &bucket, &lines).await {
                 Ok(()) => {}
@@ -118,11 +124,16 @@ impl BucketLogs {
                 ) => {
                     tracing::debug!(%failure, %bucket, "writing a bucket's access log will be retried");
                     self.put_back(bucket, lines);
+                    retried = Some(failure);
                 }
                 Err(failure) => {
                     tracing::warn!(%failure, %bucket, "a bucket's access log can't be written, and is lost")
                 }
             }
+        }
+        match retried {
+            Some(failure) => health.failed(failure),
+            None => health.succeeded(),
         }
     }
 
