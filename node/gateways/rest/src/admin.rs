@@ -59,7 +59,7 @@ pub trait AdminKeys: Send + Sync + 'static {
 }
 
 /// Whether a node is ready to serve, and if not, what is missing.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Readiness {
     pub ready: bool,
     pub missing: Vec<String>,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The access to check. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccessQuestion {
     /// `None` for requests without a signature.
@@ -18,7 +18,7 @@ pub struct AccessQuestion {
 }
 
 /// Whether the access is allowed, and why. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessExplanation {
     pub allowed: bool,
     /// The reason for the decision, in one sentence.
@@ -28,7 +28,7 @@ pub struct AccessExplanation {
 }
 
 /// A statement that applies.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AccessStatement {
     /// The policy that contains the statement, such as `policy readers of group staff`, or `bucket policy`.
     pub policy: String,

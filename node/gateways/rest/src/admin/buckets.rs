@@ -15,7 +15,7 @@ use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
 /// A bucket; field names are part of the interface.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct BucketInfo {
     pub name: String,
     pub id: String,
@@ -41,7 +41,7 @@ pub struct BucketInfo {
 
 /// The loss budget of a bucket. If a datacenter is destroyed, only the writes that it accepted within the last
 /// `max_loss_ms` may be lost.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LossBudgetInfo {
     /// `None` in a request removes the budget.
@@ -52,7 +52,7 @@ pub struct LossBudgetInfo {
 }
 
 /// A request to create a bucket.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct BucketRequest {
     #[schema(required = true)]
@@ -65,7 +65,7 @@ pub struct BucketRequest {
 }
 
 /// A request to change a bucket.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BucketChangeRequest {
     /// A replica code such as `110`; `None`: the cluster's default.
@@ -73,7 +73,7 @@ pub struct BucketChangeRequest {
 }
 
 /// A request to change the home of a bucket.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BucketHomeRequest {
     /// The name of a datacenter, or `none`: every datacenter accepts writes.

@@ -49,14 +49,16 @@ struct LinkHistory {
 #[derive(Debug, Default)]
 pub(crate) struct History(Mutex<BTreeMap<(String, String), LinkHistory>>);
 
-/// One link in the response.
-#[derive(Debug, Serialize)]
+/// The history of one link. A point is `[Unix time in ms, lag in ms or null, missing bytes]`.
+#[derive(Debug, Serialize, ToSchema)]
 struct LinkPast {
     from: String,
     to: String,
     /// One point for every 15 seconds of the last hour.
+    #[schema(value_type = Vec<Vec<Option<u64>>>)]
     hour: Vec<Point>,
     /// The worst state of each half hour of the last week.
+    #[schema(value_type = Vec<Vec<Option<u64>>>)]
     week: Vec<Point>,
 }
 

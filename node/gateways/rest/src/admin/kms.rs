@@ -11,14 +11,14 @@ use super::handlers::{AdminRoutes, Reply, Sent};
 use super::users::RightsChanged;
 
 /// A request to change a KMS key.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KmsKeyRequest {
     pub id: String,
     pub change: KmsKeyAction,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum KmsKeyAction {
     Create,

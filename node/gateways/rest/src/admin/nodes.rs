@@ -11,7 +11,7 @@ use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 
 /// A request to start or stop draining a node. A draining node accepts no new volumes.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
     /// The node's name or its number.
@@ -20,7 +20,7 @@ pub struct DrainRequest {
 }
 
 /// How a node is removed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Removal {
     /// The node is permanently lost.
@@ -33,7 +33,7 @@ pub enum Removal {
 }
 
 /// A request to remove a node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveRequest {
     /// The node's name or its number.

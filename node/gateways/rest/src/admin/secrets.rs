@@ -17,7 +17,7 @@ use super::AdminState;
 use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 
 /// A secret that all nodes share. Nodes store the index of the variant, so add new variants only at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretKind {
     /// Seals the secret keys of users, the data keys that encrypt objects, and tokens.
@@ -33,14 +33,14 @@ pub enum SecretKind {
 
 /// The versions of the secrets and their state on the nodes. Field names are part of the API. Versions are 8 hex
 /// digits.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct SecretsListing {
     pub versions: Vec<VersionListing>,
     pub nodes: Vec<NodeSecrets>,
 }
 
 /// One version of a secret. Times are in milliseconds since the Unix epoch.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct VersionListing {
     pub kind: SecretKind,
     pub version: String,
@@ -58,7 +58,7 @@ pub struct VersionListing {
 }
 
 /// The secrets of one node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct NodeSecrets {
     pub node: String,
     pub datacenter: String,
@@ -71,7 +71,7 @@ pub struct NodeSecrets {
 }
 
 /// Names a node of any datacenter.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodePlace {
     pub datacenter: String,
@@ -79,7 +79,7 @@ pub struct NodePlace {
 }
 
 /// One step of a rotation. Every step can safely be repeated.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SecretsStep {
     /// Creates a new version and sends it to all nodes. If an earlier `Create` left a version that is not in use yet,
@@ -103,7 +103,7 @@ pub enum SecretsStep {
 }
 
 /// A certificate for the key that a node created in the last `NextKeys` step.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewCertificate {
     pub place: NodePlace,
@@ -156,7 +156,7 @@ impl SealedTexts {
 }
 
 /// A `StepReport` as JSON, sealed under the signer's secret key, in hex digits.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct SealedReport {
     pub sealed: String,
 }

@@ -106,7 +106,7 @@ pub struct FailingWorker {
 }
 
 /// The background workers of a node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct WorkerListing {
     /// The node that runs the workers.
     pub node: String,

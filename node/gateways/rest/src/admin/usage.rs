@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 /// The usage of a bucket, or of all buckets of a user, in the responding datacenter. Field names are part of the
 /// interface.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UsageInfo {
     /// The current objects, which a listing shows, and their bytes.
     pub objects: u64,
@@ -41,7 +41,7 @@ impl UsageInfo {
 }
 
 /// The storage limits of a bucket, or of all buckets of a user. `None` means no limit.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct QuotaInfo {
     pub bytes: Option<u64>,

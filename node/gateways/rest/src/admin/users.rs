@@ -19,7 +19,7 @@ use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 use super::usage::{QuotaInfo, UsageInfo, known_usage};
 
 /// A user; field names are part of the interface.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct UserInfo {
     pub name: String,
     pub id: String,
@@ -41,7 +41,7 @@ pub struct UserInfo {
 }
 
 /// An access key without its secret.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct KeyInfo {
     pub access_key: String,
     pub active: bool,
@@ -49,14 +49,14 @@ pub struct KeyInfo {
 }
 
 /// A group; field names are part of the interface.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct GroupInfo {
     pub name: String,
     pub policies: BTreeMap<String, String>,
 }
 
 /// A new user or access key: the only response that contains a secret key.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, ToSchema)]
 pub struct Created {
     #[serde(flatten)]
     pub user: Option<UserInfo>,
@@ -65,7 +65,7 @@ pub struct Created {
 }
 
 /// A request to create a user.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct UserRequest {
     #[schema(required = true)]
@@ -82,7 +82,7 @@ pub struct UserRequest {
 
 /// A request to create an access key. Set both fields or neither. If neither is set, the server generates the access
 /// key and its secret key.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct KeyRequest {
     pub access_key: Option<String>,

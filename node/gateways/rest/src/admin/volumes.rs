@@ -18,7 +18,7 @@ use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
 /// Maximum number of volumes that are listed.
 const LISTED_MAX: usize = 50;
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 struct VolumeSummary {
     volumes: u64,
     /// The number of volumes in each state: `creating`, `open`, `sealing`, `sealed`.
@@ -30,7 +30,7 @@ struct VolumeSummary {
     incomplete: Vec<VolumeListing>,
 }
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 struct CopiesSummary {
     copies: u64,
     unavailable: u64,
@@ -40,7 +40,7 @@ struct CopiesSummary {
 }
 
 /// Pauses or resumes repair. While repair is paused, it does not begin to copy any further volumes.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RepairRequest {
     pub paused: bool,
