@@ -134,10 +134,14 @@ fn element_of(tag: &BytesStart, resolver: &NamespaceResolver) -> Result<Element,
             Some(_) => return refused("a namespace declaration is invalid"),
         }
     }
-    Ok(Element { name: name_of(tag.name(), resolver)?, attributes, children: Vec::new() })
+    let (namespace, local) = name_of(tag.name(), resolver)?;
+    let name = Name(unescaped(std::str::from_utf8(namespace)?)?, local);
+    Ok(Element { name, attributes, children: Vec::new() })
 }
 
-fn name_of(name: QName, resolver: &NamespaceResolver) -> Result<Name, Reason> {
+/// The namespace, still escaped, and the local name. The namespace is not copied, because `DECLARED_BYTES_MAX` does not
+/// count it again for each attribute.
+fn name_of<'a>(name: QName, resolver: &'a NamespaceResolver) -> Result<(&'a [u8], String), Reason> {
     // XML 1.0 §2.3, without the colon.
     let may_begin = |letter: char| {
         matches!(u32::from(letter), 0x41..=0x5A | 0x5F | 0x61..=0x7A | 0xC0..=0xD6 | 0xD8..=0xF6 | 0xF8..=0x2FF
@@ -153,8 +157,8 @@ fn name_of(name: QName, resolver: &NamespaceResolver) -> Result<Name, Reason> {
         return refused("a name is invalid");
     }
     match namespace {
-        ResolveResult::Bound(namespace) => Ok(Name(unescaped(std::str::from_utf8(namespace.0)?)?, local.to_owned())),
-        ResolveResult::Unbound => Ok(Name(String::new(), local.to_owned())),
+        ResolveResult::Bound(namespace) => Ok((namespace.0, local.to_owned())),
+        ResolveResult::Unbound => Ok((&[], local.to_owned())),
         ResolveResult::Unknown(_) => refused("a prefix is not declared"),
     }
 }
