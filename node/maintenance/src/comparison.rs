@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use crate::needle_objects::NeedleObjects;
 
@@ -38,7 +39,7 @@ use crate::needle_objects::NeedleObjects;
 const DIFFERENCES_LISTED_MAX: usize = 1000;
 
 /// What the nodes of one datacenter have compared. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ComparisonListing {
     pub datacenter: String,
     pub nodes: Vec<NodeComparison>,
@@ -47,7 +48,7 @@ pub struct ComparisonListing {
 }
 
 /// What one node has compared with other datacenters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct NodeComparison {
     pub node: String,
@@ -81,7 +82,7 @@ impl NodeComparison {
 }
 
 /// A metadata row or a needle (one blob in a volume) that differed between two datacenters.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct DifferenceListing {
     /// Milliseconds since the Unix epoch.
@@ -108,7 +109,7 @@ impl DifferenceListing {
 }
 
 /// A requested comparison on one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct ComparisonRun {
     /// The datacenter to compare with. If `None`, the other datacenters are tried in turn until one responds.
@@ -126,7 +127,7 @@ pub struct ComparisonRun {
 }
 
 /// A request to compare all partitions and mirrors now.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CompareRequest {
     /// The name of the datacenter to compare with. If `None`, the other datacenters are tried in turn until one

@@ -12,11 +12,12 @@ use meridian_replication::{Local, Nodes, Peers, ReclaimListing, RemovedNode, Rep
 use meridian_types::NodeId;
 use meridian_volume::VOLUME_HEADER_SIZE;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::scrub::{Scrub, VerificationListing};
 
 /// Repair in the datacenter that received the request. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RepairListing {
     pub datacenter: String,
     pub paused: bool,
@@ -57,7 +58,7 @@ pub struct RepairListing {
 }
 
 /// One replica that is being copied.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CopyProgress {
     pub volume: u32,
     pub to: String,

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::Status;
+use utoipa::ToSchema;
 
 use crate::needle_objects::{NeedleObjects, fid_prefix};
 
@@ -37,7 +38,7 @@ const REPAIRED_LISTED_MAX: usize = 100;
 const RUNS_MAX: usize = 64;
 
 /// The verification of one datacenter's disks. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VerificationListing {
     pub datacenter: String,
     pub nodes: Vec<NodeVerification>,
@@ -46,7 +47,7 @@ pub struct VerificationListing {
 }
 
 /// The verification progress of one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct NodeVerification {
     pub node: String,
@@ -83,7 +84,7 @@ impl NodeVerification {
 }
 
 /// Damaged bytes of a volume's file on one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct DamageListing {
     pub volume: u32,
@@ -100,7 +101,7 @@ pub struct DamageListing {
 }
 
 /// A requested verification on one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct VerificationRun {
     /// One volume, or None for all.
@@ -115,7 +116,7 @@ pub struct VerificationRun {
 }
 
 /// The volume to verify now. `None`: all volumes.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VerifyRequest {
     #[serde(default)]

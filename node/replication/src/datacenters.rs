@@ -35,6 +35,7 @@ use meridian_workers::Workers;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use crate::config::PeerNode;
 use crate::error::ReplicationError;
@@ -57,7 +58,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 const NODES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A datacenter, its nodes and their addresses. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DatacenterEntry {
     /// 0 for a datacenter that is to be added.
@@ -68,7 +69,7 @@ pub struct DatacenterEntry {
 }
 
 /// A datacenter that was registered.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AddedDatacenter {
     pub id: u8,
     /// The raw timestamp of the datacenter's row. If the row later has a different timestamp, a concurrent command has
@@ -79,7 +80,7 @@ pub struct AddedDatacenter {
 }
 
 /// A datacenter as `meridian dc list` shows it. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatacenterListing {
     pub id: u8,
     pub name: String,

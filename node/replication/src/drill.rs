@@ -22,6 +22,7 @@ use meridian_workers::Workers;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use crate::error::ReplicationError;
 use crate::local::Local;
@@ -38,7 +39,7 @@ const ENTRIES_MAX: usize = 500;
 const ENTRIES_SIZE_MAX: usize = 4 << 20;
 
 /// Closes or opens the links of the datacenter that receives this request.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LinksRequest {
     /// The links open by themselves after this time, at most `LINKS_CLOSED_MS_MAX`; 0 opens them now.
@@ -49,7 +50,7 @@ pub struct LinksRequest {
 }
 
 /// The state of the links. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LinksReport {
     pub datacenter: String,
     pub is_closed: bool,
@@ -68,39 +69,44 @@ pub type DrillPlace = (u16, u32, u64);
 
 /// How far a datacenter has received the writes of one origin. The origin may be the datacenter itself. Field names are
 /// part of the API.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct DrillPosition {
     pub datacenter: String,
     /// The last applied entry of each partition, the catalog included.
+    #[schema(value_type = Vec<Vec<u64>>)]
     pub applied: Vec<DrillPlace>,
     /// For each partition, the last entry whose object bytes have arrived too. It is derived from the data watermark
     /// (W_data). Never later than `applied`.
+    #[schema(value_type = Vec<Vec<u64>>)]
     pub whole: Vec<DrillPlace>,
     /// The length of each mirrored volume, in bytes.
     pub volumes: Vec<(u32, u64)>,
 }
 
 /// Lists the writes of the datacenter that receives this request.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WritesRequest {
-    /// Only writes after these entries are listed.
+    /// Only writes after these entries are listed. An entry is `[partition, incarnation, sequence]`.
+    #[schema(value_type = Vec<Vec<u64>>)]
     pub after: Vec<DrillPlace>,
     /// Only writes stamped at or below this raw timestamp are listed.
     pub through: u64,
 }
 
 /// One page of the listed writes.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct WritesReport {
     pub writes: Vec<DrillWrite>,
     /// Where to continue; empty when there are no more.
+    #[schema(value_type = Vec<Vec<u64>>)]
     pub next: Vec<DrillPlace>,
 }
 
 /// One acknowledged write.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct DrillWrite {
+    #[schema(value_type = Vec<u64>)]
     pub place: DrillPlace,
     /// When it was stamped, in milliseconds since the Unix epoch.
     pub at_ms: u64,

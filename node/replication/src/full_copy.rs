@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::full_copy::copy_source::CopyViews;
@@ -47,7 +48,7 @@ const COPIES_MAX: usize = 8;
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How far a datacenter has copied the state of the others. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FullCopyProgress {
     /// The reason for the copy, as text.
     pub reason: String,

@@ -17,6 +17,7 @@ use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord
 use meridian_topology::FileHolder;
 use meridian_types::{NodeId, NodeName, VolumeId};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::error::ReplicationError;
 use crate::local::Local;
@@ -30,7 +31,7 @@ const COPY_SPEED_ASSUMED: u64 = 100 << 20;
 const LOSS_REPORT_WAIT: Duration = Duration::from_secs(3);
 
 /// A node of a datacenter and its addresses. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeEntry {
     /// 0 for a node that is to be added.
@@ -67,7 +68,7 @@ impl NodeEntry {
 }
 
 /// A node that was added.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AddedNode {
     pub id: u32,
     pub datacenter: String,
@@ -76,7 +77,7 @@ pub struct AddedNode {
 }
 
 /// A node that is leaving or was declared lost, and the data that has to be moved or copied again as a result.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RemovedNode {
     pub name: String,
     pub datacenter: String,

@@ -31,6 +31,7 @@ use meridian_wire::replication::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::full_copy::{FullCopy, add_copy_status};
 use crate::local::Local;
@@ -64,7 +65,7 @@ pub struct MaintenanceReport {
 }
 
 /// What waits for reclaim in one datacenter. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReclaimListing {
     /// Overwritten and deleted versions and parts, and their bytes.
     pub rows: u64,

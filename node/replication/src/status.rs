@@ -37,6 +37,7 @@ use meridian_topology::FileCensus;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
 use meridian_wire::replication::{SourceStatus, StatusReply};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::full_copy::FullCopyProgress;
 use crate::local::Local;
@@ -51,7 +52,7 @@ use crate::status::health::{eta_ms, lag_state, missing_copies, silent_nodes, ver
 const SCREEN_WAIT: Duration = Duration::from_millis(1500);
 
 /// The output of `meridian replication status`. Field names are part of the API (docs/reference/metrics.md).
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ReplicationStatus {
     pub cluster: String,
     /// Milliseconds since the Unix epoch, at the responding node.
@@ -76,7 +77,7 @@ pub struct ReplicationStatus {
 }
 
 /// The status of one datacenter, taken from its own report.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct DatacenterStatus {
     pub name: String,
     pub id: u8,
@@ -146,7 +147,7 @@ pub struct DatacenterStatus {
 }
 
 /// How far one destination is behind one source.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LagCell {
     pub from: String,
     pub to: String,
@@ -166,7 +167,7 @@ pub struct LagCell {
 }
 
 /// The backlog of one link, as its destination reports it.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct LinkStatus {
     pub from: String,
     pub to: String,
@@ -200,7 +201,7 @@ pub struct LinkStatus {
 }
 
 /// What would be lost if a datacenter were destroyed now. The figures are upper bounds.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Exposure {
     pub datacenter: String,
     /// The number of acknowledged writes that no other datacenter has received completely. If another datacenter has
@@ -230,7 +231,7 @@ pub struct Exposure {
 }
 
 /// The bytes that `datacenter` has to mirror from another datacenter, but has not received yet.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct MissingBytes {
     pub datacenter: String,
     pub bytes: u64,

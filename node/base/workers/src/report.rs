@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use crate::worker::WorkError;
 
@@ -13,7 +14,7 @@ use crate::worker::WorkError;
 const FAILURES_TOLERATED: u64 = 3;
 
 /// One line of the list of workers.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct WorkerReport {
     pub name: String,
     pub state: WorkerState,
@@ -35,7 +36,7 @@ impl WorkerReport {
     }
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkerState {
     /// In a step. A worker that has its own loop is busy unless it is retrying.

@@ -16,6 +16,7 @@ use meridian_types::PartitionId;
 use meridian_volume::{NeedleLists, VolumeStates};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use crate::comparison::Comparisons;
 
@@ -25,7 +26,7 @@ pub const UNREADABLE_LISTED_MAX: usize = 1000;
 const PAGE_ROWS_MAX: usize = 1000;
 
 /// A version of an object whose bytes can't be read. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct UnreadableObject {
     pub bucket: String,

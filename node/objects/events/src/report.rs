@@ -8,9 +8,10 @@ use meridian_index::EventTarget;
 use meridian_types::{PartitionId, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The state of one event rule in this datacenter. Field names are part of the interface.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RuleReport {
     pub bucket: String,
     pub rule: String,

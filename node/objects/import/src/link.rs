@@ -8,6 +8,7 @@
 
 use meridian_types::DatacenterId;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The maximum number of errors that are stored with their keys. Further errors are only counted.
 pub const ERRORS_KEPT_MAX: usize = 20;
@@ -79,7 +80,7 @@ impl ImportLink {
 }
 
 /// Counts of versions and bytes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Amount {
     pub versions: u64,
     pub bytes: u64,
@@ -93,7 +94,7 @@ impl Amount {
 }
 
 /// Why a version could not be imported.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ImportFailure {
     pub key: String,
     pub reason: String,

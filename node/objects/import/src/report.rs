@@ -12,6 +12,7 @@ use meridian_boxed::boxed;
 use meridian_object::{DocumentKind, ObjectError, SettingChange};
 use meridian_types::BucketName;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::imports::{Imports, progress_of};
 use crate::link::{Amount, ImportFailure, ImportLink, ImportProgress};
@@ -19,7 +20,7 @@ use crate::source::Source;
 use crate::worker::NODES_LAG_MAX;
 
 /// An import with all of its buckets.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ImportReport {
     pub name: String,
     /// The endpoint of the source; empty when the import has ended.
@@ -48,7 +49,7 @@ pub struct ImportReport {
 }
 
 /// The states of an import, from the least to the most advanced. An import has the state of its least advanced bucket.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ImportState {
     /// The source does not respond, or an operator has to decide something.
@@ -65,7 +66,7 @@ pub enum ImportState {
 }
 
 /// The import of one bucket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BucketReport {
     pub bucket: String,
     pub state: ImportState,
@@ -86,7 +87,7 @@ pub struct BucketReport {
 }
 
 /// A new import.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)] // not `Debug`: it contains a secret
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)] // not `Debug`: it contains a secret
 pub struct StartRequest {
     pub name: String,
     pub endpoint: String,
@@ -101,7 +102,7 @@ pub struct StartRequest {
 }
 
 /// A bucket of a new import. The bucket already exists here.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StartBucket {
     pub name: String,
     /// The number of versions and bytes that a listing of the bucket at the source has found.
@@ -110,7 +111,7 @@ pub struct StartBucket {
 }
 
 /// An operator's change to an import. Only the fields that are set take effect.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ChangeRequest {
     pub paused: Option<bool>,

@@ -25,6 +25,7 @@ use meridian_replicator::{Difference, OriginCursor};
 use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, Timestamp, VolumeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use crate::datacenters::Datacenters;
 use crate::datacenters::lost_bytes::LostBytes;
@@ -50,7 +51,7 @@ const FROZEN_MAX: Duration = Duration::from_secs(30);
 const FALL_BACKS_AT_ONCE: usize = 64;
 
 /// The request for one step of removing or forgetting the datacenter `name`. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DepartureRequest {
     pub name: String,
@@ -77,7 +78,7 @@ impl DepartureRequest {
 }
 
 /// The progress of the survivors. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DepartureProgress {
     pub name: String,
     /// `member`, `leaving`, `lost` or `forgotten`.
@@ -99,7 +100,7 @@ pub struct DepartureProgress {
 }
 
 /// A lost write: no survivor has all of its bytes. It is one line in the list that `meridian dc forget` produces.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LostWriteListing {
     pub bucket: String,
     pub key: String,
@@ -116,7 +117,7 @@ pub struct LostWriteListing {
 }
 
 /// The version that a key falls back to.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OlderVersion {
     pub size: u64,
     pub etag: String,
@@ -124,7 +125,7 @@ pub struct OlderVersion {
 }
 
 /// A page of lost writes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LostWritePage {
     pub writes: Vec<LostWriteListing>,
     /// The value to pass as `after` in the next request; `None` on the last page.
@@ -132,7 +133,7 @@ pub struct LostWritePage {
 }
 
 /// The result of one page of fall-backs.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FallBackPage {
     pub replaced: u64,
     pub next: Option<String>,

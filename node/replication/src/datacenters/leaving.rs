@@ -18,13 +18,14 @@ use meridian_types::DatacenterId;
 use meridian_wire::call;
 use meridian_wire::replication::DatacentersRequest;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::datacenters::Datacenters;
 use crate::error::{ReplicationError, reason_of};
 use crate::human_format::short_bytes;
 
 /// A datacenter that leaves. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LeavingDatacenter {
     pub name: String,
     pub state: String,
@@ -38,7 +39,7 @@ pub struct LeavingDatacenter {
 }
 
 /// A request to start or cancel the departure of a datacenter.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LeaveRequest {
     pub name: String,

@@ -12,12 +12,13 @@ use meridian_types::{NodeId, VolumeId};
 use meridian_wire::replication::{MirrorCopy, MirrorsReply, MirrorsRequest};
 use meridian_wire::{call, fields};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::nodes::Nodes;
 
 /// One volume of the queried datacenter. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeListing {
     pub volume: u32,
     pub code: String,
@@ -39,7 +40,7 @@ pub struct VolumeListing {
 }
 
 /// One copy of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CopyListing {
     pub datacenter: String,
     pub rack: Option<String>,
@@ -55,7 +56,7 @@ pub struct CopyListing {
 }
 
 /// One node of the queried datacenter. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeListing {
     pub id: u32,
     pub name: String,

@@ -24,6 +24,7 @@ use meridian_wire::replication::{StatusReply, StatusRequest};
 use meridian_workers::Workers;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::error::reason_of;
 use crate::local::Local;
@@ -43,7 +44,7 @@ const REPORT_AGE_MS_MAX: u32 = 1000;
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
 
 /// The stable times, up to which every member has every write, as raw timestamps. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StableStatus {
     pub stable_meta: u64,
     pub stable_data: u64,

@@ -24,6 +24,7 @@ use meridian_wire::call;
 use meridian_wire::replication::{AwaitRequest, CloseRequest};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::local::Local;
@@ -47,7 +48,7 @@ pub(crate) const NOT_CLOSED: tonic::Code = tonic::Code::Aborted;
 /// The pause before the next request to a datacenter that did not respond to the last one.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WaitRequest {
     /// `now`, or a session's token.
@@ -61,7 +62,7 @@ pub struct WaitRequest {
 }
 
 /// The result of a wait. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct WaitReport {
     pub met: bool,
     pub waited_ms: u64,
@@ -71,13 +72,13 @@ pub struct WaitReport {
 }
 
 /// "Now" at one origin.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct OriginPoint {
     pub origin: String,
     pub timestamp: u64,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct WaitFailure {
     pub from: String,
     pub to: String,

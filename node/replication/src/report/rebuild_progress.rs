@@ -7,12 +7,13 @@ use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::fields;
 use meridian_wire::replication::{MissingVolumes, RebuildStatus as RebuildMessage, StatusReply};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::human_format::{short_bytes, short_duration};
 use crate::report::Reporter;
 
 /// The progress of a rebuild. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RebuildProgress {
     /// When the datacenter was founded again, in milliseconds since the Unix epoch. The value is 0 if the datacenter
     /// has lost a disk and has sent no report since then. In that case it is not yet known whether a rebuild is needed.
@@ -28,7 +29,7 @@ pub struct RebuildProgress {
 }
 
 /// A datacenter that is being rebuilt. Field names are part of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RebuildListing {
     pub datacenter: String,
     #[serde(flatten)]

@@ -13,6 +13,7 @@ use meridian_types::{DatacenterId, Timestamp};
 use meridian_wire::comparison::{ArrivedThrough, BacklogRequest};
 use meridian_wire::{call, fields};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::status::Inspection;
@@ -31,7 +32,7 @@ pub struct BacklogQuery {
 }
 
 /// A page of writes that a datacenter does not have. Field names are part of the API.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct BacklogPage {
     pub to: String,
@@ -49,7 +50,7 @@ pub struct BacklogPage {
 }
 
 /// One write.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct MissingWrite {
     /// `None` for a change of the catalog.

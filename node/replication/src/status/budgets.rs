@@ -5,12 +5,13 @@ use meridian_replicator::{LossBudget, WhenUnreachable};
 use meridian_types::{PartitionId, Timestamp};
 use meridian_wire::replication::StatusReply;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::requests::add_budget_events;
 use crate::status::{Inspection, LagState, ReplicationStatus};
 
 /// Whether a loss budget holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BudgetState {
     /// The writes at risk are within the budget.
@@ -24,7 +25,7 @@ pub enum BudgetState {
 }
 
 /// The loss budget of a bucket, and the datacenter whose writes to that bucket have the largest replication lag.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct BudgetStatus {
     pub bucket: String,
     pub max_loss_ms: u64,

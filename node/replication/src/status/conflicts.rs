@@ -9,12 +9,13 @@ use meridian_index::{ConflictRow, LostWrite, queries};
 use meridian_partitions::ReadView;
 use meridian_types::{BucketName, DatacenterId, PartitionId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::error::ReplicationError;
 use crate::status::Inspection;
 
 /// A concurrent write that lost. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Conflict {
     /// The bucket's name, or its id if the bucket was deleted.
     pub bucket: String,
@@ -33,7 +34,7 @@ pub struct Conflict {
 }
 
 /// A request to restore a losing write as the current object of its key. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RestoreRequest {
     pub bucket: String,
@@ -50,7 +51,7 @@ impl RestoreRequest {
 }
 
 /// A stamp in readable form.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct WrittenAt {
     pub datacenter: String,
     /// Milliseconds since the Unix epoch.
@@ -75,7 +76,7 @@ pub struct ConflictQuery {
 }
 
 /// A page of conflicts, oldest loser first. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ConflictPage {
     pub conflicts: Vec<Conflict>,
     /// The token of the next page; None at the end.

@@ -8,12 +8,13 @@ use meridian_types::{BucketId, BucketName, ObjectKey, PartitionId, Timestamp, pa
 use meridian_wire::call;
 use meridian_wire::replication::{ExplainReply, ExplainRequest};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::error::{ReplicationError, reason_of};
 use crate::status::Inspection;
 
 /// The state of one key. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
     pub bucket: String,
     pub key: String,
@@ -24,7 +25,7 @@ pub struct Explanation {
 }
 
 /// One datacenter's version.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct VersionAt {
     pub datacenter: String,
     /// `object`, `deleted`, `nothing` or `unreachable`.

@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 
 use meridian_wire::replication::{LinkState, SourceStatus};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::config::ReplicationLimits;
 use crate::human_format::{short_bytes, short_duration};
 use crate::status::{Exposure, LinkStatus};
 
 /// The overall health of replication. The variants correspond to the exit codes 0, 1 and 2.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
     Ok,
@@ -23,7 +24,7 @@ pub enum Health {
 }
 
 /// The state of one link, from best to worst.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum LagState {
     Ok,

@@ -6,12 +6,13 @@
 //! changes no other state.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::error::ReplicationError;
 use crate::status::Inspection;
 
 /// A mirror that is stalled at a range that fails its checks. Field names are part of the API.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct ParkedVolume {
     pub source: String,
     pub volume: u32,
@@ -21,7 +22,7 @@ pub struct ParkedVolume {
 }
 
 /// Selects the mirrors to retry; by default all of them.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RetryRequest {
     /// Retry only the mirrors of the datacenter with this name.

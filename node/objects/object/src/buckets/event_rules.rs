@@ -22,6 +22,7 @@ use meridian_rows::ObjectError;
 use meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT;
 use meridian_types::{BucketName, FeatureLevel, Timestamp};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::Buckets;
 
@@ -53,7 +54,7 @@ static EVENTS: [(EventKind, &str); 6] = [
 ];
 
 /// Sends some events of a bucket to a webhook. Field names are part of the interface.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EventRule {
     /// Unique in its bucket. Delivery progress is stored under this id, so a changed rule continues from the same

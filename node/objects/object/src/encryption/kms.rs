@@ -22,6 +22,7 @@ use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, unexpected};
 use meridian_types::{FeatureLevel, PartitionId, Timestamp};
 use meridian_workers::{Next, WorkError, Worker};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::MANAGED_KEY_ID;
 
@@ -33,7 +34,7 @@ pub const KMS_KEYS_MAX: usize = 10_000;
 const ADOPTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of one key. Field names are part of the API and of `kms.toml`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KmsKey {
     pub id: String,
