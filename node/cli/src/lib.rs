@@ -18,6 +18,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 use meridian_server::{UsageError, config, identity, private_files};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::arguments::{Cli, Command, NodeArgs, ParkedCommand, ReplicationCommand, VolumeCommand};
 
@@ -138,12 +140,13 @@ fn init_logging(json: bool) {
     let filter = tracing_subscriber::EnvFilter::try_from_env("MERIDIAN_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("warn,meridian=info,openraft=error,chitchat=error"))
         // s3s logs whole requests, including their secrets, so its logging is turned off at every level.
-        .add_directive("s3s=off".parse().expect("a valid directive"));
+        .add_directive("s3s=off".parse().expect("a valid directive"))
+        .add_directive(meridian_traces::FILTER_DIRECTIVE.parse().expect("a valid directive"));
     let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
     if json {
-        builder.json().init();
+        builder.json().finish().with(meridian_traces::layer()).init();
     } else {
-        builder.init();
+        builder.finish().with(meridian_traces::layer()).init();
     }
 }

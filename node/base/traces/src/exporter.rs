@@ -4,19 +4,21 @@
 //! timeout.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_authorities::{Authorities, AuthoritiesError};
-use meridian_types::TraceContext;
-use opentelemetry::trace::{
-    Span as _, SpanBuilder, SpanContext, SpanId, SpanKind, TraceContextExt, TraceFlags, TraceId, TraceState,
-    Tracer as _, TracerProvider,
-};
+use opentelemetry::global::{BoxedSpan, BoxedTracer};
+use opentelemetry::trace::noop::NoopTracer;
+use opentelemetry::trace::{SpanBuilder, TracerProvider};
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_otlp::{SpanExporter, WithTonicConfig};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, TracerProviderBuilder};
 use tonic::transport::{ClientTlsConfig, Endpoint};
+use tracing::Subscriber;
+use tracing_subscriber::Layer;
+use tracing_subscriber::registry::LookupSpan;
 
 use crate::sampling::Sampling;
 
@@ -25,9 +27,6 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The name of the service in traces.
 const SERVICE: &str = "meridian";
-
-type SdkTracer = <SdkTracerProvider as TracerProvider>::Tracer;
-pub(crate) type SdkSpan = <SdkTracer as opentelemetry::trace::Tracer>::Span;
 
 /// Where spans are sent, and how many requests are traced.
 #[derive(Debug, Clone)]
@@ -57,7 +56,7 @@ pub enum TracesError {
 /// The OpenTelemetry provider and tracer, and the sampling policy.
 pub(crate) struct Exporter {
     provider: SdkTracerProvider,
-    tracer: SdkTracer,
+    tracer: BoxedTracer,
     pub sampling: Sampling,
 }
 
@@ -72,34 +71,26 @@ impl Exporter {
         }
         let exporter = SpanExporter::builder().with_tonic().with_channel(endpoint.connect_lazy()).build();
         let exporter = exporter.map_err(|error| TracesError::Exporter(error.to_string()))?;
+        Ok(Self::new(config, SdkTracerProvider::builder().with_batch_exporter(exporter)))
+    }
+
+    /// `provider` has the destination of the spans.
+    pub fn new(config: &TracesConfig, provider: TracerProviderBuilder) -> Self {
         let labels = [
             KeyValue::new("service.instance.id", config.node.clone()),
             KeyValue::new("meridian.datacenter", config.datacenter.clone()),
             KeyValue::new("meridian.node", config.node.clone()),
         ];
         let resource = Resource::builder().with_service_name(SERVICE).with_attributes(labels).build();
-        let provider = SdkTracerProvider::builder()
+        let provider = provider
             // The SDK must keep every span, because `Sampling` has already chosen the requests.
             .with_sampler(Sampler::AlwaysOn)
+            // Log lines do not become events of their spans, because they may name object keys, which may be secret.
+            .with_max_events_per_span(0)
             .with_resource(resource)
-            .with_batch_exporter(exporter)
             .build();
-        let tracer = provider.tracer(SERVICE);
-        Ok(Self { provider, tracer, sampling: Sampling::new(config.sampled_percent) })
-    }
-
-    /// Begins a span. Without a parent, it starts a new trace.
-    pub fn begin(&self, name: &'static str, kind: SpanKind, parent: Option<TraceContext>) -> (SdkSpan, TraceContext) {
-        let remote = |TraceContext { trace, span }| {
-            let (trace, span) = (TraceId::from_bytes(trace), SpanId::from_bytes(span));
-            SpanContext::new(trace, span, TraceFlags::SAMPLED, true, TraceState::default())
-        };
-        let context =
-            parent.map_or_else(Context::new, |parent| Context::new().with_remote_span_context(remote(parent)));
-        let span = self.tracer.build_with_context(SpanBuilder::from_name(name).with_kind(kind), &context);
-        let id = span.span_context();
-        let context = TraceContext { trace: id.trace_id().to_bytes(), span: id.span_id().to_bytes() };
-        (span, context)
+        let tracer = BoxedTracer::new(Box::new(provider.tracer(SERVICE)));
+        Self { provider, tracer, sampling: Sampling::new(config.sampled_percent) }
     }
 
     /// Sends the queued spans. Blocks for at most `EXPORT_TIMEOUT`.
@@ -107,6 +98,34 @@ impl Exporter {
         if let Err(error) = self.provider.shutdown() {
             tracing::debug!(%error, "the last spans were not sent");
         }
+    }
+}
+
+/// The layer that exports spans. Add it to the subscriber of the process, whose filter must have
+/// [`crate::FILTER_DIRECTIVE`]. Without the layer, no request is traced.
+pub fn layer<S: Subscriber + for<'span> LookupSpan<'span>>() -> impl Layer<S> {
+    tracing_opentelemetry::layer()
+        .with_tracer(ByNode { elsewhere: BoxedTracer::new(Box::new(NoopTracer::new())) })
+        .with_context_activation(false)
+        .with_tracked_inactivity(false)
+        .with_location(false)
+        .with_threads(false)
+        .with_target(false)
+}
+
+/// Passes each span to the exporter that its context names. A process has one subscriber, but `meridian dev` runs
+/// several nodes in it, and each node labels its spans with its own name.
+struct ByNode {
+    /// Discards the spans of libraries that belong to no trace.
+    elsewhere: BoxedTracer,
+}
+
+impl opentelemetry::trace::Tracer for ByNode {
+    type Span = BoxedSpan;
+
+    fn build_with_context(&self, builder: SpanBuilder, parent: &Context) -> BoxedSpan {
+        let tracer = parent.get::<Arc<Exporter>>().map_or(&self.elsewhere, |exporter| &exporter.tracer);
+        tracer.build_with_context(builder, parent)
     }
 }
 

@@ -1,39 +1,29 @@
-//! `Tracer`, `Span` and `Parent`. For a request that is not sampled, spans and parents are empty and do nothing.
+//! Begins spans and labels them. For a request that is not sampled, each span is `Span::none()` and does nothing.
 
 use std::fmt;
 use std::sync::Arc;
 
 use meridian_types::{TraceContext, TraceParent};
-use opentelemetry::KeyValue;
-use opentelemetry::trace::{Span as _, SpanKind, Status};
+use opentelemetry::Context;
+use opentelemetry::trace::{SpanContext, SpanId, Status, TraceContextExt, TraceFlags, TraceId, TraceState};
+use tracing::Span;
+use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-use crate::exporter::{Exporter, SdkSpan, TracesConfig, TracesError};
+use crate::exporter::{Exporter, TracesConfig, TracesError};
 
-tokio::task_local! {
-    static CURRENT: Parent;
-}
+/// The target of all spans of traces.
+const TARGET: &str = "sampled_request";
+/// The directive that lets these spans pass the filter of the logs, whatever level the operator has chosen.
+pub const FILTER_DIRECTIVE: &str = "sampled_request=error";
 
-/// Begins traces. Clones share one exporter. The default value traces nothing.
+/// Begins the traces of one node. Clones share one exporter. The default value traces nothing.
 #[derive(Clone, Default)]
 pub struct Tracer(Option<Arc<Exporter>>);
 
-/// A timed operation, which ends when the span is dropped. The default measures nothing.
-#[derive(Default)]
-pub struct Span(Option<Box<Active>>);
-
-struct Active {
-    span: SdkSpan,
-    parent: Parent,
-}
-
-/// A handle for creating child spans in a trace. The default belongs to no trace.
+/// The place in a trace below which spans are created. Unlike a clone of a `Span`, it does not keep the span from
+/// ending. The default belongs to no trace.
 #[derive(Clone, Default)]
-pub struct Parent(Option<Arc<Origin>>);
-
-struct Origin {
-    exporter: Arc<Exporter>,
-    context: TraceContext,
-}
+pub struct Parent(Option<Box<Context>>);
 
 impl Tracer {
     /// Starts the exporter. Must be called on the Tokio runtime.
@@ -48,19 +38,17 @@ impl Tracer {
         self.0.is_some()
     }
 
-    /// Begins the span of a client's request. The span is empty if the request is not sampled. If the client sent a
-    /// trace context, the span continues that trace.
+    /// Begins the span of a client's request, if the request is sampled. If the client sent a trace context, the span
+    /// continues that trace.
     pub fn request(&self, name: &'static str, client: Option<TraceParent>) -> Span {
         let exporter = self.0.as_ref().filter(|exporter| exporter.sampling.takes(client));
-        exporter.map_or_else(Span::default, |exporter| {
-            Span::begin(exporter, name, SpanKind::Server, client.map(|client| client.context))
-        })
+        let client = client.map(|client| client.context);
+        exporter.map_or_else(Span::none, |exporter| begin(name, "server", below(exporter, client)))
     }
 
     /// Continues a sampled trace whose context arrived with replicated data.
     pub fn continued(&self, name: &'static str, context: TraceContext) -> Span {
-        let span = |exporter| Span::begin(exporter, name, SpanKind::Consumer, Some(context));
-        self.0.as_ref().map_or_else(Span::default, span)
+        self.0.as_ref().map_or_else(Span::none, |exporter| begin(name, "consumer", below(exporter, Some(context))))
     }
 
     /// Sends the queued spans. Gives up after a timeout.
@@ -72,69 +60,108 @@ impl Tracer {
     }
 }
 
-impl Span {
-    fn begin(exporter: &Arc<Exporter>, name: &'static str, kind: SpanKind, parent: Option<TraceContext>) -> Self {
-        let (span, context) = exporter.begin(name, kind, parent);
-        let parent = Parent(Some(Arc::new(Origin { exporter: Arc::clone(exporter), context })));
-        Self(Some(Box::new(Active { span, parent })))
-    }
-
-    pub fn is_on(&self) -> bool {
-        self.0.is_some()
-    }
-
-    /// A handle for creating child spans. It stays valid after this span has ended.
-    pub fn parent(&self) -> Parent {
-        self.0.as_ref().map(|active| active.parent.clone()).unwrap_or_default()
-    }
-
-    /// `None` for a request that is not sampled.
-    pub fn context(&self) -> Option<TraceContext> {
-        self.0.as_ref()?.parent.context()
-    }
-
-    pub fn set_text(&mut self, name: &'static str, value: impl fmt::Display) {
-        if let Some(active) = &mut self.0 {
-            active.span.set_attribute(KeyValue::new(name, value.to_string()));
-        }
-    }
-
-    pub fn set_number(&mut self, name: &'static str, value: u64) {
-        if let Some(active) = &mut self.0 {
-            active.span.set_attribute(KeyValue::new(name, i64::try_from(value).unwrap_or(i64::MAX)));
-        }
-    }
-
-    /// Marks the span as failed.
-    pub fn fail(&mut self, reason: impl fmt::Display) {
-        if let Some(active) = &mut self.0 {
-            active.span.set_status(Status::error(reason.to_string()));
-        }
-    }
-
-    /// Runs a future with this span as its `current` parent. The span ends when the future completes.
-    pub async fn around<T>(self, future: impl Future<Output = T>) -> T {
-        let done = CURRENT.scope(self.parent(), future).await;
-        drop(self);
-        done
-    }
-}
-
 impl Parent {
+    /// The span that the calling task is instrumented with.
+    pub fn current() -> Self {
+        Span::current().parent()
+    }
+
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
     /// `None` without a trace.
     pub fn context(&self) -> Option<TraceContext> {
-        self.0.as_ref().map(|origin| origin.context)
+        self.0.as_deref().map(ids)
     }
 
     pub fn child(&self, name: &'static str) -> Span {
-        self.0.as_ref().map_or_else(Span::default, |origin| {
-            Span::begin(&origin.exporter, name, SpanKind::Internal, Some(origin.context))
-        })
+        self.0.as_deref().map_or_else(Span::none, |parent| begin(name, "internal", parent.clone()))
     }
+
+    /// Begins the span of work that several requests share. It has a link to each sampled request, and is a child of
+    /// the first of them.
+    pub fn batch<'a>(name: &'static str, requests: impl IntoIterator<Item = &'a Self>) -> Span {
+        let mut span = None;
+        for request in requests {
+            let Some(context) = &request.0 else { continue };
+            span.get_or_insert_with(|| request.child(name)).add_link(context.span().span_context().clone());
+        }
+        span.unwrap_or_else(Span::none)
+    }
+}
+
+/// What a span of a trace can do. Labels are exported, but not logged.
+pub trait Traced {
+    fn is_on(&self) -> bool;
+
+    /// The parent for spans below this one. It stays valid after this span has ended.
+    fn parent(&self) -> Parent;
+
+    /// `None` for a request that is not sampled.
+    fn trace_context(&self) -> Option<TraceContext> {
+        self.parent().context()
+    }
+
+    fn set_text(&self, name: &'static str, value: impl fmt::Display);
+
+    fn set_number(&self, name: &'static str, value: u64);
+
+    /// Marks the span as failed.
+    fn fail(&self, reason: impl fmt::Display);
+}
+
+impl Traced for Span {
+    fn is_on(&self) -> bool {
+        !self.is_disabled() && self.metadata().is_some_and(|metadata| metadata.target() == TARGET)
+    }
+
+    fn parent(&self) -> Parent {
+        Parent(self.is_on().then(|| Box::new(self.context())))
+    }
+
+    fn set_text(&self, name: &'static str, value: impl fmt::Display) {
+        if self.is_on() {
+            self.set_attribute(name, value.to_string());
+        }
+    }
+
+    fn set_number(&self, name: &'static str, value: u64) {
+        if self.is_on() {
+            self.set_attribute(name, i64::try_from(value).unwrap_or(i64::MAX));
+        }
+    }
+
+    fn fail(&self, reason: impl fmt::Display) {
+        if self.is_on() {
+            self.set_status(Status::error(reason.to_string()));
+        }
+    }
+}
+
+/// The context of a node's first span in a trace. The spans below it inherit the exporter.
+fn below(exporter: &Arc<Exporter>, remote: Option<TraceContext>) -> Context {
+    let context = Context::new().with_value(Arc::clone(exporter));
+    let Some(TraceContext { trace, span }) = remote else { return context };
+    let (trace, span) = (TraceId::from_bytes(trace), SpanId::from_bytes(span));
+    context.with_remote_span_context(SpanContext::new(trace, span, TraceFlags::SAMPLED, true, TraceState::default()))
+}
+
+/// The span has no parent in `tracing`, because such a parent would stay open until its last child has ended.
+fn begin(name: &'static str, kind: &'static str, parent: Context) -> Span {
+    let trace_id = tracing::field::Empty;
+    let span =
+        tracing::error_span!(target: TARGET, parent: None, "trace", otel.name = name, otel.kind = kind, trace_id);
+    if span.set_parent(parent).is_err() {
+        return Span::none(); // the subscriber does not have the layer
+    }
+    span.record("trace_id", ids(&span.context()).trace_id());
+    span
+}
+
+fn ids(context: &Context) -> TraceContext {
+    let span = context.span();
+    TraceContext { trace: span.span_context().trace_id().to_bytes(), span: span.span_context().span_id().to_bytes() }
 }
 
 impl fmt::Debug for Parent {
@@ -149,48 +176,5 @@ impl fmt::Debug for Tracer {
     }
 }
 
-/// The parent that `Span::around` has set for this task.
-pub fn current() -> Parent {
-    CURRENT.try_with(Clone::clone).unwrap_or_default()
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const CLIENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-
-    fn tracer(sampled_percent: f64) -> Tracer {
-        let config = TracesConfig {
-            endpoint: "http://127.0.0.1:1".to_owned(),
-            ca: None,
-            sampled_percent,
-            datacenter: "dc-a".to_owned(),
-            node: "dc-a-1".to_owned(),
-        };
-        Tracer::start(&config).unwrap()
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn an_unsampled_request_has_no_spans() {
-        let client: TraceParent = CLIENT.parse().unwrap();
-        for span in [Tracer::default().request("a", Some(client)), tracer(0.0).request("a", None)] {
-            assert!(!span.is_on() && !span.parent().child("b").is_on() && span.context().is_none());
-        }
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_trace_continues_below_the_clients_span_and_across_tasks() {
-        let client: TraceParent = CLIENT.parse().unwrap();
-        let tracer = tracer(0.0);
-        let root = tracer.request("request", Some(client));
-        let context = root.context().unwrap();
-        assert_eq!(context.trace, client.context.trace);
-        assert_ne!(context.span, client.context.span);
-        let inside = root.parent().child("commit").around(async { current().context().unwrap() }).await;
-        assert_eq!(inside.trace, context.trace);
-        assert!(inside.span != context.span && !current().is_on());
-        let elsewhere = tracer.continued("entry arrives", inside).context().unwrap();
-        assert_eq!(elsewhere.trace, context.trace);
-    }
-}
+mod tests;

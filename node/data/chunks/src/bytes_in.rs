@@ -19,7 +19,7 @@ use meridian_cipher::{ChunkPosition, DataKey, stored_length};
 use meridian_control::ControlError;
 use meridian_env::entropy;
 use meridian_index::{CHUNKS_IN_RUN_MAX, ChunkRef};
-use meridian_traces::{Parent, Span};
+use meridian_traces::{Instrument, Parent, Span, Traced};
 use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, ReplicaCode, Timestamp};
 use tokio::sync::OwnedSemaphorePermit;
@@ -338,9 +338,9 @@ impl ChunkStore {
             };
             let name = names.take(self, code, more).await;
             let append = append_chunk(Arc::clone(self), code, name, data, sealed, permit);
-            let span = if index < CHUNKS_TRACED_MAX { parent.child("append") } else { Span::default() };
+            let span = if index < CHUNKS_TRACED_MAX { parent.child("append") } else { Span::none() };
             let append = match span.is_on() {
-                true => Either::Left(span.around(append).boxed()),
+                true => Either::Left(append.instrument(span).boxed()),
                 false => Either::Right(append),
             };
             let is_all = length == Some(size) && index == 0 && size <= APPEND_INLINE_SIZE_MAX as u64;

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use meridian_replicator::{Batch, LogEntry};
-use meridian_traces::{Span, Tracer};
+use meridian_traces::{Span, Traced, Tracer};
 use meridian_types::{PartitionId, Timestamp};
 use meridian_workers::Workers;
 use tokio::sync::Semaphore;
@@ -53,7 +53,7 @@ impl ArrivalTraces {
         let traced = batch.entries.iter().filter(|entry| LogEntry::is_traced(entry)).take(ENTRIES_IN_BATCH_MAX);
         let spans = traced.filter_map(|entry| {
             let entry = LogEntry::decode(entry).ok()?;
-            let mut span = tracer.continued("entry arrives", entry.trace?);
+            let span = tracer.continued("entry arrives", entry.trace?);
             span.set_number("meridian.partition", partition.0.into());
             Some((span, entry.stamp.timestamp))
         });
@@ -71,7 +71,7 @@ impl Arrivals {
     pub fn applied(self, lanes: &Arc<Lanes>, source: &Arc<Source>, workers: &Workers) {
         for (span, written) in self.0 {
             let Ok(place) = Arc::clone(&lanes.arrival_traces.places).try_acquire_owned() else { continue };
-            let mut bytes = span.parent().child("bytes arrive");
+            let bytes = span.parent().child("bytes arrive");
             let (lanes, source) = (Arc::clone(lanes), Arc::clone(source));
             workers.task("span of arriving bytes", async move {
                 let began = Instant::now();
@@ -89,6 +89,6 @@ impl Arrivals {
 
     /// Marks the spans as failed, because the batch could not be applied.
     pub fn failed(self, reason: &str) {
-        self.0.into_iter().for_each(|(mut span, _)| span.fail(reason));
+        self.0.into_iter().for_each(|(span, _)| span.fail(reason));
     }
 }

@@ -22,7 +22,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use http_body::Body as _;
 use meridian_http_listener::{AccessNote, Connection, Peer, Places, RequestBody, RequestIds};
 use meridian_object::{AFTER_HEADER, Ack, AckTurn, Objects, RequestTrace, WRITTEN_HEADER};
-use meridian_traces::{Span, Tracer};
+use meridian_traces::{Instrument, Span, Traced, Tracer};
 use meridian_types::{DatacenterId, TraceParent};
 use s3s::{Body, S3Result};
 
@@ -129,19 +129,19 @@ impl Responder {
         let request_bytes = announced(request.headers());
         let may_send_body = may_send_body(&request);
         let requested = requested_ack(self.objects(), &method, request.headers());
-        let mut span = self.begin_span(request.headers(), &method, context);
+        let span = self.begin_span(request.headers(), &method, context);
         let trace = RequestTrace::below(requested.as_ref().map_or(Ack::Local, AckTurn::ack), span.parent());
         let trace = if request.extensions().get::<Forwarded>().is_some() { trace.with_places() } else { trace };
         context.set_trace(trace.clone());
         // Only a limited number of writes may wait for other datacenters at a time. `_turn` holds this write's slot
         // until the response is ready.
         let (outcome, _turn) = match requested {
-            Ok(turn) => (self.run_or_catch(request, context).await, Some(turn)),
+            Ok(turn) => (self.run_or_catch(request, context, &span).await, Some(turn)),
             Err(refusal) => (Err(refusal), None),
         };
         let outcome = match (outcome, self.objects()) {
             (Ok(response), Some(objects)) if trace.awaits_others() => {
-                acknowledged(objects, &trace, response, context).boxed().await
+                acknowledged(objects, &trace, response, context).boxed().instrument(span.clone()).await
             }
             (outcome, _) => outcome,
         };
@@ -166,7 +166,7 @@ impl Responder {
             let parent = HeaderValue::from_str(&parent.to_string()).expect("a traceparent is hex digits and hyphens");
             response.headers_mut().insert(TRACEPARENT_HEADER, parent);
         }
-        end_span(&mut span, context, response.status());
+        end_span(&span, context, response.status());
         if let Some(places) = trace.places() {
             let places = HeaderValue::from_str(&places.to_string()).expect("places are digits and separators");
             response.headers_mut().insert(WRITTEN_HEADER, places);
@@ -178,7 +178,8 @@ impl Responder {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             context.connection.unread_body.set();
         }
-        self.report(context, &method, uri.path(), &response, request_bytes, started.elapsed());
+        // A span ends when it is last left.
+        span.in_scope(|| self.report(context, &method, uri.path(), &response, request_bytes, started.elapsed()));
         let mut note = self.note_of(context, &mut response);
         if let (false, Some(_), Some(store)) = (is_forwarded, context.log.head(), &self.store) {
             let objects = &store.objects;
@@ -204,9 +205,9 @@ impl Responder {
     /// client's trace id is still recorded for the access log.
     fn begin_span(&self, headers: &HeaderMap, method: &Method, context: &RequestContext) -> Span {
         let client = headers.get(TRACEPARENT_HEADER).and_then(|value| value.to_str().ok()?.parse::<TraceParent>().ok());
-        let mut span = self.tracer.request("S3 request", client);
+        let span = self.tracer.request("S3 request", client);
         span.set_text("http.request.method", method);
-        let own = span.context().map(|context| TraceParent { context, is_sampled: true });
+        let own = span.trace_context().map(|context| TraceParent { context, is_sampled: true });
         if let Some(parent) = own.or(client) {
             context.set_trace_parent(parent);
         }
@@ -218,14 +219,16 @@ impl Responder {
         &self,
         request: Request<RequestBody>,
         context: &Arc<RequestContext>,
+        span: &Span,
     ) -> S3Result<Response<Body>> {
         let running = match is_proven_by_head(&request) {
             // Boxing keeps the large future off the stack, so that only a pointer is moved.
             true => self.run(request, context).boxed(),
             false => self.run_unauthenticated(request, context).boxed(),
         };
-        AssertUnwindSafe(meridian_workers::contain_panics(running)).catch_unwind().await.unwrap_or_else(|panic| {
-            tracing::error!(request = context.id, panic = panic_text(&*panic), "a handler panicked");
+        let running = meridian_workers::contain_panics(running).instrument(span.clone());
+        AssertUnwindSafe(running).catch_unwind().await.unwrap_or_else(|panic| {
+            tracing::error!(parent: span, request = context.id, panic = panic_text(&*panic), "a handler panicked");
             Err(internal_error())
         })
     }
@@ -482,7 +485,7 @@ impl Responder {
 }
 
 /// Labels a request's span with its result. Object keys are left out, because they may be secret.
-fn end_span(span: &mut Span, context: &RequestContext, status: StatusCode) {
+fn end_span(span: &Span, context: &RequestContext, status: StatusCode) {
     if span.is_on() {
         span.set_text("meridian.operation", context.operation());
         span.set_text("meridian.request_id", &context.id);
