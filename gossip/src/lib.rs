@@ -23,4 +23,5 @@ mod transport;
 pub use counters::{DropReason, GossipCounters};
 pub use key::{GossipKey, GossipKeys};
 pub use member::{KEY_LENGTH_MAX, KEYS_MAX, Member, Membership, VALUE_LENGTH_MAX, ValueError};
-pub use membership::{ChitchatMembership, GossipConfig, GossipError, WallClock};
+pub use membership::{ChitchatMembership, GossipConfig, GossipError};
+pub use transport::WallClock;

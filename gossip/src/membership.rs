@@ -17,11 +17,11 @@ use std::time::Duration;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
 };
-use meridian_types::{ClusterId, DatacenterId, NodeId, NodeName, Timestamp};
+use meridian_types::{ClusterId, DatacenterId, NodeId, NodeName};
+use meridian_workers::{Health, StopOnDrop, Workers};
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
-use tokio::sync::{Notify, oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{error, warn};
 
@@ -29,7 +29,7 @@ use crate::counters::GossipCounters;
 use crate::key::GossipKeys;
 use crate::member::{Member, Membership, OwnValues, ValueError};
 use crate::seal::{Opener, Sealer, Sender};
-use crate::transport::SealedTransport;
+use crate::transport::{SealedTransport, WallClock};
 
 /// How often a node gossips. With an interval of one second and three nodes, each node uses less than a thousandth of a
 /// core.
@@ -51,9 +51,6 @@ const DEAD_NODE_GRACE: Duration = Duration::from_secs(15 * 60);
 /// How often the list of members is refreshed without a change notification. This is needed because chitchat sends no
 /// notification when it forgets a dead node.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Returns the current time. A node passes in the clock of `node/base/env`.
-pub type WallClock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// The configuration of a member.
 #[derive(Debug, Clone)]
@@ -120,7 +117,8 @@ pub struct ChitchatMembership {
     members: watch::Receiver<Vec<Member>>,
     counters: Arc<GossipCounters>,
     address: SocketAddr,
-    keeper: Mutex<Option<Keeper>>,
+    workers: Workers,
+    _stop: StopOnDrop,
 }
 
 /// The values that this node publishes, and the notification that they have changed.
@@ -130,17 +128,12 @@ struct Own {
     changed: Notify,
 }
 
-struct Keeper {
-    stop: oneshot::Sender<()>,
-    task: JoinHandle<()>,
-}
-
 impl ChitchatMembership {
     /// Binds the socket and starts to gossip. Call it within a tokio runtime.
     ///
     /// # Errors
     /// `Bind`, `Advertise`, `Start`. Unreachable seeds are not an error.
-    pub async fn start(config: GossipConfig, clock: WallClock) -> Result<Self, GossipError> {
+    pub async fn start(config: GossipConfig, clock: WallClock, workers: &Workers) -> Result<Self, GossipError> {
         let bind_error = |source| GossipError::Bind { address: config.listen, source };
         let socket = UdpSocket::bind(config.listen).await.map_err(bind_error)?;
         let bound = socket.local_addr().map_err(bind_error)?;
@@ -163,9 +156,9 @@ impl ChitchatMembership {
 
         let own = Arc::new(Own::default());
         let (publish, members) = watch::channel(handle.with_chitchat(|chitchat| list(chitchat)).await);
-        let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(keep(handle, Arc::clone(&own), publish, stopped));
-        Ok(Self { own, members, counters, address, keeper: Mutex::new(Some(Keeper { stop, task })) })
+        let workers = workers.group();
+        workers.run_to_end("gossip", |health| keep(handle, Arc::clone(&own), publish, workers.stopped(), health));
+        Ok(Self { own, members, counters, address, _stop: workers.stop_on_drop(), workers })
     }
 
     /// The address that others send to.
@@ -179,12 +172,7 @@ impl ChitchatMembership {
 
     /// Stops gossiping and waits until the socket is closed. A second call does nothing.
     pub async fn shutdown(&self) {
-        let keeper = self.keeper.lock().take();
-        if let Some(Keeper { stop, task }) = keeper {
-            // Either call fails only if the task has already ended. The task has logged the reason.
-            let _ = stop.send(());
-            let _ = task.await;
-        }
+        self.workers.shutdown().await;
     }
 }
 
@@ -240,8 +228,10 @@ async fn keep(
     handle: ChitchatHandle,
     own: Arc<Own>,
     publish: watch::Sender<Vec<Member>>,
-    mut stopped: oneshot::Receiver<()>,
+    stopped: impl Future<Output = ()>,
+    health: Health,
 ) {
+    let mut stopped = std::pin::pin!(stopped);
     let mut live = handle.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
     let mut ended = std::pin::pin!(handle.termination_watcher());
     let mut refresh = tokio::time::interval(REFRESH_INTERVAL);
@@ -252,6 +242,9 @@ async fn keep(
             outcome = &mut ended => {
                 error!(?outcome, "gossip stopped unexpectedly; all nodes appear down until this node restarts");
                 publish.send_modify(|members| members.iter_mut().for_each(|member| member.live = false));
+                while tokio::time::timeout(REFRESH_INTERVAL, &mut stopped).await.is_err() {
+                    health.failed("gossip has stopped; restart this node");
+                }
                 return;
             }
             _ = own.changed.notified() => {}

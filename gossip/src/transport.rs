@@ -14,14 +14,17 @@ use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use meridian_types::Timestamp;
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tracing::debug;
 
 use crate::counters::{DropReason, GossipCounters};
 use crate::key::GossipKeys;
-use crate::membership::WallClock;
 use crate::seal::{DATAGRAM_SIZE_MAX, Opener, Sealer};
+
+/// Returns the current time. A node passes in the clock of `node/base/env`.
+pub type WallClock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
 /// The pause after a failed receive, so that a broken socket does not use a whole core.
 const RECEIVE_BACKOFF: Duration = Duration::from_millis(100);

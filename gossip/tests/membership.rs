@@ -9,6 +9,7 @@ use meridian_gossip::{
     ChitchatMembership, DropReason, GossipConfig, GossipKey, Member, Membership, VALUE_LENGTH_MAX, WallClock,
 };
 use meridian_types::{ClusterId, DatacenterId, NodeId, Timestamp};
+use meridian_workers::Workers;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
@@ -31,7 +32,7 @@ fn config(node: u32, boot_counter: u64, seeds: &[SocketAddr]) -> GossipConfig {
 }
 
 async fn start(config: GossipConfig) -> ChitchatMembership {
-    ChitchatMembership::start(config, clock_at(NOW_UNIX_MS)).await.unwrap()
+    ChitchatMembership::start(config, clock_at(NOW_UNIX_MS), &Workers::for_tests()).await.unwrap()
 }
 
 /// Waits until the list of members satisfies `wanted`.
@@ -115,9 +116,11 @@ async fn a_member_of_another_cluster_or_with_a_wrong_clock_is_ignored() {
     let other_cluster = GossipConfig { cluster: ClusterId([6; 16]), ..config(2, 1, &[first.address()]) };
     let _other_cluster = start(other_cluster).await;
     let year_2100 = clock_at(4_102_444_800_000);
-    let _ahead = ChitchatMembership::start(config(3, 1, &[first.address()]), year_2100).await.unwrap();
+    let _ahead =
+        ChitchatMembership::start(config(3, 1, &[first.address()]), year_2100, &Workers::for_tests()).await.unwrap();
     let hour_ago = clock_at(NOW_UNIX_MS - 3_600_000);
-    let _behind = ChitchatMembership::start(config(4, 1, &[first.address()]), hour_ago).await.unwrap();
+    let _behind =
+        ChitchatMembership::start(config(4, 1, &[first.address()]), hour_ago, &Workers::for_tests()).await.unwrap();
     for reason in [DropReason::WrongCluster, DropReason::Future, DropReason::Stale] {
         until_dropped(&first, reason, 2).await;
     }
@@ -189,14 +192,8 @@ async fn bad_datagrams_are_counted_and_ignored() {
 
 /// Text that does not compress well.
 fn noise(seed: u64) -> String {
-    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut digit = || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        char::from(b'!' + (state % 90) as u8)
-    };
-    (0..VALUE_LENGTH_MAX).map(|_| digit()).collect()
+    let mut random = meridian_env::Random::new(seed);
+    (0..VALUE_LENGTH_MAX).map(|_| char::from(b'!' + random.below(90) as u8)).collect()
 }
 
 #[tokio::test]
@@ -241,6 +238,6 @@ async fn address_in_use_is_reported() {
     let taken = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap();
     let config = GossipConfig { listen: address, ..config(1, 1, &[]) };
-    let error = ChitchatMembership::start(config, clock_at(NOW_UNIX_MS)).await.err().unwrap();
+    let error = ChitchatMembership::start(config, clock_at(NOW_UNIX_MS), &Workers::for_tests()).await.err().unwrap();
     assert!(error.to_string().contains(&address.to_string()), "{error}");
 }

@@ -10,8 +10,10 @@ use std::fmt;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-use crate::data_key::DATA_KEY_LENGTH;
 use crate::framing::{BLOCK_SIZE, TAG_SIZE, Window, stored_length};
+
+/// Length of a data key, in bytes.
+pub const DATA_KEY_LENGTH: usize = 32;
 
 /// The stored bytes were changed, or belong to another chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -10,10 +10,8 @@ use aws_lc_rs::hmac;
 use meridian_types::Fid;
 use zeroize::Zeroizing;
 
-use crate::chunk::ChunkCipher;
+use crate::chunk::{ChunkCipher, DATA_KEY_LENGTH};
 
-/// Length of a data key, in bytes.
-pub const DATA_KEY_LENGTH: usize = 32;
 const ETAG_LENGTH: usize = 16;
 /// Labels of the derivations, so that no two purposes share a key.
 const CHUNK_LABEL: &[u8] = b"meridian chunk 1";

@@ -18,6 +18,7 @@ mod chunk;
 mod data_key;
 mod framing;
 
+pub use chunk::DATA_KEY_LENGTH;
 pub use chunk::{ChunkCipher, Forged};
-pub use data_key::{ChunkPosition, DATA_KEY_LENGTH, DataKey};
+pub use data_key::{ChunkPosition, DataKey};
 pub use framing::{BLOCK_SIZE, TAG_SIZE, Window, plain_length, stored_length, window};

@@ -13,7 +13,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::caller::Caller;
+use crate::language::caller::Caller;
 
 /// The maximum number of grants in one ACL, as in S3.
 const GRANTS_MAX: usize = 100;
@@ -253,7 +253,7 @@ impl Acl {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::caller::UserCaller;
+    use crate::language::caller::UserCaller;
 
     fn user(id: &str) -> UserCaller {
         UserCaller { id: id.to_owned(), account: id.to_owned(), ..UserCaller::default() }

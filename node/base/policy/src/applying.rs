@@ -1,9 +1,9 @@
 //! Lists the statements of a policy that apply to a request. The list is used only to explain a decision. The function
 //! `decide` makes the decision.
 
-use crate::caller::{Caller, Context};
-use crate::document::{Effect, Policy};
-use crate::principals::Visitor;
+use crate::language::caller::{Caller, Context};
+use crate::language::document::{Effect, Policy};
+use crate::language::principals::Visitor;
 
 /// A statement that applies to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]

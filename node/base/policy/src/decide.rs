@@ -12,9 +12,9 @@
 
 use crate::access_block::{Ownership, PublicAccessBlock};
 use crate::acl::{Acl, Permission};
-use crate::caller::{Caller, Context, UserCaller};
-use crate::document::{Effect, Policy};
-use crate::principals::{Closeness, Visitor};
+use crate::language::caller::{Caller, Context, UserCaller};
+use crate::language::document::{Effect, Policy};
+use crate::language::principals::{Closeness, Visitor};
 
 /// The request to decide.
 #[derive(Debug, Clone, Copy)]

@@ -13,21 +13,16 @@
 mod access_block;
 mod acl;
 mod applying;
-mod caller;
-mod condition;
 mod decide;
-mod document;
-mod pattern;
-mod principals;
+mod language;
 mod public;
-mod values;
 
 pub use access_block::{Ownership, PublicAccessBlock};
 pub use acl::{Acl, AclError, CannedAcl, Grant, Grantee, Permission};
 pub use applying::AppliedStatement;
-pub use caller::{Caller, Context, UserCaller};
 pub use decide::{LIST_USABLE_BUCKETS, Need, Question, Target, decide, decide_assume, decide_key, decide_own};
-pub use document::{DocumentKind, Effect, Policy, PolicyError};
-pub use pattern::is_match;
-pub use principals::{KnownPrincipal, with_ids, with_names};
-pub use values::is_address_block;
+pub use language::caller::{Caller, Context, UserCaller};
+pub use language::document::{DocumentKind, Effect, Policy, PolicyError};
+pub use language::pattern::is_match;
+pub use language::principals::{KnownPrincipal, with_ids, with_names};
+pub use language::values::is_address_block;

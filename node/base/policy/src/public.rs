@@ -2,9 +2,9 @@
 //!
 //! Source: <https://docs.aws.amazon.com/AmazonS3/latest/userguide/access-control-block-public-access.html>
 
-use crate::condition::Condition;
-use crate::document::{Effect, Policy, Rule, Statement};
-use crate::values::AddressBlock;
+use crate::language::condition::Condition;
+use crate::language::document::{Effect, Policy, Rule, Statement};
+use crate::language::values::AddressBlock;
 
 /// The condition keys that limit a statement to a fixed group of callers. They are in lower case.
 const FIXING_KEYS: [&str; 12] = [
@@ -63,7 +63,7 @@ fn fixes_callers(condition: &Condition) -> bool {
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::document::{DocumentKind, Policy};
+    use crate::language::document::{DocumentKind, Policy};
 
     fn is_public(effect: &str, principal: Value, condition: Value) -> bool {
         let document = json!({ "Version": "2012-10-17", "Statement": {

@@ -228,6 +228,12 @@ pub fn key_version(sealed: &[u8]) -> Result<u32, SealError> {
     Ok(header(sealed)?.0)
 }
 
+/// The bytes with which a text can begin that is sealed under this version of the cluster key.
+pub fn sealed_prefixes(key_version: u32) -> Vec<Vec<u8>> {
+    let with_key = [&[VERSION_WITH_KEY][..], &key_version.to_le_bytes()].concat();
+    [with_key].into_iter().chain((key_version == 0).then(|| vec![VERSION])).collect()
+}
+
 /// The version of the key, and how many bytes are before the nonce.
 fn header(sealed: &[u8]) -> Result<(u32, usize), SealError> {
     let (version, rest) = sealed.split_first().ok_or(SealError::Short)?;

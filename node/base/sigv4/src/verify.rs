@@ -5,6 +5,8 @@
 //! computed; the signature covers `host` and all `x-amz-*` and `x-meridian-*` headers; signatures are compared in
 //! constant time.
 
+pub(crate) mod presigned;
+
 use std::sync::Arc;
 
 use http::header::{self, AUTHORIZATION};
@@ -17,7 +19,7 @@ use crate::chunks::ChunkVerifier;
 use crate::date::AmzDate;
 use crate::key::{KeyCache, Scope, SecretKey, SigningKey};
 use crate::payload::{PayloadClaim, PayloadHash};
-use crate::presigned::PresignedUrl;
+use crate::verify::presigned::PresignedUrl;
 
 /// Largest difference between a signature's time and the server's: 15 minutes (S3).
 pub const SKEW_MS_MAX: u64 = 15 * 60 * 1000;

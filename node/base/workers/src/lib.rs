@@ -12,6 +12,7 @@ mod tests;
 mod worker;
 
 pub use panics::{contain_blocking_panics, contain_panics, end_process, end_process_on_panic};
-pub use report::{Health, WorkerReport, WorkerState};
+pub use report::{Health, WorkError, WorkerReport, WorkerState};
 pub use supervisor::Workers;
-pub use worker::{Next, WorkError, Worker};
+pub use tokio_util::sync::DropGuard as StopOnDrop;
+pub use worker::{Next, Worker};

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use crate::worker::WorkError;
+/// Why a step failed. The operator sees its text.
+pub type WorkError = Box<dyn std::error::Error + Send + Sync>;
 
 /// After this many consecutive failures, a worker needs the operator's attention.
 const FAILURES_TOLERATED: u64 = 3;

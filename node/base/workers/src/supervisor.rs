@@ -20,8 +20,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::panics::{contain_blocking_panics, contain_panics};
-use crate::report::{Health, WorkerReport};
-use crate::worker::{Periodic, WorkError, Worker, drive};
+use crate::report::{Health, WorkError, WorkerReport};
+use crate::worker::{Periodic, Worker, drive};
 
 /// A group of workers. A clone refers to the same group. Dropping a group or a returned `JoinHandle` stops nothing.
 /// In a group that was stopped, interruptible work does not begin.

@@ -5,12 +5,9 @@ use std::time::Duration;
 use meridian_env::Backoff;
 use tokio_util::sync::CancellationToken;
 
-use crate::report::{Health, WorkerState};
+use crate::report::{Health, WorkError, WorkerState};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5)).with_jitter();
-
-/// Why a step failed. The operator sees its text.
-pub type WorkError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Background work that is done in steps. The first step begins at once, unless there is a `first_pause`.
 pub trait Worker: Send + 'static {

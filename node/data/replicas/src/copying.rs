@@ -9,14 +9,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_types::{FileGeneration, NodeId, VolumeId};
+use meridian_types::{NodeId, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, NEEDLE_SPAN_MAX, VolumeError, decode_deletes};
 use tokio::time::Instant;
 
 use crate::call::Verb;
-use crate::directory::{Placement, Stage};
+use crate::directory::{MirrorReader, Placement, Stage};
 use crate::error::ReplicaError;
 use crate::replicas::{Inner, Replicas};
 
@@ -24,25 +23,6 @@ use crate::replicas::{Inner, Replicas};
 const PIECE_SIZE_MAX: usize = 2 * NEEDLE_SPAN_MAX as usize;
 /// The request for a piece may take this much longer than the usual timeout of a call (`call_max`).
 const PIECE_GRACE: Duration = Duration::from_secs(20);
-
-/// Reads this datacenter's volumes from their mirrors in other datacenters. Errors are strings, because they are only
-/// displayed.
-#[async_trait]
-pub trait MirrorReader: Send + Sync + 'static {
-    /// Returns at most `size_max` bytes of a mirror's file, starting at `offset`. At the end of the file the result is
-    /// shorter, and may be empty.
-    async fn range(
-        &self,
-        volume: VolumeId,
-        generation: FileGeneration,
-        offset: u64,
-        size_max: usize,
-    ) -> Result<Bytes, String>;
-
-    /// Returns the deletes of a mirror, omitting the first `skip` deletes. Use `meridian_volume::decode_deletes` to
-    /// decode the result.
-    async fn deletes(&self, volume: VolumeId, generation: FileGeneration, skip: usize) -> Result<Bytes, String>;
-}
 
 /// A source from which a volume can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

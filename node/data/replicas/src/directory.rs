@@ -2,6 +2,7 @@
 //! registry, which the datacenter's control group (a raft group) stores.
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use meridian_types::{Epoch, FileGeneration, NodeId, ReplicaCode, VolumeId};
 use meridian_volume::VolumeHeader;
 
@@ -76,4 +77,23 @@ pub trait ReplicaDirectory: Send + Sync + 'static {
     /// Reports that an append failed, so that the volume gets sealed (seal-keeps-acknowledged). May be called more than
     /// once.
     async fn report_failed(&self, volume: VolumeId, reason: &str);
+}
+
+/// Reads this datacenter's volumes from their mirrors in other datacenters. Errors are strings, because they are only
+/// displayed.
+#[async_trait]
+pub trait MirrorReader: Send + Sync + 'static {
+    /// Returns at most `size_max` bytes of a mirror's file, starting at `offset`. At the end of the file the result is
+    /// shorter, and may be empty.
+    async fn range(
+        &self,
+        volume: VolumeId,
+        generation: FileGeneration,
+        offset: u64,
+        size_max: usize,
+    ) -> Result<Bytes, String>;
+
+    /// Returns the deletes of a mirror, omitting the first `skip` deletes. Use `meridian_volume::decode_deletes` to
+    /// decode the result.
+    async fn deletes(&self, volume: VolumeId, generation: FileGeneration, skip: usize) -> Result<Bytes, String>;
 }

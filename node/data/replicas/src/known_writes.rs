@@ -14,8 +14,6 @@ use std::collections::BTreeSet;
 use meridian_types::VolumeId;
 use parking_lot::Mutex;
 
-use crate::replicas::Replicas;
-
 /// The volumes in which the outcome of every write is known. The set contains only volumes whose primary is on this
 /// node.
 #[derive(Default)]
@@ -27,7 +25,16 @@ impl KnownWrites {
         self.0.lock().insert(volume);
     }
 
-    fn forget(&self, volume: VolumeId) {
+    /// Returns the volumes of `led` that are not in the set, and replaces the set by `led`.
+    pub(crate) fn take_unknown(&self, led: &[VolumeId]) -> Vec<VolumeId> {
+        let led: BTreeSet<VolumeId> = led.iter().copied().collect();
+        let mut known = self.0.lock();
+        let unknown = led.difference(&known).copied().collect();
+        *known = led;
+        unknown
+    }
+
+    pub(crate) fn forget(&self, volume: VolumeId) {
         self.0.lock().remove(&volume);
     }
 
@@ -57,24 +64,6 @@ impl Drop for UnknownAppend<'_> {
         if !self.is_known {
             self.writes.forget(self.volume);
         }
-    }
-}
-
-impl Replicas {
-    /// Records that this volume may contain, now or later, a needle that no metadata row refers to.
-    pub fn write_is_unknown(&self, volume: VolumeId) {
-        self.inner.known_writes.forget(volume);
-    }
-
-    /// Returns the volumes that may contain needles of failed writes. Call it before searching for such needles. `led`
-    /// must contain all volumes whose primary is on this node. The result is a subset of `led`. The next call no longer
-    /// reports a volume for writes that failed before this call.
-    pub fn with_unknown_writes(&self, led: &[VolumeId]) -> Vec<VolumeId> {
-        let led: BTreeSet<VolumeId> = led.iter().copied().collect();
-        let mut known = self.inner.known_writes.0.lock();
-        let unknown = led.difference(&known).copied().collect();
-        *known = led;
-        unknown
     }
 }
 

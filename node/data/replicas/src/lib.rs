@@ -39,8 +39,8 @@ mod secondary_replica;
 
 pub use call::PATH_PREFIX;
 pub use client::{COMMITTED_HEADER, FetchedRange, PeerClient};
-pub use copying::MirrorReader;
 pub use deleting::KEYS_IN_CALL_MAX;
+pub use directory::MirrorReader;
 pub use directory::{NodeAddress, Placement, ReplicaDirectory, Stage};
 pub use error::{PeerError, Refusal, ReplicaError};
 pub use protocol::sealing::{Decision, Undecided};

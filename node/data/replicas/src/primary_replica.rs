@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_traces::{Parent, Span};
+use meridian_traces::{Parent, Span, Traced};
 use meridian_types::{Cookie, NeedleKey, NodeId};
 use meridian_volume::{Appended, Batch, NewNeedle, ReplicaFile, VolumeError};
+use meridian_workers::Workers;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::yield_now;
 
@@ -77,6 +77,8 @@ struct Sent {
     /// The trace spans of sampled requests, one per request and replica. A span ends when the batch is durable on that
     /// replica's node.
     spans: Vec<(NodeId, Span)>,
+    /// Links the sampled requests of the batch, and ends with its commit.
+    _span: Span,
 }
 
 /// The primary of one volume: it orders the appends and replicates them to the secondaries.
@@ -91,7 +93,7 @@ pub(crate) struct PrimaryReplica {
     work: Mutex<Work>,
     needles: Arc<Semaphore>,
     kib: Arc<Semaphore>,
-    runtime: Handle,
+    workers: Workers,
 }
 
 impl PrimaryReplica {
@@ -103,6 +105,7 @@ impl PrimaryReplica {
         file: ReplicaFile,
         peers: Arc<Peers>,
         (acknowledge_max, slow_after): (Duration, Duration),
+        workers: Workers,
     ) -> Arc<Self> {
         let (_, durable, committed) = file.ends();
         let core = Primary::new(placement.secondaries.iter().copied(), durable, committed);
@@ -118,7 +121,7 @@ impl PrimaryReplica {
             work: Mutex::new(work),
             needles: Arc::new(Semaphore::new(QUEUE_NEEDLES_MAX)),
             kib: Arc::new(Semaphore::new(QUEUE_KIB_MAX)),
-            runtime: Handle::current(),
+            workers,
         });
         replica.put(Item::Event(Event::Start));
         replica
@@ -142,12 +145,7 @@ impl PrimaryReplica {
         let (response, outcome) = oneshot::channel();
         // Yield, so that other ready tasks can add their appends to the same batch.
         yield_now().await;
-        self.put(Item::Append(Box::new(Append {
-            needle,
-            response,
-            _budget: budget,
-            parent: meridian_traces::current(),
-        })));
+        self.put(Item::Append(Box::new(Append { needle, response, _budget: budget, parent: Parent::current() })));
         outcome.await.unwrap_or_else(|_| Err(self.refusal("the node is shutting down")))
     }
 
@@ -165,7 +163,7 @@ impl PrimaryReplica {
     fn put(self: &Arc<Self>, item: Item) {
         if self.inbox.put(item) {
             let replica = Arc::clone(self);
-            self.runtime.spawn_blocking(move || replica.work());
+            tokio::task::spawn_blocking(move || replica.work());
         }
     }
 
@@ -218,7 +216,9 @@ impl PrimaryReplica {
         if let Some(batch) = placed.batch {
             let end = batch.end();
             let spans = waiting.iter().flat_map(|(append, _)| self.replica_spans(&append.parent)).collect();
-            work.batches.insert(end, Sent { batch, waiting, spans });
+            let span = Parent::batch("batch", waiting.iter().map(|(append, _)| &append.parent));
+            span.set_number("meridian.needles", waiting.len() as u64);
+            work.batches.insert(end, Sent { batch, waiting, spans, _span: span });
             self.step(work, Event::Placed { end });
         }
     }
@@ -229,7 +229,7 @@ impl PrimaryReplica {
             return Vec::new();
         }
         let span = |node: NodeId| {
-            let mut span = parent.child("replica");
+            let span = parent.child("replica");
             span.set_number("meridian.replica_node", node.0.into());
             span.set_text("meridian.volume", self.placement.volume);
             (node, span)
@@ -256,7 +256,7 @@ impl PrimaryReplica {
         }
         if work.core.has_news() && !std::mem::replace(&mut work.notify_due, true) {
             let replica = Arc::downgrade(self);
-            self.runtime.spawn(async move {
+            self.workers.task("timer of a primary", async move {
                 tokio::time::sleep(NOTIFY_INTERVAL).await;
                 if let Some(replica) = replica.upgrade() {
                     replica.put(Item::Event(Event::NotifyDue));
@@ -300,7 +300,7 @@ impl PrimaryReplica {
             Effect::Notify { node, committed } => {
                 let (peers, placement) = (Arc::clone(&self.peers), self.placement.clone());
                 let (session, deadline) = (self.session, self.acknowledge_max);
-                self.runtime.spawn(async move {
+                self.workers.task("notice to a secondary", async move {
                     let verb = Verb::Notify { session, committed };
                     let sent: Result<u64, PeerError> = peers.request_from(node, &placement, verb, &[], deadline).await;
                     if let Err(error) = sent {
@@ -324,7 +324,7 @@ impl PrimaryReplica {
         done: impl FnOnce(u64) -> Event + Send + 'static,
     ) {
         let replica = Arc::clone(self);
-        self.runtime.spawn(async move {
+        self.workers.task("call to a secondary", async move {
             let Self { peers, placement, acknowledge_max, slow_after, .. } = &*replica;
             let requested = peers.request_from(node, placement, verb, &body, *acknowledge_max);
             tokio::pin!(requested);
@@ -366,7 +366,7 @@ impl PrimaryReplica {
         }
         self.refuse_waiting(work);
         let peers = Arc::clone(&self.peers);
-        self.runtime.spawn(async move {
+        self.workers.task("report of a failed volume", async move {
             if let Some(directory) = peers.directory() {
                 directory.report_failed(volume, &reason).await;
             }

@@ -43,7 +43,7 @@ impl Replicas {
         }
         if let VolumeError::CorruptNeedle { .. } | VolumeError::MaybeDamaged(_) = error {
             let replicas = self.clone();
-            tokio::spawn(async move { replicas.repair(fid.volume).await });
+            self.inner.workers.task("repair after a read", async move { _ = replicas.repair(fid.volume).await });
         }
         Ok(bytes)
     }

@@ -19,6 +19,7 @@ use meridian_types::{Cookie, Epoch, Fid, NeedleKey, NodeId, Timestamp, VolumeId}
 use meridian_volume::{Appended, ReplicaRole, VolumeError, VolumeSet, VolumeStatus};
 use meridian_wire::LocalNode;
 use meridian_wire::tls::Identity;
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -95,12 +96,13 @@ pub(crate) struct Inner {
     pub(crate) mirrors: OnceLock<Arc<dyn MirrorReader>>,
     pub(crate) known_writes: KnownWrites,
     pub(crate) copy_pace: CopyPace,
+    pub(crate) workers: Workers,
 }
 
 impl Replicas {
     /// `identity` is this node's TLS identity. Without it, other nodes can't be called, and only local replicas can be
     /// used.
-    pub fn new(config: ReplicasConfig, identity: Option<Identity>, volumes: Arc<VolumeSet>) -> Self {
+    pub fn new(config: ReplicasConfig, identity: Option<Identity>, volumes: Arc<VolumeSet>, workers: &Workers) -> Self {
         let peers = Arc::new(Peers::new(config.local, identity));
         let bodies = Arc::new(Semaphore::new(BODIES_KIB_MAX));
         let (primaries, secondaries) = (Mutex::default(), Mutex::default());
@@ -115,6 +117,7 @@ impl Replicas {
                 mirrors: OnceLock::new(),
                 known_writes: KnownWrites::default(),
                 copy_pace: CopyPace::default(),
+                workers: workers.clone(),
             }),
         }
     }
@@ -253,6 +256,18 @@ impl Replicas {
         let deadline = config.timings.call_max;
         Ok(peers.request_from::<()>(node, placement, Verb::Create, &[], deadline).await?)
     }
+
+    /// Records that this volume may contain, now or later, a needle that no metadata row refers to.
+    pub fn write_is_unknown(&self, volume: VolumeId) {
+        self.inner.known_writes.forget(volume);
+    }
+
+    /// Returns the volumes that may contain needles of failed writes. Call it before searching for such needles. `led`
+    /// must contain all volumes whose primary is on this node. The result is a subset of `led`. The next call no longer
+    /// reports a volume for writes that failed before this call.
+    pub fn with_unknown_writes(&self, led: &[VolumeId]) -> Vec<VolumeId> {
+        self.inner.known_writes.take_unknown(led)
+    }
 }
 
 impl Inner {
@@ -287,7 +302,8 @@ impl Inner {
         let session = Session(self.config.boot_counter);
         let ReplicaTimings { acknowledge_max, slow_after, .. } = self.config.timings;
         let timeouts = (acknowledge_max, slow_after);
-        let primary = PrimaryReplica::start(placement, session, file, Arc::clone(&self.peers), timeouts);
+        let primary =
+            PrimaryReplica::start(placement, session, file, Arc::clone(&self.peers), timeouts, self.workers.clone());
         primaries.insert(volume, Arc::clone(&primary));
         Ok(primary)
     }

@@ -153,23 +153,33 @@ pub(crate) struct Volume {
     pub(crate) ahead: Ahead,
     pub(crate) index: RwLock<Index>,
     pub(crate) deletes: DeleteJournal,
-    pub(crate) deletes_damaged: AtomicU64,
     pub(crate) tail: Mutex<Tail>,
     /// The thread that writes needles holds this lock during its I/O.
     pub(crate) journal: Mutex<Journal>,
-    /// Held while a new sorted index is written.
-    pub(crate) sorting: Mutex<()>,
-    /// The committed length at the last call of `wants_sorting`. It shows whether the volume has grown since then.
-    pub(crate) committed_before: AtomicU64,
-    /// Held while the state file is written.
-    pub(crate) lifecycle: Mutex<()>,
-    /// Bytes of the file that are holes, as last measured.
-    pub(crate) holes: AtomicU64,
-    /// Held while the bytes of deleted needles change, so that a read of raw bytes never sees a partial change.
-    pub(crate) raw: RwLock<()>,
     /// Needles in the file between `committed` and its end.
     pub(crate) pending: Mutex<Pending>,
     pub(crate) changes: Arc<Changes>,
+    pub(crate) locks: Locks,
+    pub(crate) counters: Counters,
+}
+
+/// The locks that keep operations on the files of a volume apart.
+#[derive(Default)]
+pub(crate) struct Locks {
+    /// Held while a new sorted index is written.
+    pub(crate) sorting: Mutex<()>,
+    /// Held while the state file is written.
+    pub(crate) lifecycle: Mutex<()>,
+    /// Held while the bytes of deleted needles change, so that a read of raw bytes never sees a partial change.
+    pub(crate) raw: RwLock<()>,
+}
+
+pub(crate) struct Counters {
+    pub(crate) deletes_damaged: AtomicU64,
+    /// The committed length at the last call of `wants_sorting`. It shows whether the volume has grown since then.
+    pub(crate) committed_before: AtomicU64,
+    /// Bytes of the file that are holes, as last measured.
+    pub(crate) holes: AtomicU64,
 }
 
 /// Whether the disk of `path` has room for this many more bytes of needles.
@@ -212,7 +222,7 @@ impl Volume {
             bytes: live.bytes,
             space: self.space_of(live.span, tail.committed),
             damaged: tail.damaged.clone(),
-            deletes_damaged: self.deletes_damaged.load(Ordering::Relaxed),
+            deletes_damaged: self.counters.deletes_damaged.load(Ordering::Relaxed),
             failed: tail.failed.clone(),
         }
     }
@@ -226,7 +236,7 @@ impl Volume {
         VolumeSpace {
             live_bytes,
             deleted_bytes: committed.saturating_sub(VOLUME_HEADER_SIZE + live_bytes),
-            occupied_bytes: committed.saturating_sub(self.holes.load(Ordering::Relaxed)),
+            occupied_bytes: committed.saturating_sub(self.counters.holes.load(Ordering::Relaxed)),
         }
     }
 
@@ -424,7 +434,7 @@ impl Volume {
     /// Records `epoch`; from then on the volume accepts nothing more (seal-keeps-acknowledged). The caller then waits
     /// for needles in flight.
     pub(crate) fn fence(&self, epoch: Epoch) -> Result<(), VolumeError> {
-        let _lifecycle = self.lifecycle.lock();
+        let _lifecycle = self.locks.lifecycle.lock();
         let (current, phase) = {
             let tail = self.tail.lock();
             (tail.epoch, tail.phase)
@@ -462,7 +472,7 @@ impl Volume {
     /// reads (committed-bytes-only).
     pub(crate) fn seal_at(&self, epoch: Epoch, length: u64) -> Result<(), VolumeError> {
         let volume = self.id();
-        let _lifecycle = self.lifecycle.lock();
+        let _lifecycle = self.locks.lifecycle.lock();
         let (current, phase, committed, durable) = {
             let tail = self.tail.lock();
             (tail.epoch, tail.phase, tail.committed, tail.durable)
@@ -544,7 +554,7 @@ impl Volume {
     /// Records the committed length in the state file, in case the index journal is found damaged at the next start.
     /// Also removes the preallocated zeros at the end of the data file (see the module `ahead`).
     pub(crate) fn settle(&self) -> Result<(), DiskError> {
-        let _lifecycle = self.lifecycle.lock();
+        let _lifecycle = self.locks.lifecycle.lock();
         let journal = self.journal.lock();
         let (phase, epoch, durable) = {
             let tail = self.tail.lock();

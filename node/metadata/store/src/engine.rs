@@ -9,6 +9,9 @@
 //! the slot can't flip between these two steps, and the view sees one whole state. A store that has failed stays failed
 //! (failed-sync-is-final).
 
+pub(crate) mod batch;
+pub(crate) mod damage;
+
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
@@ -17,14 +20,16 @@ use meridian_env::DiskRoom;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, Range, WriteOptions};
 
-use crate::batch::{Column, Writes};
-use crate::damage::Damage;
+use crate::StoreError;
 use crate::empty_ranges::Known;
+use crate::engine::batch::{Column, Writes};
+use crate::engine::damage::Damage;
 use crate::group::{GroupId, SLOT_BIT};
-use crate::options::{LOG_COLUMN, STATE_COLUMN};
-use crate::store::SyncHook;
+use crate::options::{self, LOG_COLUMN, STATE_COLUMN};
 use crate::wal::SyncMark;
-use crate::{StoreError, options};
+
+/// Called before each sync; an `Err` counts as a sync that failed. For tests that inject disk faults.
+pub type SyncHook = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// One of the two key ranges that can hold a group's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,29 +6,26 @@
 //! This crate knows nothing of raft or of rows: it keeps bytes in order, reports when they are durable, and refuses to
 //! open a store whose write-ahead log is damaged (cut-torn-tail-only). The layout is in docs/formats/store.md.
 
-mod batch;
-mod damage;
 mod empty_ranges;
 mod engine;
 mod error;
 mod flusher;
 mod group;
-mod install;
 mod memory;
 mod options;
-mod salvage;
 mod scan;
 mod store;
 mod view;
 mod wal;
 
-pub use batch::{Batch, Column};
-pub use damage::is_marked_damaged;
+pub use engine::SyncHook;
+pub use engine::batch::{Batch, Column};
+pub use engine::damage::is_marked_damaged;
 pub use error::StoreError;
 pub use group::GroupId;
-pub use install::Installation;
 pub use memory::SharedMemory;
 pub use meridian_env::Room;
-pub use salvage::Salvage;
-pub use store::{Store, StoreStats, SyncHook};
+pub use store::install::Installation;
+pub use store::salvage::Salvage;
+pub use store::{Store, StoreStats};
 pub use view::{GroupView, LiveView};

@@ -11,8 +11,8 @@ use meridian_index::kv::{Step, Visit};
 use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, Snapshot};
 
-use crate::batch::Column;
 use crate::empty_ranges::{EmptyRange, EmptyRanges};
+use crate::engine::batch::Column;
 use crate::engine::{Engine, key};
 
 const PREFIX_LENGTH: usize = 4;

@@ -4,6 +4,9 @@
 //! `sync` reports success. Writes become durable in the order in which they were made, because all raft groups share
 //! one WAL.
 
+pub(crate) mod install;
+pub(crate) mod salvage;
+
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,19 +17,16 @@ use meridian_index::kv::{Visit, WriteSet};
 use parking_lot::Mutex;
 use rocksdb::DB;
 
-use crate::batch::{Batch, Column};
-use crate::damage::Damage;
-use crate::engine::Engine;
+use crate::engine::batch::{Batch, Column};
+use crate::engine::damage::Damage;
+use crate::engine::{self, Engine, SyncHook};
 use crate::flusher::Flusher;
 use crate::scan::Rows;
 use crate::wal::{self, SyncMark};
-use crate::{GroupId, GroupView, Installation, LiveView, SharedMemory, StoreError, engine, options, salvage};
+use crate::{GroupId, GroupView, Installation, LiveView, SharedMemory, StoreError, options};
 
 const FORMAT_ROW: &[u8] = b"format";
 const FORMAT: &str = "meridian store 1";
-
-/// Called before each sync; an `Err` counts as a sync that failed. For tests that inject disk faults.
-pub type SyncHook = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// The one store of a node. Cheap to clone; closed when the last clone and the last view (see `view` and `live`) are
 /// dropped.

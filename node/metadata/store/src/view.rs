@@ -14,8 +14,8 @@ use rocksdb::Snapshot;
 use self_cell::self_cell;
 
 use crate::GroupId;
-use crate::batch::Column;
 use crate::empty_ranges::EmptyRanges;
+use crate::engine::batch::Column;
 use crate::engine::{Engine, key, prefix_end};
 use crate::scan::Rows;
 

@@ -25,7 +25,7 @@ use meridian_types::{DatacenterId, NodeId};
 use meridian_volume::VolumeSet;
 use meridian_wire::tls::{Identity as TlsIdentity, server_name};
 use meridian_wire::{LinkTimings, Members};
-use meridian_workers::{Next, WorkError, Worker};
+use meridian_workers::{Next, WorkError, Worker, Workers};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -91,7 +91,7 @@ impl Consensus {
         members.forget(map.forgotten_certificates());
         members.replace(map.certificates(), map.removed_certificates());
         let links = Arc::new(DatacenterLinks::new(config.member.id, tls.clone(), timings));
-        let host = RaftHost::new(host_config(&config, members.clone()), store.clone(), links.clone());
+        let host = RaftHost::new(host_config(&config, members.clone()), store.clone(), links.clone(), &workers.all);
         let disk = OwnDisk::new(config.datacenter.id, store.clone(), &identity);
         let service = ReplicationService::new(local_node(&config), members.clone(), Arc::clone(clock), disk.memory());
         let comparison = ComparisonService::new(&service);
@@ -128,7 +128,7 @@ impl Consensus {
         let boot_counter = identity.boot_counter();
         let replication = replication_config(config, boot_counter, timings).with_gate(members.gate());
 
-        let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes));
+        let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes), &workers.all);
         let forwarded = ForwardedRequests::default();
         let bulk = serve_bulk(
             listeners.bulk,
@@ -139,7 +139,7 @@ impl Consensus {
             workers.serving.stopped(),
         );
         workers.serving.run_to_end("bulk port", |_| bulk);
-        let gossip = start_gossip(config, boot_counter, clock, secrets.keeper().gossip_keys()).await?;
+        let gossip = start_gossip(config, boot_counter, clock, secrets.keeper().gossip_keys(), &workers.all).await?;
         feature_level::announce(&gossip, config.feature_level)?;
         free_space::announce(&workers.serving, &gossip, config.data.join("volumes"));
         secrets::announce_expiry(&workers.serving, &gossip, tls.clone());
@@ -241,9 +241,15 @@ async fn follow_liveness(mut members: watch::Receiver<Vec<GossipMember>>, contro
     }
 }
 
-fn replicas(config: &NodeConfig, boot_counter: u64, tls: TlsIdentity, volumes: Arc<VolumeSet>) -> Replicas {
+fn replicas(
+    config: &NodeConfig,
+    boot_counter: u64,
+    tls: TlsIdentity,
+    volumes: Arc<VolumeSet>,
+    workers: &Workers,
+) -> Replicas {
     let config = ReplicasConfig { local: local_node(config), boot_counter, timings: ReplicaTimings::default() };
-    Replicas::new(config, Some(tls), volumes)
+    Replicas::new(config, Some(tls), volumes, workers)
 }
 
 fn host_config(config: &NodeConfig, members: Members) -> HostConfig {
@@ -261,6 +267,7 @@ async fn start_gossip(
     boot_counter: u64,
     clock: &Arc<HybridClock>,
     keys: GossipKeys,
+    workers: &Workers,
 ) -> Result<Arc<ChitchatMembership>> {
     let seeds = config.datacenter.nodes.iter().filter(|node| node.id != config.member.id);
     let address = &config.member.gossip;
@@ -278,7 +285,7 @@ async fn start_gossip(
         )
     };
     let clock = Arc::clone(clock);
-    let membership = ChitchatMembership::start(gossip, Arc::new(move || clock.wall())).await;
+    let membership = ChitchatMembership::start(gossip, Arc::new(move || clock.wall()), workers).await;
     let membership = membership.map_err(|error| match error {
         GossipError::Bind { address, source } => unbindable("gossip", address, &source).into(),
         other => anyhow::Error::from(other),

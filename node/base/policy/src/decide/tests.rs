@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::{Need, Question, Target, decide, decide_assume, decide_own};
 use crate::access_block::{Ownership, PublicAccessBlock};
 use crate::acl::{Acl, CannedAcl, Permission};
-use crate::caller::{Caller, Context, UserCaller};
-use crate::document::{DocumentKind, Policy};
+use crate::language::caller::{Caller, Context, UserCaller};
+use crate::language::document::{DocumentKind, Policy};
 
 fn account(id: &str) -> UserCaller {
     UserCaller { id: id.into(), name: id.into(), account: id.into(), ..UserCaller::default() }

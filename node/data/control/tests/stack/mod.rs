@@ -116,7 +116,7 @@ fn open(
     let clock = HybridClock::open(&directory.join("clock.bound"), Arc::new(SystemClock::default()), skew).unwrap();
     let local = LocalNode { cluster: ClusterId([1; 16]), datacenter: datacenter(1), node: NODE };
     let timings = HostConfig { heartbeat_ms: 50, election_ms_min: 100, election_ms_max: 200, ..HostConfig::new(local) };
-    let host = RaftHost::new(timings, store, Arc::new(Alone));
+    let host = RaftHost::new(timings, store, Arc::new(Alone), &Workers::for_tests());
     let files = directory.join("volumes");
     std::fs::create_dir_all(&files).unwrap();
     let volumes = VolumeSet::open_with(&files, disk, clock.clone(), options).unwrap();
@@ -126,7 +126,7 @@ fn open(
 fn replicas(boot_counter: u64, volumes: &Arc<VolumeSet>) -> Replicas {
     let local = LocalNode { cluster: ClusterId([1; 16]), datacenter: datacenter(1), node: NODE };
     let config = ReplicasConfig { local, boot_counter, timings: ReplicaTimings::default() };
-    Replicas::new(config, None, volumes.clone())
+    Replicas::new(config, None, volumes.clone(), &Workers::for_tests())
 }
 
 impl Stack {

@@ -21,6 +21,7 @@ use meridian_types::{
 use meridian_volume::{Appended, VolumeSet};
 use meridian_wire::tls::{Identity, server_name};
 use meridian_wire::{LocalNode, Members, Peer};
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -181,7 +182,7 @@ impl Cluster {
         let volumes = VolumeSet::open(directory.path(), RealDisk::new(), clock()).unwrap();
         let local = LocalNode { cluster, datacenter: datacenter(), node };
         let config = ReplicasConfig { local, boot_counter: 999, timings: timings(self.acknowledge_max) };
-        let replicas = Replicas::new(config, Some(identity), volumes);
+        let replicas = Replicas::new(config, Some(identity), volumes, &Workers::for_tests());
         replicas.attach(Arc::new(self.registry.clone()));
         replicas
     }
@@ -202,7 +203,7 @@ impl Cluster {
         let local = LocalNode { cluster: CLUSTER, datacenter: datacenter(), node };
         let config = ReplicasConfig { local, boot_counter: self.lives, timings: timings(self.acknowledge_max) };
         let identity = self.identity(&server_name(&node_name(node), &datacenter_name()));
-        let replicas = Replicas::new(config, Some(identity.clone()), volumes);
+        let replicas = Replicas::new(config, Some(identity.clone()), volumes, &Workers::for_tests());
         replicas.attach(Arc::new(self.registry.clone()));
         let port = Port::serve(identity.rustls_server(members()).unwrap(), replicas.handler(), None).await;
         self.registry.registry.lock().nodes.insert(node, port.address);

@@ -288,7 +288,7 @@ fn restore_small_files(volume: &Volume) -> Result<u64, VolumeError> {
             volume.data.sync_data().map_err(|error| volume.fail(&error))?;
         }
     }
-    let _lifecycle = volume.lifecycle.lock();
+    let _lifecycle = volume.locks.lifecycle.lock();
     let is_readable = match VolumeState::read(&*volume.disk, &volume.files.state) {
         Err(error) if error.is_not_found() => false,
         read => read?.is_ok(),
@@ -328,7 +328,7 @@ fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
     let _positions = volume.forget_positions()?;
     let lost = volume.deletes.restore(lost)?;
     volume.delete(lost)?;
-    volume.deletes_damaged.store(0, Ordering::Relaxed);
+    volume.counters.deletes_damaged.store(0, Ordering::Relaxed);
     Ok(1)
 }
 

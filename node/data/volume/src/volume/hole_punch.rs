@@ -123,7 +123,7 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
     let failed = |error: DiskError| volume.not_changed(&error);
     let mut must_sync = must_sync;
     {
-        let _raw = volume.raw.write();
+        let _raw = volume.locks.raw.write();
         for run in holes.iter().filter_map(|hole| hole.run.as_ref()) {
             let header = gap::encode(volume.identity, run.start, run.end);
             let mut present = [0; NEEDLE_HEADER_SIZE];
@@ -139,7 +139,7 @@ fn punch(volume: &Volume, holes: &[Hole], must_sync: bool) -> Result<(), VolumeE
     }
     for hole in holes {
         let Range { start, end } = hole.blocks;
-        let _raw = volume.raw.write();
+        let _raw = volume.locks.raw.write();
         if !volume.data.punch_hole(start, end - start).map_err(failed)? {
             return Err(VolumeError::NoHoles(volume.id()));
         }
@@ -189,7 +189,7 @@ impl Volume {
     /// Measures how much of the file is holes.
     pub(crate) fn measure(&self) -> Result<(), VolumeError> {
         let length = self.data.length()?;
-        self.holes.store(length.saturating_sub(self.data.occupied()?), Ordering::Relaxed);
+        self.counters.holes.store(length.saturating_sub(self.data.occupied()?), Ordering::Relaxed);
         Ok(())
     }
 }

@@ -33,7 +33,7 @@ use crate::format::sorted_index::{Covered, SortedIndex};
 use crate::format::state::{Phase, VolumeState};
 use crate::volume::overview::Changes;
 use crate::volume::replica_file::Pending;
-use crate::volume::{Files, Journal, Tail, Volume};
+use crate::volume::{Counters, Files, Journal, Locks, Tail, Volume};
 use crate::{DamagedRange, ReplicaRole, VolumeError, VolumeHeader};
 
 /// Creates the files of a new, empty volume; all are durable on return. Replaces the remains of an interrupted
@@ -202,7 +202,6 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
         ahead: Ahead::default(),
         index: RwLock::new(recovered.index),
         deletes: deletes.journal,
-        deletes_damaged: AtomicU64::new(deletes.damaged),
         tail: Mutex::new(Tail {
             committed: recovered.committed,
             durable: recovered.durable,
@@ -219,13 +218,14 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
             damaged: recovered.damaged,
         }),
         journal: Mutex::new(Journal { synced_through: recovered.journal.through(), blocks: recovered.journal }),
-        sorting: Mutex::new(()),
-        committed_before: AtomicU64::new(recovered.committed),
-        lifecycle: Mutex::new(()),
-        holes: AtomicU64::new(0),
-        raw: RwLock::new(()),
         pending: Mutex::new(recovered.pending),
         changes: changes.clone(),
+        locks: Locks::default(),
+        counters: Counters {
+            deletes_damaged: AtomicU64::new(deletes.damaged),
+            committed_before: AtomicU64::new(recovered.committed),
+            holes: AtomicU64::new(0),
+        },
     };
     volume.measure()?;
     Ok(volume)

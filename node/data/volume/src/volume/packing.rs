@@ -192,8 +192,8 @@ impl Volume {
     pub(crate) fn wants_packing(&self) -> bool {
         let space = self.space();
         let freed = space.occupied_bytes.saturating_sub(space.live_bytes);
-        let grows =
-            self.role == ReplicaRole::Mirror && self.committed_before.load(Ordering::Relaxed) != self.committed();
+        let grows = self.role == ReplicaRole::Mirror
+            && self.counters.committed_before.load(Ordering::Relaxed) != self.committed();
         self.may_sort() && !grows && freed >= FREED_BYTES_MIN && freed >= space.live_bytes
     }
 }

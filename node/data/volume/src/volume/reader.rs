@@ -111,7 +111,7 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
     }
     let size = (size_max as u64).min(committed - offset);
     if size <= INLINE_READ_SIZE_MAX
-        && let Some(_unchanged) = volume.raw.try_read()
+        && let Some(_unchanged) = volume.locks.raw.try_read()
     {
         let mut buffer = vec![0; size as usize];
         if volume.data.read_cached_at(&mut buffer, offset)? && starts_whole(&volume, offset, &buffer) {
@@ -120,7 +120,7 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
     }
     blocking(move || {
         let mut buffer = Vec::new();
-        let unchanged = volume.raw.read();
+        let unchanged = volume.locks.raw.read();
         volume.data.append_at(&mut buffer, size as usize, offset)?;
         drop(unchanged);
         if !starts_whole(&volume, offset, &buffer) {

@@ -133,7 +133,7 @@ pub(crate) fn recheck(volume: &Volume) {
 /// Prepares a replica to receive its missing bytes. Used when the replica is shorter than the volume's sealed length.
 /// Returns the offset of the first missing byte. Blocks.
 pub(crate) fn begin_filling(volume: &Volume, epoch: Epoch) -> Result<u64, VolumeError> {
-    let _lifecycle = volume.lifecycle.lock();
+    let _lifecycle = volume.locks.lifecycle.lock();
     // This lock keeps out all other writers.
     let mut journal = volume.journal.lock();
     let (current, phase, durable) = {

@@ -29,7 +29,7 @@ impl Volume {
             let tail = self.tail.lock();
             (tail.committed, matches!(tail.phase, Phase::Sealed { .. }))
         };
-        let has_grown = self.committed_before.swap(committed, Ordering::Relaxed) != committed;
+        let has_grown = self.counters.committed_before.swap(committed, Ordering::Relaxed) != committed;
         self.may_sort() && self.index.read().wants_sorting(has_grown && !is_sealed)
     }
 
@@ -46,7 +46,7 @@ impl Volume {
     /// position. Call this before the rewrite, and hold the returned guard until the rewrite is done. At its next
     /// start, the node then reads both journals in full.
     pub(crate) fn forget_positions(&self) -> Result<MutexGuard<'_, ()>, DiskError> {
-        let sorting = self.sorting.lock();
+        let sorting = self.locks.sorting.lock();
         self.files.sorted.iter().try_for_each(|path| self.disk.remove(path))?;
         Ok(sorting)
     }
@@ -56,7 +56,7 @@ impl Volume {
     /// # Errors
     /// `Unsealed`; `DiskFull`, `Disk`: the index stays as it is.
     pub(crate) fn sort_index(&self) -> Result<(), VolumeError> {
-        let _one = self.sorting.lock();
+        let _one = self.locks.sorting.lock();
         if !self.may_sort() {
             return Err(VolumeError::Unsealed(self.id()));
         }

@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, ReadOptions};
 
-use crate::batch::Column;
-use crate::damage::{MARK_NAME, is_marked_damaged};
+use crate::engine::batch::Column;
+use crate::engine::damage::{MARK_NAME, is_marked_damaged};
 use crate::engine::{self, Slot, key, prefix_end};
 use crate::options::{self, LOG_COLUMN, STATE_COLUMN};
 use crate::store::check_format_row;

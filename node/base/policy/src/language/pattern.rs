@@ -13,7 +13,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::caller::Context;
+use crate::language::caller::Context;
 
 const WORD_BITS: usize = 64;
 const ASCII: usize = 128;

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::caller::Context;
-use crate::pattern::matches;
+use crate::language::caller::Context;
+use crate::language::pattern::matches;
 
 /// Parts of an ARN: `arn:partition:service:region:account:resource`.
 const ARN_PARTS: usize = 6;

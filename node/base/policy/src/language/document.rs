@@ -6,11 +6,11 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value};
 
-use crate::caller::{Context, UserCaller};
-use crate::condition::Condition;
-use crate::pattern::matches;
-use crate::principals::{Closeness, Principals, Visitor};
-use crate::values::arn_matches;
+use crate::language::caller::{Context, UserCaller};
+use crate::language::condition::Condition;
+use crate::language::pattern::matches;
+use crate::language::principals::{Closeness, Principals, Visitor};
+use crate::language::values::arn_matches;
 
 /// The maximum size of a document, in bytes. This is S3's limit for bucket policies.
 const DOCUMENT_SIZE_MAX: usize = 20 << 10;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::document::Policy;
+use crate::language::document::Policy;
 
 /// The caller of a request.
 #[derive(Debug, Clone, Copy)]

@@ -8,10 +8,10 @@
 
 use serde_json::Value;
 
-use crate::caller::Context;
-use crate::document::PolicyError;
-use crate::pattern::{expanded, matches};
-use crate::values::{AddressBlock, arn_matches, date_seconds};
+use crate::language::caller::Context;
+use crate::language::document::PolicyError;
+use crate::language::pattern::{expanded, matches};
+use crate::language::values::{AddressBlock, arn_matches, date_seconds};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Order {

@@ -12,8 +12,8 @@ use std::sync::OnceLock;
 use rocksdb::{ErrorKind, ReadOptions};
 
 use crate::StoreError;
-use crate::batch::Column;
 use crate::engine::Engine;
+use crate::engine::batch::Column;
 
 pub(crate) const MARK_NAME: &str = "damaged";
 

@@ -19,8 +19,8 @@
 
 use serde_json::Value;
 
-use crate::caller::{Caller, UserCaller};
-use crate::document::{PolicyError, texts};
+use crate::language::caller::{Caller, UserCaller};
+use crate::language::document::{PolicyError, texts};
 
 /// Length of an AWS account number.
 const AWS_ACCOUNT_DIGITS: usize = 12;

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{DocumentKind, Effect, Policy, PolicyError};
-use crate::caller::{Caller, Context, UserCaller};
-use crate::principals::Visitor;
+use crate::language::caller::{Caller, Context, UserCaller};
+use crate::language::principals::Visitor;
 
 fn parse(document: &Value) -> Result<Policy, PolicyError> {
     Policy::parse(&document.to_string(), DocumentKind::Bucket("photos"))

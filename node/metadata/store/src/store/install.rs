@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use crate::batch::{Batch, Writes};
+use crate::engine::batch::{Batch, Writes};
 use crate::engine::{Engine, Slot, key};
 use crate::store::Installing;
 use crate::{GroupId, StoreError};
