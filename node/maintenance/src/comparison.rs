@@ -20,9 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use futures::future::join_all;
-use meridian_replication::{
-    Local, Peers, Progress, Remote, Replication, ReplicationError, Reporter, Stable, reason_of,
-};
+use meridian_replication::{Local, Peers, Remote, Replication, ReplicationError, Reporter, reason_of};
 use meridian_types::DatacenterId;
 use meridian_volume::{FileChecks, NeedleLists, VolumeLayout};
 use meridian_wire::call;
@@ -140,7 +138,6 @@ pub struct CompareRequest {
 pub struct Comparisons {
     local: Arc<Local>,
     peers: Arc<Peers>,
-    stable: Arc<Stable>,
     remote: Arc<Remote>,
     reporter: Arc<Reporter>,
     objects: Arc<NeedleObjects>,
@@ -157,8 +154,8 @@ impl Comparisons {
         (layout, needles, checks): (Arc<dyn VolumeLayout>, NeedleLists, FileChecks),
         state: Arc<ComparisonState>,
     ) -> Arc<Self> {
-        let Replication { local, peers, progress: Progress { stable, .. }, remote, reporter, .. } = replication.clone();
-        Arc::new(Self { local, peers, stable, remote, reporter, objects, layout, needles, checks, state })
+        let Replication { local, peers, remote, reporter, .. } = replication.clone();
+        Arc::new(Self { local, peers, remote, reporter, objects, layout, needles, checks, state })
     }
 }
 

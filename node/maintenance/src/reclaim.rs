@@ -29,11 +29,11 @@ use futures::future::join_all;
 use meridian_env::entropy;
 use meridian_index::{
     ChunkRef, IndexError, LiveChunks, Operation, Outcome, ReclaimName, ReclaimRow, Reclaimable, Superseded, VersionId,
-    copy_of_renamed, is_needed_for_fall_back, needle_owners, queries,
+    copy_of_renamed, is_needed_for_fall_back, queries, query,
 };
-use meridian_partitions::ReadView;
+use meridian_partitions::Reading;
 use meridian_replicas::{KEYS_IN_CALL_MAX, Replicas};
-use meridian_replication::{Local, Peers, Progress, RECLAIM_LEVEL, Remote, Replication, Stable, in_words};
+use meridian_replication::{Local, Peers, Progress, Remote, Replication, Stable, in_words};
 use meridian_replicator::FinishedReads;
 use meridian_store::GroupView;
 use meridian_types::{BucketId, Fid, Incarnation, NeedleKey, PartitionId, Stamp, Timestamp, VolumeId};
@@ -183,33 +183,6 @@ impl Batch {
     }
 }
 
-/// Those of the needles `wanted` that an object still uses. Empty unless one of `buckets` may have shared chunks.
-fn shared_needles(
-    views: &[ReadView],
-    buckets: &[BucketId],
-    wanted: &BTreeSet<(VolumeId, NeedleKey)>,
-) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
-    let mut may_share = false;
-    for view in views {
-        for bucket in buckets {
-            may_share |= queries::may_share_chunks(view, *bucket)?;
-        }
-    }
-    if may_share { used_needles(views, wanted) } else { Ok(BTreeSet::new()) }
-}
-
-/// Those of the needles `wanted` that an object uses. Reads every row of `views`.
-fn used_needles(
-    views: &[ReadView],
-    wanted: &BTreeSet<(VolumeId, NeedleKey)>,
-) -> Result<BTreeSet<(VolumeId, NeedleKey)>, IndexError> {
-    let mut used = BTreeSet::new();
-    for view in views {
-        used.extend(needle_owners(view, wanted, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)));
-    }
-    Ok(used)
-}
-
 /// Needles of one volume.
 #[derive(Default)]
 struct Needles {
@@ -256,9 +229,9 @@ impl Reclaim {
         loop {
             tokio::time::sleep_until(began + ROUND_INTERVAL).await;
             began = Instant::now();
-            // Skip the round only if the feature level is too low, or the control group has no leader. A full disk does
-            // not stop reclaim, because reclaim frees space on it.
-            if self.local.control.feature_level() < RECLAIM_LEVEL || !self.local.control.is_led() {
+            // Skip the round only if the control group has no leader. A full disk does not stop reclaim, because
+            // reclaim frees space on it.
+            if !self.local.control.is_led() {
                 continue;
             }
             let led = self.led();
@@ -399,9 +372,7 @@ impl Reclaim {
             return Ok(false);
         }
         let wanted = copies.iter().flat_map(|copy| &copy.needles).copied().collect();
-        let views = self.all_views().await?;
-        let search = tokio::task::spawn_blocking(move || used_needles(&views, &wanted));
-        let used = search.await.map_err(in_words)?.map_err(in_words)?;
+        let used = self.used_needles(wanted).await?;
         copies.retain(|copy| !copy.needles.is_disjoint(&used));
         for MissingCopy { restore, is_certain, .. } in &copies {
             if !is_certain {
@@ -417,13 +388,18 @@ impl Reclaim {
         Ok(!copies.is_empty())
     }
 
-    /// Current views of all partitions of objects.
-    async fn all_views(&self) -> Result<Vec<ReadView>, String> {
-        let (meta, mut views) = (&self.local.meta, Vec::new());
+    /// Those of `needles` that an object uses. Reads every row of all partitions.
+    async fn used_needles(
+        &self,
+        needles: BTreeSet<(VolumeId, NeedleKey)>,
+    ) -> Result<BTreeSet<(VolumeId, NeedleKey)>, String> {
+        // Choose all states before the first search begins. Otherwise an object could be missed that is renamed
+        // meanwhile into a partition that has been searched already.
+        let (meta, mut readings) = (&self.local.meta, Vec::new());
         for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
-            views.push(meta.read(partition).await.map_err(in_words)?);
+            readings.push(meta.read(partition, query::UsedOf { needles: needles.clone() }).await.map_err(in_words)?);
         }
-        Ok(views)
+        Ok(Reading::replies(readings).await.map_err(in_words)?.into_iter().flatten().collect())
     }
 
     /// Removes from `needles` those that another key still uses, because a locked version has outlived its rename
@@ -435,25 +411,28 @@ impl Reclaim {
         if buckets.is_empty() || needles.is_empty() {
             return Ok(());
         }
-        let catalog = match meta.local_view(PartitionId::CATALOG) {
-            Ok(view) => ReadView::Here(view),
-            Err(_) => meta.read(PartitionId::CATALOG).await.map_err(in_words)?,
-        };
-        let mut lockable = Vec::new();
-        for bucket in buckets {
-            let row = queries::bucket_by_id(&catalog, bucket).map_err(in_words)?;
-            lockable.extend(row.filter(|row| row.settings.object_lock.is_some()).map(|_| bucket));
-        }
+        let lookups: Vec<_> = buckets.iter().map(|id| query::BucketById { id: *id }).collect();
+        let found = meta.query_applied(PartitionId::CATALOG, lookups).await.map_err(in_words)?;
+        let lockable = buckets
+            .into_iter()
+            .zip(found)
+            .filter(|(_, row)| row.as_ref().is_some_and(|row| row.settings.object_lock.is_some()));
+        let lockable: Vec<_> = lockable.map(|(bucket, _)| query::MayShareChunks { bucket }).collect();
         if lockable.is_empty() {
             return Ok(());
         }
-        let views = self.all_views().await?;
+        let mut may_share = false;
+        for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
+            may_share |= meta.query(partition, lockable.clone()).await.map_err(in_words)?.contains(&true);
+        }
+        if !may_share {
+            return Ok(());
+        }
         let wanted = needles.iter().flat_map(|(volume, needles)| {
             needles.keys.iter().copied().chain(needles.of_mirror.iter().map(|fid| fid.key)).map(|key| (*volume, key))
         });
         let wanted = wanted.collect();
-        let search = tokio::task::spawn_blocking(move || shared_needles(&views, &lockable, &wanted));
-        let shared = search.await.map_err(in_words)?.map_err(in_words)?;
+        let shared = self.used_needles(wanted).await?;
         for (volume, needles) in needles {
             needles.keys.retain(|key| !shared.contains(&(*volume, *key)));
             needles.of_mirror.retain(|fid| !shared.contains(&(*volume, fid.key)));
@@ -551,9 +530,8 @@ impl Reclaim {
     /// unknown.
     async fn has_renames_before(&self, incarnation: Incarnation) -> Result<bool, String> {
         for partition in self.local.meta.partitions().filter(|partition| !partition.is_catalog()) {
-            let view = self.local.meta.read(partition).await.map_err(in_words)?;
-            let is_incomplete = queries::state(&view).map_err(in_words)?.is_incomplete;
-            if is_incomplete || queries::has_renames_before(&view, self.local.own(), incarnation).map_err(in_words)? {
+            let renames = query::MayHaveRenames { origin: self.local.own(), before: incarnation };
+            if self.local.meta.query(partition, renames).await.map_err(in_words)? {
                 return Ok(true);
             }
         }

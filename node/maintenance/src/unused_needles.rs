@@ -22,12 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_env::Backoff;
-use meridian_index::{HORIZON_STEP, IndexError, PartitionState, horizon_before, queries};
+use meridian_index::{HORIZON_STEP, horizon_before, queries, query};
 use meridian_object::{BLOB_START_SIZE, blob_expiry};
-use meridian_partitions::ReadView;
 use meridian_replicas::Replicas;
-use meridian_replication::{Local, RECLAIM_LEVEL, in_words};
-use meridian_types::{Incarnation, NeedleKey, PartitionId, Timestamp, VolumeId};
+use meridian_replication::{Local, in_words};
+use meridian_types::{Incarnation, NeedleKey, Timestamp, VolumeId};
 use meridian_volume::{NeedleLists, UnknownNeedle};
 use meridian_workers::{Next, WorkError, Worker};
 use tokio::time::Instant;
@@ -98,7 +97,7 @@ impl Worker for UnusedNeedles {
     }
 
     async fn step(&mut self) -> Result<Next, WorkError> {
-        if self.local.control.feature_level() >= RECLAIM_LEVEL && self.local.control.is_led() {
+        if self.local.control.is_led() {
             self.raise_horizons().await;
             self.run().await?;
         }
@@ -214,15 +213,20 @@ impl UnusedNeedles {
         let mut incarnation = Incarnation(0);
         let mut used: Used = volumes.iter().map(|volume| (*volume, Vec::new())).collect();
         for partition in meta.partitions().filter(|partition| !partition.is_catalog()) {
-            let view = match meta.local_view(partition) {
-                Ok(view) => ReadView::Here(view), // a stale view is safe: its horizon is equally old
-                Err(_) => meta.read(partition).await.map_err(in_words)?,
-            };
-            let read = tokio::task::spawn_blocking(move || used_in(partition, &view, used));
-            let (of_partition, state, found) = read.await.map_err(in_words)??;
-            (greatest, closed) = (greatest.max(of_partition), closed.min(state.closed));
-            incarnation = incarnation.max(state.incarnation);
-            (horizon, used) = (horizon.min(of_partition), found);
+            // A stale state is safe: its horizon is equally old.
+            let found =
+                meta.query_applied(partition, query::UsedIn { volumes: volumes.to_vec() }).await.map_err(in_words)?;
+            if found.horizon == Timestamp::ZERO {
+                return Err(format!("partition {partition} has no horizon yet"));
+            }
+            if found.is_incomplete {
+                return Err(format!("partition {partition} is being copied: rows that refer to needles are missing"));
+            }
+            (horizon, greatest) = (horizon.min(found.horizon), greatest.max(found.horizon));
+            (closed, incarnation) = (closed.min(found.closed), incarnation.max(found.incarnation));
+            for (volume, keys) in found.needles {
+                used.entry(volume).or_default().extend(keys);
+            }
         }
         // The views are taken at different times, so an object that was renamed during the scan may be missing from the
         // view of its new partition. The old partition keeps a `MovedRow` that lists the object's needles, but only
@@ -293,28 +297,4 @@ impl UnusedNeedles {
         self.searched.insert(volume, searched);
         Ok(())
     }
-}
-
-/// Adds to `used` the needles that a partition refers to, but only for the volumes that are already in `used`. Returns
-/// the partition's horizon, its state, and the extended `used`.
-fn used_in(
-    partition: PartitionId,
-    view: &ReadView,
-    mut used: Used,
-) -> Result<(Timestamp, PartitionState, Used), String> {
-    let horizon = queries::horizon(view).map_err(in_words)?;
-    if horizon == Timestamp::ZERO {
-        return Err(format!("partition {partition} has no horizon yet"));
-    }
-    if queries::copy_row(view).map_err(in_words)?.is_some_and(|copy| copy.is_incomplete()) {
-        return Err(format!("partition {partition} is being copied: rows that refer to needles are missing"));
-    }
-    let state = queries::state(view).map_err(in_words)?;
-    let visited: Result<(), IndexError> = queries::visit_chunks(view, &mut |chunk| {
-        if let Some(keys) = used.get_mut(&chunk.fid.volume) {
-            keys.extend(chunk.fids().map(|fid| fid.key));
-        }
-    });
-    visited.map_err(in_words)?;
-    Ok((horizon, state, used))
 }

@@ -27,7 +27,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_index::{
     DATACENTER_NODES_MAX, DatacenterNode, DatacenterRefusal, DatacenterRow, DatacenterState, FALL_BACK_DATACENTER,
-    Operation, Outcome, queries,
+    Operation, Outcome, queries, query,
 };
 use meridian_partitions::MetaError;
 use meridian_types::{DatacenterId, DatacenterName, NodeId, PartitionId, Stamp, Timestamp, VolumeId};
@@ -337,9 +337,7 @@ impl Datacenters {
     }
 
     async fn catalog_rows(&self) -> Result<Vec<DatacenterRow>, ReplicationError> {
-        let view = self.local.meta.read(PartitionId::CATALOG).await;
-        let view = view.map_err(|error| self.catalog_error("read the catalog", error))?;
-        Ok(queries::datacenters(&view)?)
+        self.local.query(PartitionId::CATALOG, "read the catalog", query::Datacenters {}).await
     }
 
     fn catalog_error(&self, what: &'static str, source: MetaError) -> ReplicationError {

@@ -8,13 +8,13 @@
 //! Invariants: no setting of the machine's network is changed; the disconnected datacenter still serves its clients;
 //! every node reports the log positions of the whole datacenter.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_index::kv::KvRead;
-use meridian_index::{Mutation, VersionKind, queries};
-use meridian_replicator::LogEntry;
+use meridian_index::{Mutation, VersionKind, query};
+use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_types::{BucketId, DatacenterId, Incarnation, PartitionId, Sequence, Timestamp};
 use meridian_wire::call;
 use meridian_wire::replication::{CloseLinksReply, CloseLinksRequest};
@@ -28,7 +28,6 @@ use crate::error::ReplicationError;
 use crate::local::Local;
 use crate::peers::Peers;
 use crate::progress::{Closing, Progress, Watermarks};
-use crate::report::whole_through;
 
 /// The longest time for which links stay closed without a renewal.
 pub const LINKS_CLOSED_MS_MAX: u32 = 60_000;
@@ -240,13 +239,13 @@ impl Drill {
             DrillPosition { datacenter: self.local.config.datacenter_name.to_string(), ..DrillPosition::default() };
         let data = self.peers.sources().get(of).map_or(Timestamp::ZERO, |source| self.watermarks.of(&source).1);
         for partition in self.local.meta.partitions() {
-            let view = self.local.view(partition, "read a partition").await?;
             let (applied, whole) = if of == self.local.own() {
-                let head = queries::log_head(&view, of)?.position;
+                let head = self.local.query(partition, "read a partition", query::Head { own: of }).await?;
                 (head, head.sequence)
             } else {
-                let applied = queries::cursor(&view, of)?.position;
-                (applied, whole_through(&view, &applied, data)?)
+                self.local
+                    .query(partition, "read a partition", query::WholeThrough { origin: of, watermark: data })
+                    .await?
             };
             position.applied.push((partition.0, applied.incarnation.0, applied.sequence.0));
             position.whole.push((partition.0, applied.incarnation.0, whole.0));
@@ -264,13 +263,12 @@ impl Drill {
     /// A partition can't be read, or an entry is damaged.
     pub async fn drill_writes(&self, request: &WritesRequest) -> Result<WritesReport, ReplicationError> {
         let (own, through) = (self.local.own(), Timestamp::from_raw(request.through));
-        let catalog = self.local.view(PartitionId::CATALOG, "read a partition").await?;
+
         let mut report = WritesReport::default();
         for place in &request.after {
-            let view = self.local.view(PartitionId(place.0), "read a partition").await?;
             let mut last = *place;
             while report.writes.len() < WRITES_MAX {
-                let found = writes_behind(&view, &catalog, own, last, through)?;
+                let found = writes_behind(&self.local, own, last, through).await?;
                 let Some(write) = found.last() else { break };
                 last = write.place;
                 report.writes.extend(found);
@@ -284,17 +282,17 @@ impl Drill {
 }
 
 /// Reads the next writes after a position in this datacenter's log. Writes stamped after `through` are omitted.
-fn writes_behind(
-    view: &dyn KvRead,
-    catalog: &dyn KvRead,
+async fn writes_behind(
+    local: &Local,
     own: DatacenterId,
     (partition, incarnation, sequence): DrillPlace,
     through: Timestamp,
 ) -> Result<Vec<DrillWrite>, ReplicationError> {
     // Start no earlier than the oldest entry that is kept. Older entries have reached every datacenter.
-    let from = Sequence(sequence + 1).max(queries::oldest_kept(view, own)?);
-    let entries = queries::log_entries(view, own, Incarnation(incarnation), from, ENTRIES_MAX, ENTRIES_SIZE_MAX)?;
-    let mut writes = Vec::new();
+    let from = OriginCursor { incarnation: Incarnation(incarnation), sequence: Sequence(sequence + 1) };
+    let entries = query::Entries { origin: own, from, entries_max: ENTRIES_MAX, bytes_max: ENTRIES_SIZE_MAX };
+    let entries = local.query(PartitionId(partition), "read a partition", entries).await?;
+    let (mut found, mut buckets) = (Vec::new(), BTreeSet::new());
     for entry in &entries {
         let unreadable = |reason: String| ReplicationError::Damaged { partition, reason };
         let entry = LogEntry::decode(entry).map_err(|error| unreadable(error.to_string()))?;
@@ -303,17 +301,21 @@ fn writes_behind(
         }
         let mutation = Mutation::decode(&entry.mutation).map_err(|error| unreadable(error.to_string()))?;
         let place = (partition, entry.incarnation.0, entry.sequence.0);
-        let write = described(mutation, |bucket| {
-            let row = queries::bucket_by_id(catalog, bucket).ok().flatten();
-            row.map_or_else(|| bucket.to_string(), |row| row.name.to_string())
+        described(mutation.clone(), |bucket| {
+            buckets.insert(bucket);
+            String::new()
         });
-        writes.push(DrillWrite { place, at_ms: entry.stamp.timestamp.unix_ms(), ..write });
+        found.push((place, entry.stamp.timestamp.unix_ms(), mutation));
     }
-    Ok(writes)
+    let name_of = local.bucket_names(buckets, "read a partition").await?;
+    Ok(found
+        .into_iter()
+        .map(|(place, at_ms, mutation)| DrillWrite { place, at_ms, ..described(mutation, &name_of) })
+        .collect())
 }
 
 /// Describes a mutation. The caller fills in the log position and the time.
-fn described(mutation: Mutation, name_of: impl Fn(BucketId) -> String) -> DrillWrite {
+fn described(mutation: Mutation, mut name_of: impl FnMut(BucketId) -> String) -> DrillWrite {
     let write = |what: &str, bucket: String, key: String| DrillWrite {
         place: (0, 0, 0),
         at_ms: 0,

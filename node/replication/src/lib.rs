@@ -61,7 +61,6 @@ pub use nodes::{AddedNode, CopyListing, NodeEntry, NodeListing, Nodes, RemovedNo
 pub use own_logs::{KeptLog, KeptVolumes, OwnLogs};
 pub use peers::{Link, Peers, RANGE_BYTES_MAX, REPORT_DEADLINE, Sibling, Source, range_path};
 pub use progress::{Lags, OriginPoint, Progress, Stable, StableStatus, WaitFailure, WaitReport, WaitRequest, Waits};
-pub use renames::RECLAIM_LEVEL;
 pub use report::{LiveNodes, MaintenanceReport, RebuildListing, RebuildProgress, ReclaimListing, Reporter, kept_log};
 pub use requests::{ForwardedClient, Forwarding, Remote};
 pub use service::{BootKnowledge, BootMemory, ForwardHandler, ReplicationService, serve_bulk, starting};

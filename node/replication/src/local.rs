@@ -1,11 +1,13 @@
 //! The layers of this node below replication, and plain questions about them. `Local` holds no state of replication.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meridian_control::{Control, RebuildRecord, RebuildStage};
 use meridian_env::HybridClock;
+use meridian_index::query::{self, Query};
 use meridian_index::{CopyReason, CopyRow, DatacenterState, queries};
-use meridian_partitions::{Meta, ReadView};
+use meridian_partitions::Meta;
 use meridian_replicator::{Cursor, meta_watermark};
 use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Timestamp};
 use meridian_volume::VolumeStates;
@@ -84,13 +86,27 @@ impl Local {
         self.meta.is_here(partition) && self.meta.leader(partition).is_some()
     }
 
-    /// A current view of a partition. `what` names the purpose in the error.
-    pub(crate) async fn view(&self, partition: PartitionId, what: &'static str) -> Result<ReadView, ReplicationError> {
-        self.meta.read(partition).await.map_err(|source| ReplicationError::Meta {
-            what,
-            datacenter: self.own(),
-            source,
-        })
+    /// Runs a query on the current state of a partition. `what` names the purpose in the error.
+    pub(crate) async fn query<Q: Query>(
+        &self,
+        partition: PartitionId,
+        what: &'static str,
+        query: Q,
+    ) -> Result<Q::Reply, ReplicationError> {
+        let reply = self.meta.query(partition, query).await;
+        reply.map_err(|source| ReplicationError::Meta { what, datacenter: self.own(), source })
+    }
+
+    /// Returns a function that gives the names of these buckets. For an unknown bucket, it gives the id.
+    pub(crate) async fn bucket_names(
+        &self,
+        ids: BTreeSet<BucketId>,
+        what: &'static str,
+    ) -> Result<impl Fn(BucketId) -> String + use<>, ReplicationError> {
+        let lookups: Vec<_> = ids.iter().map(|id| query::BucketById { id: *id }).collect();
+        let rows = self.query(PartitionId::CATALOG, what, lookups).await?;
+        let names: BTreeMap<_, _> = ids.into_iter().zip(rows).filter_map(|(id, row)| Some((id, row?.name))).collect();
+        Ok(move |id: BucketId| names.get(&id).map_or_else(|| id.to_string(), ToString::to_string))
     }
 
     /// The current incarnation of this datacenter's logs. This number increases when the datacenter begins new logs,

@@ -12,24 +12,19 @@
 //! each old name; the renames of a lost datacenter are complete before it is forgotten; a datacenter that has lost some
 //! of its own log entries deletes no bytes before its earlier renames are complete.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use meridian_index::kv::KvRead;
-use meridian_index::{OpenRename, Operation, Outcome, RemovedName, VersionMode, is_derived, queries};
-use meridian_partitions::ReadView;
-use meridian_types::{BucketId, DatacenterId, FeatureLevel, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
+use meridian_index::{OpenRename, Operation, Outcome, RemovedName, VersionMode, is_derived, queries, query};
+use meridian_types::{BucketId, DatacenterId, ObjectKey, PartitionId, Stamp, Timestamp, partition_of};
 use meridian_workers::{WorkError, Workers};
 
 use crate::error::in_words;
 use crate::local::Local;
 use crate::progress::{Progress, Stable};
-
-/// The lowest feature level that has the commands for reclaim.
-pub const RECLAIM_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The time between two checks of the renames.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,9 +52,6 @@ impl Renames {
 
     /// Completes the renames that have reached every datacenter, and drops their rows.
     async fn round(self: Arc<Self>) -> Result<(), WorkError> {
-        if self.local.control.feature_level() < RECLAIM_LEVEL {
-            return Ok(());
-        }
         let mut outcome = Ok(());
         for partition in self.local.meta.partitions().filter(|one| !one.is_catalog() && self.local.meta.serving(*one)) {
             if let Err(reason) = self.complete_settled_renames(partition).await {
@@ -105,17 +97,18 @@ impl Renames {
         let partitions = || self.local.meta.partitions().filter(|partition| !partition.is_catalog());
         let (mut renamed, mut known_through) = (BTreeSet::new(), Timestamp::MAX);
         for partition in partitions() {
-            let view = self.local.meta.read(partition).await.map_err(in_words)?;
-            known_through = known_through.min(queries::cursor(&view, lost).map_err(in_words)?.applied_through);
+            let logs = (query::Applied { origin: lost }, query::AllApplied {});
+            let (cursor, cursors) = self.local.meta.query(partition, logs).await.map_err(in_words)?;
+            known_through = known_through.min(cursor.applied_through);
+            let origins: Vec<_> = cursors.iter().map(|(origin, _)| *origin).chain([self.local.own()]).collect();
             // Process the renames of all datacenters, because other datacenters may be lost too. If the bytes of a
             // key's newest version were lost, the key later falls back to an older version. The key must not fall back
             // to a version that has been renamed.
-            for origin in self.origins(&view)? {
+            for origin in origins {
                 let mut after = Timestamp::ZERO;
                 loop {
-                    let view = self.local.meta.read(partition).await.map_err(in_words)?;
-                    let renames = queries::open_renames(&view, origin, (after, Timestamp::MAX), RENAMES_IN_BATCH);
-                    let renames = renames.map_err(in_words)?;
+                    let renames = query::OpenRenames { origin, after, limit: RENAMES_IN_BATCH };
+                    let renames = self.local.meta.query(partition, renames).await.map_err(in_words)?;
                     let Some(last) = renames.last() else { break };
                     after = last.stamp.timestamp;
                     self.remove_old_names(&renames, Timestamp::MAX, Timestamp::ZERO).await?;
@@ -134,8 +127,8 @@ impl Renames {
         for partition in partitions() {
             let mut after = known_through;
             loop {
-                let view = self.local.meta.read(partition).await.map_err(in_words)?;
-                let names = queries::removed_names(&view, lost, after, RENAMES_IN_BATCH).map_err(in_words)?;
+                let names = query::RemovedNames { origin: lost, after, limit: RENAMES_IN_BATCH };
+                let names = self.local.meta.query(partition, names).await.map_err(in_words)?;
                 let Some(last) = names.last() else { break };
                 after = last.removed.timestamp;
                 let left = names.into_iter().filter(|name| name.removed.timestamp <= until);
@@ -157,8 +150,8 @@ impl Renames {
     }
 
     async fn version_mode_of(&self, bucket: BucketId) -> Result<VersionMode, String> {
-        let catalog = self.local.meta.read(PartitionId::CATALOG).await.map_err(in_words)?;
-        let row = queries::bucket_by_id(&catalog, bucket).map_err(in_words)?;
+        let row =
+            self.local.meta.query(PartitionId::CATALOG, query::BucketById { id: bucket }).await.map_err(in_words)?;
         Ok(row.map_or(VersionMode::Null, |row| row.settings.version_mode()))
     }
 
@@ -186,17 +179,23 @@ impl Renames {
         left: Timestamp,
         settled: Timestamp,
     ) -> Result<Vec<Stamp>, String> {
-        let mut views = BTreeMap::<PartitionId, ReadView>::new();
+        let mut lookups = BTreeMap::<PartitionId, Vec<_>>::new();
+        for OpenRename { row, .. } in renames {
+            for name in &row.old_names {
+                let lookup = query::RemovedAt { bucket: row.bucket, name: name.clone() };
+                lookups.entry(self.partition_of(row.bucket, &name.key)).or_default().push(lookup);
+            }
+        }
+        let mut replies = BTreeMap::new();
+        for (partition, lookups) in lookups {
+            replies.insert(partition, self.local.meta.query(partition, lookups).await.map_err(in_words)?.into_iter());
+        }
         let (mut complete, mut removals) = (Vec::new(), Vec::new());
         for OpenRename { stamp, row } in renames {
             let mut is_complete = true;
             for name in &row.old_names {
                 let partition = self.partition_of(row.bucket, &name.key);
-                let view = match views.entry(partition) {
-                    Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(new) => new.insert(self.local.meta.read(partition).await.map_err(in_words)?),
-                };
-                let removed_at = queries::removed_at(view, row.bucket, name).map_err(in_words)?;
+                let removed_at = replies.get_mut(&partition).and_then(Iterator::next).ok_or("a reply is incomplete")?;
                 is_complete &= removed_at.is_some_and(|at| at.timestamp <= settled);
                 if removed_at.is_some() || stamp.timestamp > left {
                     continue;

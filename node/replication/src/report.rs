@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_control::{VolumeState, WatermarkReport};
-use meridian_index::kv::KvRead;
 use meridian_index::{IndexError, queries};
 use meridian_replicator::{LogEntry, StreamState};
 use meridian_store::GroupView;
@@ -385,7 +384,7 @@ fn source_status(reporter: &Reporter, source: &Source, committed: &[WatermarkRep
             .meta
             .local_view(partition)
             .ok()
-            .and_then(|view| whole_through(&view, &cursor.position, data).ok());
+            .and_then(|view| queries::whole_through(&view, &cursor.position, data).ok());
         let sequence = whole.map_or(0, |sequence| sequence.0);
         durable.push(PartitionSequence { partition: u32::from(partition.0), sequence });
     }
@@ -430,37 +429,6 @@ fn source_status(reporter: &Reporter, source: &Source, committed: &[WatermarkRep
         mirrored_bytes: facts.watermark.durable_bytes(),
         through: facts.through.map_or(0, |relay| u32::from(relay.get())),
     }
-}
-
-/// Among the applied entries of an origin's log, finds the last one that is stamped at or below `watermark`, and
-/// returns its sequence number. Stamps increase with sequence numbers (stamps-only-rise), so a binary search finds the
-/// entry. Entries that were already trimmed from the log count as below the watermark.
-pub(crate) fn whole_through(
-    view: &dyn KvRead,
-    applied: &LogPosition,
-    watermark: Timestamp,
-) -> Result<Sequence, IndexError> {
-    let is_whole = |sequence: u64| -> Result<bool, IndexError> {
-        let from = Sequence(sequence);
-        let entries = queries::log_entries(view, applied.origin, applied.incarnation, from, 1, usize::MAX)?;
-        let entry = entries.first().and_then(|entry| LogEntry::decode(entry).ok());
-        Ok(entry.is_some_and(|entry| entry.sequence.0 <= sequence && entry.stamp.timestamp <= watermark))
-    };
-    let last = applied.sequence.0;
-    if last == 0 || is_whole(last)? {
-        return Ok(applied.sequence);
-    }
-    // Loop invariant: the entries up to `whole` are at or below the watermark, and entry `missing` is not.
-    let (mut whole, mut missing) = (queries::oldest_kept(view, applied.origin)?.0.saturating_sub(1), last);
-    while whole + 1 < missing {
-        let middle = whole + (missing - whole) / 2;
-        if is_whole(middle)? {
-            whole = middle;
-        } else {
-            missing = middle;
-        }
-    }
-    Ok(Sequence(whole))
 }
 
 impl Reporter {

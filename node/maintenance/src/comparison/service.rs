@@ -13,7 +13,7 @@ use meridian_index::{
     ComparisonRequest, CopyPhase, Correction, IndexMachine, decode_corrections, encode_corrections, queries,
     respond_to_comparison,
 };
-use meridian_replication::{Inspection, LedBacklog, RECLAIM_LEVEL, ReplicationService, starting};
+use meridian_replication::{Inspection, LedBacklog, ReplicationService, starting};
 use meridian_types::{FileGeneration, PartitionId};
 use meridian_volume::VolumeError;
 use meridian_wire::comparison::comparison_server::Comparison as ComparisonRpc;
@@ -175,9 +175,6 @@ pub(crate) async fn correct_rows(
     corrections: Vec<Correction>,
     passed_on: bool,
 ) -> Result<(), Status> {
-    if comparisons.local.control.feature_level() < RECLAIM_LEVEL {
-        return Err(Status::failed_precondition("some nodes of this datacenter still run an older release"));
-    }
     if passed_on || comparisons.local.meta.serving(partition) {
         let corrected = comparisons.local.meta.correct(partition, corrections).await;
         return corrected.map_err(|error| Status::unavailable(error.to_string()));

@@ -15,7 +15,7 @@ use std::time::Duration;
 use meridian_env::RealDisk;
 use meridian_env::disk::{read_file, replace_file};
 use meridian_index::{Comparison, ComparisonReply, CopyPhase, Correction, Difference, IndexMachine, queries};
-use meridian_replication::{RECLAIM_LEVEL, Source, reason_of};
+use meridian_replication::{Source, reason_of};
 use meridian_store::GroupView;
 use meridian_types::{
     DatacenterId, PartitionId, RecordError, RecordKind, Sound, VolumeId, decode_record, encode_record,
@@ -421,9 +421,6 @@ impl ComparisonWorker {
         source: &Source,
         correction: Correction,
     ) -> Result<(), String> {
-        if self.comparisons.stable.log_feature_level() < RECLAIM_LEVEL {
-            return Err("the other datacenter still runs an older release".to_owned());
-        }
         let request = CorrectRowsRequest {
             caller: self.comparisons.local.caller(),
             partition: u32::from(partition.0),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_index::{ReclaimName, Reclaimable};
-use meridian_replication::{Local, Peers, RECLAIM_LEVEL, Stable, short_duration};
+use meridian_replication::{Local, Peers, Stable, short_duration};
 use meridian_replicator::StableTimes;
 use meridian_types::PartitionId;
 use parking_lot::Mutex;
@@ -67,9 +67,7 @@ impl ReclaimFigures {
         if self.totals().0 == 0 {
             return String::new();
         }
-        if local.control.feature_level() < RECLAIM_LEVEL {
-            return "a node of this datacenter runs an older release".to_owned();
-        }
+
         let (StableTimes { data, .. }, held_by) = stable.times_and_slowest_link();
         let behind_ms = local.clock.wall().ms_since(data);
         if let Some((_, slowest)) = held_by.filter(|_| behind_ms > LAG_MS_SHOWN) {

@@ -13,12 +13,10 @@
 use meridian_index::queries;
 use meridian_replication::{in_words, kept_log};
 use meridian_replicator::OriginCursor;
-use meridian_types::{FeatureLevel, LogPosition, PartitionId, Sequence};
+use meridian_types::{LogPosition, PartitionId, Sequence};
 
 use crate::reclaim::Reclaim;
 
-/// From this feature level on, every node understands the command that cuts a log.
-const CUT_LEVEL: FeatureLevel = FeatureLevel(2);
 /// A cut shrinks a log to this percentage of the partition's share of `log.retain_bytes`. The margin prevents another
 /// cut immediately afterwards.
 const LEFT_PERCENT: u64 = 85;
@@ -54,7 +52,7 @@ fn cut_through(head: &LogPosition, count: u64, bytes: u64, share: u64) -> Option
 pub(crate) async fn cut(reclaim: &Reclaim, partition: PartitionId) -> Result<(), String> {
     let members = reclaim.peers.sources().ids();
     let present = reclaim.stable.present(&members);
-    if present.len() == members.len() || reclaim.local.control.feature_level() < CUT_LEVEL {
+    if present.len() == members.len() {
         return Ok(());
     }
     let share = reclaim.local.config.limits.log_retain_bytes / (u64::from(reclaim.local.meta.partition_count()) + 1);

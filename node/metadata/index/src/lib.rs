@@ -3,8 +3,9 @@
 //!
 //! A raft group passes each committed command to [`IndexMachine`], which returns a response and collects its writes in
 //! an overlay (a buffer in memory). The caller commits those writes as one atomic batch. The code that serves clients
-//! and the code that replicates between datacenters both read through the functions of [`queries`]. The crate uses no
-//! I/O, clock or randomness, so the same code runs in a node and in simulation.
+//! and the code that replicates between datacenters both read through the functions of [`queries`], or send a [`query`]
+//! to the node that has the rows. The crate uses no I/O, clock or randomness, so the same code runs in a node and in
+//! simulation.
 //!
 //! Invariants: `apply` depends only on the stored rows and the command. One atomic write covers a change, its
 //! replication log entry, the row that it replaces, and the position up to which the log of another datacenter is
@@ -13,6 +14,7 @@
 
 mod apply;
 mod command;
+mod comparison;
 #[cfg(test)]
 mod convergence_tests;
 mod error;
@@ -20,6 +22,7 @@ mod keys;
 pub mod kv;
 mod log;
 pub mod queries;
+pub mod query;
 mod rows;
 #[cfg(test)]
 mod testing;
@@ -35,12 +38,12 @@ pub use command::{
     Command, Condition, Correction, Mutation, MutationError, Operation, Outcome, PartChoice, Proposal, RemoteBatch,
     RemoteOutcome, Response, Wanted,
 };
-pub use error::IndexError;
-pub use log::backlog::{Unarrived, unarrived};
-pub use log::comparison::{
+pub use comparison::{
     Compared, Comparison, ComparisonReply, ComparisonRequest, Difference, decode_corrections, encode_corrections,
     respond as respond_to_comparison,
 };
+pub use error::IndexError;
+pub use log::backlog::{Unarrived, unarrived};
 pub use log::events::{EventBacklog, EventKind, EventPage, ObjectEvent, event_backlog, events_behind, events_since};
 pub use queries::compared_rows::ComparedRow;
 pub use queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow};
@@ -48,7 +51,7 @@ pub use queries::derived::{copy_of_renamed, directly_after};
 pub use queries::event_rows::{EventMove, EventTarget};
 pub use queries::kms_rows::{KmsKeyChange, KmsKeyRow, is_kms_key_id, kms_key_row, kms_key_rows};
 pub use queries::list::{ListPage, ListQuery, list, list_planted};
-pub use queries::lost_versions::{LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
+pub use queries::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
 pub use queries::lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
 pub use queries::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};
 pub use queries::needle_owners::{NeedleOwner, needle_owners};

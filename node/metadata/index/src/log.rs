@@ -1,6 +1,5 @@
-//! Reads that decode the entries of the replication logs: events, unarrived writes, and the comparison of datacenters.
+//! Reads that decode the entries of the replication logs: logged versions, events and unarrived writes.
 
 pub(crate) mod backlog;
-pub(crate) mod comparison;
 pub(crate) mod events;
 pub(crate) mod logged;

@@ -30,7 +30,8 @@ use std::borrow::Borrow;
 use bytes::Bytes;
 use meridian_replicator::{Cursor, LogEntry, LogHead, OriginCursor, StableTimes};
 use meridian_types::{
-    BucketId, BucketName, DatacenterId, EntryHash, Incarnation, LogPosition, ObjectKey, Sequence, Stamp, UploadId,
+    BucketId, BucketName, DatacenterId, EntryHash, Incarnation, LogPosition, ObjectKey, Sequence, Stamp, Timestamp,
+    UploadId,
 };
 
 use crate::error::IndexError;
@@ -766,4 +767,34 @@ pub fn guards_locks(kv: &dyn KvRead) -> Result<bool, IndexError> {
 /// `IndexError` when the store fails.
 pub fn may_share_chunks(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, IndexError> {
     Ok(kv.get(&keys::guarded_nulls(bucket))?.is_some_and(|marker| marker[..] == *SHARES_CHUNKS))
+}
+
+/// Among the applied entries of an origin's log, finds the last one that is stamped at or below `watermark`, and
+/// returns its sequence number. Stamps increase with sequence numbers (stamps-only-rise), so a binary search finds the
+/// entry. Entries that were already trimmed from the log count as below the watermark.
+///
+/// # Errors
+/// `IndexError` when the store fails or a row is damaged.
+pub fn whole_through(view: &dyn KvRead, applied: &LogPosition, watermark: Timestamp) -> Result<Sequence, IndexError> {
+    let is_whole = |sequence: u64| -> Result<bool, IndexError> {
+        let from = Sequence(sequence);
+        let entries = log_entries(view, applied.origin, applied.incarnation, from, 1, usize::MAX)?;
+        let entry = entries.first().and_then(|entry| LogEntry::decode(entry).ok());
+        Ok(entry.is_some_and(|entry| entry.sequence.0 <= sequence && entry.stamp.timestamp <= watermark))
+    };
+    let last = applied.sequence.0;
+    if last == 0 || is_whole(last)? {
+        return Ok(applied.sequence);
+    }
+    // Loop invariant: the entries up to `whole` are at or below the watermark, and entry `missing` is not.
+    let (mut whole, mut missing) = (oldest_kept(view, applied.origin)?.0.saturating_sub(1), last);
+    while whole + 1 < missing {
+        let middle = whole + (missing - whole) / 2;
+        if is_whole(middle)? {
+            whole = middle;
+        } else {
+            missing = middle;
+        }
+    }
+    Ok(Sequence(whole))
 }

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_env::HybridClock;
-use tokio::sync::{Notify, watch};
+use meridian_workers::{Next, WorkError, Worker};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::replicas::Slots;
@@ -24,30 +25,32 @@ pub(crate) struct Closing {
     pub(crate) activity: Arc<Notify>,
     pub(crate) interval: Duration,
     pub(crate) interval_idle: Duration,
-    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) has_waited: bool,
+}
+
+impl Worker for Closing {
+    fn name(&self) -> String {
+        "closed timestamps of partitions".to_owned()
+    }
+
+    async fn step(&mut self) -> Result<Next, WorkError> {
+        // The first tick waits like all others.
+        if std::mem::replace(&mut self.has_waited, true) {
+            self.tick().await;
+        }
+        Ok(Next::Idle)
+    }
+
+    async fn wait_for_work(&mut self) {
+        let last = Instant::now();
+        tokio::select! {
+            () = self.activity.notified() => tokio::time::sleep_until(last + self.interval).await,
+            () = tokio::time::sleep_until(last + self.interval_idle) => {}
+        }
+    }
 }
 
 impl Closing {
-    /// Runs until `stop` is set or its sender is dropped.
-    pub(crate) async fn run(self) {
-        let mut stop = self.stop.clone();
-        tokio::select! {
-            () = stopped(&mut stop) => {}
-            () = self.tick_for_ever() => {}
-        }
-    }
-
-    async fn tick_for_ever(&self) {
-        loop {
-            let last = Instant::now();
-            tokio::select! {
-                () = self.activity.notified() => tokio::time::sleep_until(last + self.interval).await,
-                () = tokio::time::sleep_until(last + self.interval_idle) => {}
-            }
-            self.tick().await;
-        }
-    }
-
     async fn tick(&self) {
         let serving: Vec<_> = self.slots.all().into_iter().filter(|slot| slot.is_serving()).collect();
         if serving.is_empty() {
@@ -65,9 +68,4 @@ impl Closing {
             Err(error) => tracing::debug!(%error, "could not get a timestamp for closing the partitions"),
         }
     }
-}
-
-/// Returns once `stop` is set or its sender is gone.
-pub(crate) async fn stopped(stop: &mut watch::Receiver<bool>) {
-    let _ = stop.wait_for(|stopped| *stopped).await;
 }

@@ -16,9 +16,11 @@ mod copying;
 mod error;
 mod meta;
 mod proposer;
+mod reading;
 mod replicas;
 mod slot;
 
 pub use error::MetaError;
-pub use meridian_raft::{GroupMembers, JoiningReplica, MemberChange, ReadView};
+pub use meridian_raft::{GroupMembers, JoiningReplica, MemberChange};
 pub use meta::{Meta, MetaConfig};
+pub use reading::Reading;

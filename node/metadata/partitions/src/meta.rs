@@ -16,24 +16,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use meridian_env::HybridClock;
+use meridian_index::query::{self, Query};
 use meridian_index::{
     BucketHome, Command, Correction, EventMove, Operation, Outcome, ROWS_COUNTED_MAX, ReclaimName, RemoteOutcome,
     Response, WriteFreezeAttempt, queries,
 };
-use meridian_raft::{GroupMembers, Leadership, MemberChange, RaftError, RaftHost, ReadView};
+use meridian_raft::{GroupMembers, Leadership, MemberChange, RaftError, RaftHost, ReadAt};
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_store::{GroupId, GroupView};
 use meridian_topology::GroupPlan;
 use meridian_types::{BucketId, DatacenterId, Incarnation, NodeId, PartitionId, RequestId, Stamp, Timestamp};
-use parking_lot::Mutex;
+use meridian_workers::{StopOnDrop, Workers};
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
 
 use crate::MetaError;
 use crate::closing::Closing;
 use crate::proposer::EntryCommand;
+use crate::reading::Reading;
 use crate::replicas::{Follower, Plan, Slots, Starter};
 use crate::slot::Slot;
 
@@ -98,8 +101,8 @@ struct Inner {
     plan: watch::Sender<Option<Arc<Plan>>>,
     advanced: Arc<watch::Sender<u64>>,
     activity: Arc<Notify>,
-    stop: watch::Sender<bool>,
-    tasks: Mutex<Vec<JoinHandle<()>>>,
+    workers: Workers,
+    _stop: StopOnDrop,
     requests: AtomicU64,
 }
 
@@ -112,14 +115,15 @@ impl Meta {
     /// `Unavailable` when a group does not start, `Damaged` when its state cannot be read.
     pub async fn start(config: MetaConfig, host: Arc<RaftHost>, clock: Arc<HybridClock>) -> Result<Meta, MetaError> {
         assert!(config.partitions > 0, "a cluster has at least one partition");
-        let (stop, stopping) = watch::channel(false);
+        let workers = host.workers().group();
+        let _stop = workers.stop_on_drop();
         let starter = Starter {
             datacenter: config.datacenter,
             host: host.clone(),
             clock: clock.clone(),
             activity: Arc::new(Notify::new()),
             advanced: Arc::new(watch::Sender::new(0)),
-            stop: stopping.clone(),
+            workers: workers.clone(),
             wait: Duration::from_millis(config.propose_wait_ms_max),
         };
         let partitions: Vec<PartitionId> = all_partitions(config.partitions).collect();
@@ -150,7 +154,7 @@ impl Meta {
             activity: starter.activity.clone(),
             interval: Duration::from_millis(config.closed_interval_ms),
             interval_idle: Duration::from_millis(config.closed_interval_idle_ms),
-            stop: stopping,
+            has_waited: false,
         };
         let (plan, changes) = watch::channel(None);
         let (advanced, activity) = (starter.advanced.clone(), starter.activity.clone());
@@ -163,10 +167,12 @@ impl Meta {
             replicas,
             leaving: BTreeSet::new(),
         };
-        let tasks = Mutex::new(vec![tokio::spawn(closing.run()), tokio::spawn(follower.run())]);
+        workers.spawn(closing);
+        workers.run_to_end("replicas of partitions", |health| follower.run(health));
         let partitions = config.partitions;
         let requests = AtomicU64::new(0);
-        Ok(Meta { inner: Arc::new(Inner { host, slots, partitions, plan, advanced, activity, stop, tasks, requests }) })
+        let inner = Inner { host, slots, partitions, plan, advanced, activity, workers, _stop, requests };
+        Ok(Meta { inner: Arc::new(inner) })
     }
 
     /// Makes the groups follow the committed plan: this node starts the replicas that it should have, changes the
@@ -226,23 +232,43 @@ impl Meta {
         self.slot(partition)?.propose(request, operation, chunk_stamp_max).boxed().await
     }
 
-    /// Returns a linearizable view, which includes everything that was acknowledged before this call. If this node has
-    /// a replica, the call waits until the replica has applied the log up to the leader's read index. Otherwise the
-    /// view reads from the leader.
+    /// Runs a query on a state that includes everything that was acknowledged before this call. If this node has a
+    /// replica, the call waits until the replica has applied the log up to the leader's read index. Otherwise the query
+    /// is sent to the leader.
+    ///
+    /// # Errors
+    /// `NotLeader`, `Unavailable`, `Stopped`; `Damaged` if a row can't be read.
+    pub async fn query<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Q::Reply, MetaError> {
+        self.read(partition, query).await?.reply().await
+    }
+
+    /// The first step of `query`: chooses the state, but does not wait for the reply.
     ///
     /// # Errors
     /// `NotLeader`, `Unavailable`, `Stopped`.
-    pub async fn read(&self, partition: PartitionId) -> Result<ReadView, MetaError> {
+    pub async fn read<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Reading<Q>, MetaError> {
         self.inner.requests.fetch_add(1, Ordering::Relaxed);
         let slot = self.slot(partition)?;
-        match slot.read_at_once()? {
-            Some(view) => Ok(view),
-            None => slot.read().boxed().await,
+        let at = match slot.read_at_once()? {
+            Some(view) => ReadAt::Here(view),
+            None => read_boxed(&slot, &|| query::encode(&query)).await?,
+        };
+        Ok(Reading::new(partition, query, at))
+    }
+
+    /// Like `query`, but if this node has a replica, reads what that replica has applied, without a read index.
+    ///
+    /// # Errors
+    /// As `query`.
+    pub async fn query_applied<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Q::Reply, MetaError> {
+        match self.local_view(partition) {
+            Ok(view) => Reading::of_view(partition, query, view).reply().await,
+            Err(_) => self.query(partition, query).await,
         }
     }
 
-    /// The number of calls to `propose` and `read` since `start`. Background work slows down while this count grows
-    /// quickly.
+    /// The number of calls to `propose`, `read` and `query` since `start`. Background work slows down while this count
+    /// grows quickly.
     pub fn request_count(&self) -> u64 {
         self.inner.requests.load(Ordering::Relaxed)
     }
@@ -538,13 +564,7 @@ impl Meta {
 
     /// Ends the background tasks. Waiting proposals fail with `Stopped`, and proposals in flight fail with `Unknown`.
     pub async fn shutdown(&self) {
-        self.inner.stop.send_replace(true);
-        let tasks = std::mem::take(&mut *self.inner.tasks.lock());
-        for task in tasks {
-            if let Err(error) = task.await {
-                tracing::error!(%error, "a task of the object index has panicked");
-            }
-        }
+        self.inner.workers.shutdown().await;
     }
 
     pub(crate) fn slot(&self, partition: PartitionId) -> Result<Arc<Slot>, MetaError> {
@@ -561,4 +581,9 @@ impl Meta {
 
 fn all_partitions(count: u16) -> impl Iterator<Item = PartitionId> + use<> {
     (0..count).map(PartitionId).chain([PartitionId::CATALOG])
+}
+
+/// Not generic, so that the large future is compiled once.
+fn read_boxed<'a>(slot: &'a Slot, query: &'a (dyn Fn() -> Bytes + Sync)) -> BoxFuture<'a, Result<ReadAt, MetaError>> {
+    slot.read(query).boxed()
 }

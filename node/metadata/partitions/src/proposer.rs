@@ -29,12 +29,12 @@ use meridian_index::{Command, Operation, Outcome, Proposal, Response, queries};
 use meridian_raft::{Group, Leadership, ProposeError};
 use meridian_replicator::{Batch, LogEntry};
 use meridian_types::{DatacenterId, PartitionId, RequestId, Stamp, Timestamp};
+use meridian_workers::Workers;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use crate::MetaError;
-use crate::closing::stopped;
 
 /// The maximum number of proposals in one raft entry.
 pub(crate) const PROPOSALS_IN_ENTRY_MAX: usize = 256;
@@ -105,7 +105,7 @@ pub(crate) struct Proposer {
     /// Notified after each applied mutation, so that the closed timestamps of the partitions advance soon. A closed
     /// timestamp is a promise that no later mutation of the partition is stamped at or below it.
     pub(crate) activity: Arc<Notify>,
-    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) workers: Workers,
     leadership: watch::Receiver<Leadership>,
     /// Work that is processed before the queue: items that did not fit into the previous entry, and proposals that need
     /// a new stamp.
@@ -122,7 +122,7 @@ impl Proposer {
         clock: Arc<HybridClock>,
         queue: mpsc::Receiver<Work>,
         activity: Arc<Notify>,
-        stop: watch::Receiver<bool>,
+        workers: Workers,
     ) -> Self {
         let leadership = group.leadership();
         Self {
@@ -132,15 +132,15 @@ impl Proposer {
             clock,
             queue,
             activity,
-            stop,
+            workers,
             leadership,
             pushed_back: VecDeque::new(),
             term_observed: None,
         }
     }
 
-    /// Runs until `stop` is set or every handle is dropped. Waiting proposals are then refused; the callers of entries
-    /// in flight get `Unknown`.
+    /// Runs until its workers stop or every handle is dropped. Waiting proposals are then refused; the callers of
+    /// entries in flight get `Unknown`.
     pub(crate) async fn run(mut self) {
         self.propose_all().await;
         self.queue.close();
@@ -156,12 +156,12 @@ impl Proposer {
 
     async fn propose_all(&mut self) {
         let mut in_flight: FuturesOrdered<BoxFuture<'static, Completion>> = FuturesOrdered::new();
-        let mut stop = self.stop.clone();
+        let mut stopped = std::pin::pin!(self.workers.stopped());
         loop {
             let has_room = in_flight.len() < ENTRIES_IN_FLIGHT_MAX;
             tokio::select! {
                 biased;
-                () = stopped(&mut stop) => return,
+                () = &mut stopped => return,
                 Some((proposed_entry, result)) = in_flight.next() => self.complete(proposed_entry, result),
                 work = next_work(&mut self.pushed_back, &mut self.queue), if has_room => {
                     let Some(work) = work else { return };

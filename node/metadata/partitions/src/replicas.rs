@@ -19,12 +19,12 @@ use meridian_index::{IndexMachine, queries};
 use meridian_raft::{ForwardHandler, Group, GroupMembers, RaftHost};
 use meridian_store::GroupId;
 use meridian_types::{DatacenterId, PartitionId};
+use meridian_workers::{Health, Workers};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::MetaError;
-use crate::closing::stopped;
 use crate::proposer::Proposer;
 use crate::slot::{PROPOSALS_WAITING_MAX, Slot};
 
@@ -69,7 +69,7 @@ pub(crate) struct Starter {
     pub(crate) clock: Arc<HybridClock>,
     pub(crate) activity: Arc<Notify>,
     pub(crate) advanced: Arc<watch::Sender<u64>>,
-    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) workers: Workers,
     /// The time limit of every call.
     pub(crate) wait: Duration,
 }
@@ -118,14 +118,15 @@ impl Starter {
             self.clock.clone(),
             queue,
             self.activity.clone(),
-            self.stop.clone(),
+            self.workers.clone(),
         );
-        let following = follow(group.applied(), self.advanced.clone(), self.stop.clone());
+        let following = follow(group.applied(), self.advanced.clone());
         let route = self.host.route(id, members.clone(), Some(group));
         let slot = Arc::new(Slot::new(partition, route, Some(sender), self.wait));
         let handler: Arc<dyn ForwardHandler> = slot.clone();
         self.host.handle_forwarded(id, &handler);
-        Ok(Replica { slot, proposer: tokio::spawn(proposer.run()), following: tokio::spawn(following) })
+        let proposer = self.workers.run_to_end(format!("proposer of partition {partition}"), |_| proposer.run());
+        Ok(Replica { slot, proposer, following: self.workers.task("applied entries", following) })
     }
 }
 
@@ -148,28 +149,23 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// Runs until `stop` is set or its sender is gone.
-    pub(crate) async fn run(mut self) {
-        let mut stop = self.starter.stop.clone();
+    /// Runs until its workers stop. It is not interrupted while it starts or deletes a replica.
+    pub(crate) async fn run(mut self, health: Health) {
         loop {
-            let is_done = self.follow_plan(&mut stop).await;
+            let is_done = self.follow_plan(&health).await;
+            if is_done {
+                health.succeeded();
+            }
             tokio::select! {
-                () = stopped(&mut stop) => break,
+                () = self.starter.workers.stopped() => break,
                 changed = self.plan.changed() => if changed.is_err() { break },
                 () = tokio::time::sleep(CHANGE_INTERVAL), if !is_done => {}
-            }
-        }
-        for (partition, replica) in self.replicas {
-            for ended in [replica.proposer.await, replica.following.await] {
-                if let Err(error) = ended {
-                    tracing::error!(%partition, %error, "a task of a partition has panicked");
-                }
             }
         }
     }
 
     /// Returns whether every replica is where the plan places it.
-    async fn follow_plan(&mut self, stop: &mut watch::Receiver<bool>) -> bool {
+    async fn follow_plan(&mut self, health: &Health) -> bool {
         let Some(plan) = self.plan.borrow_and_update().clone() else { return true };
         let node = self.starter.host.node();
         let (mut joining, mut leaving) = (Vec::new(), Vec::new());
@@ -193,19 +189,19 @@ impl Follower {
         let is_done = joining.is_empty() && leaving.is_empty();
         let joined = futures::future::join_all(joining.iter().map(|index| self.has_caught_up(*index))).await;
         for (index, has_caught_up) in joining.into_iter().zip(joined) {
-            if *stop.borrow() {
+            if self.starter.workers.is_stopped() {
                 return false;
             }
-            self.join(index, &plan[index], has_caught_up).await;
+            self.join(index, &plan[index], has_caught_up, health).await;
         }
         for index in leaving {
             let id = GroupId::partition(self.partitions[index]);
             let has_left = tokio::select! {
-                () = stopped(stop) => return false,
+                () = self.starter.workers.stopped() => return false,
                 has_left = self.starter.host.has_left(id, &plan[index]) => has_left,
             };
             if has_left {
-                self.leave(index, &plan[index]).await;
+                self.leave(index, &plan[index], health).await;
             }
         }
         is_done
@@ -219,7 +215,7 @@ impl Follower {
 
     /// Starts the replica if it is not running yet. Once the replica has caught up, a later call of `join` puts the
     /// replica into its slot.
-    async fn join(&mut self, index: usize, members: &GroupMembers, has_caught_up: bool) {
+    async fn join(&mut self, index: usize, members: &GroupMembers, has_caught_up: bool, health: &Health) {
         let partition = self.partitions[index];
         if let Some(replica) = self.replicas.get(&partition) {
             if has_caught_up {
@@ -242,12 +238,15 @@ impl Follower {
                 self.leaving.remove(&partition);
                 self.replicas.insert(partition, replica);
             }
-            Err(error) => tracing::warn!(%error, "could not start a new replica; will retry"),
+            Err(error) => {
+                tracing::warn!(%error, "could not start a new replica; will retry");
+                health.failed(error);
+            }
         }
     }
 
     /// Routes new calls to the other nodes, waits for the calls in progress, and deletes the replica.
-    async fn leave(&mut self, index: usize, members: &GroupMembers) {
+    async fn leave(&mut self, index: usize, members: &GroupMembers, health: &Health) {
         let partition = self.partitions[index];
         if let Some(replica) = self.replicas.remove(&partition) {
             self.leaving.insert(partition);
@@ -266,20 +265,17 @@ impl Follower {
                 self.leaving.remove(&partition);
             }
             Ok(false) => {}
-            Err(error) => tracing::warn!(%partition, %error, "the replica of a partition is not deleted yet"),
+            Err(error) => {
+                tracing::warn!(%partition, %error, "the replica of a partition is not deleted yet");
+                health.failed(error);
+            }
         }
     }
 }
 
-/// Increments `advanced` whenever the group applies log entries.
-async fn follow(mut applied: watch::Receiver<u64>, advanced: Arc<watch::Sender<u64>>, mut stop: watch::Receiver<bool>) {
-    loop {
-        tokio::select! {
-            () = stopped(&mut stop) => return,
-            changed = applied.changed() => match changed {
-                Ok(()) => advanced.send_modify(|count| *count += 1),
-                Err(_) => return, // the group has stopped
-            },
-        }
+/// Increments `advanced` whenever the group applies log entries, until the group stops.
+async fn follow(mut applied: watch::Receiver<u64>, advanced: Arc<watch::Sender<u64>>) {
+    while applied.changed().await.is_ok() {
+        advanced.send_modify(|count| *count += 1);
     }
 }

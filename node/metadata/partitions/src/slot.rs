@@ -15,8 +15,9 @@ use futures::FutureExt;
 use meridian_env::Room;
 use meridian_index::{BucketHome, Command, CopyReason, CopyRow, Operation, Outcome, Response, WriteFreezeAttempt};
 use meridian_raft::{
-    ForwardError, ForwardHandler, Group, ReadError, ReadView, Route, decode_forwarded, encode_forwarded,
+    ForwardError, ForwardHandler, Group, ReadAt, ReadError, Route, decode_forwarded, encode_forwarded,
 };
+use meridian_store::GroupView;
 use meridian_types::limits::MUTATION_SIZE_MAX;
 use meridian_types::{BucketId, Incarnation, PartitionId, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -315,22 +316,22 @@ impl Slot {
     }
 
     /// Like `read`, but returns `None` if the read would need a request to another node.
-    pub(crate) fn read_at_once(&self) -> Result<Option<ReadView>, MetaError> {
+    pub(crate) fn read_at_once(&self) -> Result<Option<GroupView>, MetaError> {
         self.check_disk()?;
         Ok(self.route.read_at_once())
     }
 
-    /// A linearizable view, served by the local replica or by the leader.
-    pub(crate) async fn read(&self) -> Result<ReadView, MetaError> {
+    /// Chooses a linearizable state: the local replica, or else the leader, to which `query` is then sent.
+    pub(crate) async fn read(&self, query: &(dyn Fn() -> Bytes + Sync)) -> Result<ReadAt, MetaError> {
         let partition = self.partition;
         let unavailable = |reason: &str| MetaError::Unavailable { partition, reason: reason.to_owned() };
         // Fail at once: after a disk failure the group has stopped, and the read would wait in vain.
         self.check_disk()?;
         // Every node has a replica of the catalog, and callers go on to read from that replica once this call returns.
-        // So the catalog is always read locally.
+        // So the catalog is read locally whenever the replica can follow.
         let view = match partition.is_catalog() {
-            true => self.route.read(self.wait).await,
-            false => self.route.read_here_or_at_leader(self.wait).await,
+            true => self.route.read_or_send(self.wait, query).await,
+            false => self.route.read_here_or_at_leader(self.wait, query).await,
         };
         match view {
             Ok(view) => Ok(view),

@@ -15,6 +15,7 @@ use meridian_raft::{HostConfig, PeerChannels, RaftHost};
 use meridian_store::{GroupId, SharedMemory, Store};
 use meridian_types::{ClusterId, DatacenterId, NodeId};
 use meridian_wire::LocalNode;
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tonic::transport::{Channel, Endpoint, Server};
@@ -59,7 +60,7 @@ async fn host(node: u32, directory: &Path, memory: &SharedMemory, addresses: &Ar
     let datacenter = DatacenterId::new(1).expect("a valid id");
     let local = LocalNode { cluster: ClusterId([1; 16]), datacenter, node: NodeId(node) };
     let store = Store::open(&directory.join(node.to_string()), memory).expect("an empty store opens");
-    let host = RaftHost::new(HostConfig::new(local), store, addresses.clone());
+    let host = RaftHost::new(HostConfig::new(local), store, addresses.clone(), &Workers::for_tests());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     let server = Server::builder().add_service(host.service());

@@ -4,6 +4,7 @@
 //! replica's rows are deleted only after the group has committed a membership without this node. After `shutdown`, no
 //! task of a group holds a reference to the store (the node's RocksDB database).
 
+pub(crate) mod held_views;
 pub(crate) mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,10 +19,10 @@ use meridian_types::NodeId;
 use meridian_wire::common::Caller;
 use meridian_wire::raft::raft_server::RaftServer;
 use meridian_wire::{CallerError, LocalNode, Members, Peer, PeerCertificates};
+use meridian_workers::{StopOnDrop, Workers};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio::task::AbortHandle;
 
 use crate::error::RaftError;
 use crate::forward::ForwardHandler;
@@ -31,7 +32,7 @@ use crate::group::members::GroupMembers;
 use crate::group::network::{Network, PeerChannels};
 use crate::group::preferred_leader::{self, HAND_OVER_MAX};
 use crate::group::{Group, trim};
-use crate::held_views::HeldViews;
+use crate::host::held_views::HeldViews;
 use crate::host::service::RaftService;
 use crate::route::Route;
 use crate::storage::copies::Copies;
@@ -120,6 +121,7 @@ pub struct RaftHost {
     config: HostConfig,
     store: Store,
     channels: Arc<dyn PeerChannels>,
+    workers: Workers,
     groups: Mutex<Groups>,
     /// The handlers of forwarded requests, by group. The references are weak to avoid a cycle, because the handlers
     /// hold groups of this host.
@@ -142,11 +144,12 @@ struct Groups {
 
 struct Running {
     raft: Raft,
+    machine: Arc<dyn Machine>,
     members: Arc<MemberPlan>,
     /// The group's commit index at the time this node left the group, if it has left before.
     left: Option<u64>,
     leadership: watch::Receiver<Leadership>,
-    tasks: Vec<AbortHandle>,
+    workers: StopOnDrop,
     copies: Arc<Copies>,
     /// Closed when log and state machine have released the store.
     released: mpsc::Receiver<Infallible>,
@@ -157,7 +160,7 @@ impl Running {
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%group, %error, "the group did not stop cleanly");
         }
-        self.tasks.drain(..).for_each(|task| task.abort());
+        drop(self.workers);
         self.copies.clear();
         if tokio::time::timeout(RELEASE_WAIT_MAX, self.released.recv()).await.is_err() {
             tracing::error!(%group, "the group still holds the store");
@@ -189,20 +192,18 @@ impl Drop for Reservation<'_> {
     }
 }
 
-impl Drop for Running {
-    fn drop(&mut self) {
-        for task in &self.tasks {
-            task.abort();
-        }
-    }
-}
-
 impl RaftHost {
-    pub fn new(config: HostConfig, store: Store, channels: Arc<dyn PeerChannels>) -> Arc<Self> {
-        let (groups, handlers, views) = (Mutex::default(), Mutex::default(), HeldViews::default());
+    pub fn new(config: HostConfig, store: Store, channels: Arc<dyn PeerChannels>, workers: &Workers) -> Arc<Self> {
+        let (groups, handlers, views) = (Mutex::default(), Mutex::default(), HeldViews::new(workers));
         let declines_leads = AtomicBool::new(false);
         let is_founded = AtomicBool::new(false);
-        Arc::new(Self { config, store, channels, groups, handlers, views, declines_leads, is_founded })
+        let workers = workers.clone();
+        Arc::new(Self { config, store, channels, workers, groups, handlers, views, declines_leads, is_founded })
+    }
+
+    /// The workers of the groups, and of the code that owns them.
+    pub fn workers(&self) -> &Workers {
+        &self.workers
     }
 
     /// This node; its id is its raft id in every group.
@@ -328,7 +329,7 @@ impl RaftHost {
         let (applied, applied_term) = (progress.index.subscribe(), progress.term.subscribe());
         let (hold, released) = mpsc::channel(1);
         let log = LogStore::new(self.store.clone(), group, size.clone(), hold.clone());
-        let state = StateMachine::open(self.store.clone(), group, machine, progress, copies.clone(), hold);
+        let state = StateMachine::open(self.store.clone(), group, machine.clone(), progress, copies.clone(), hold);
         let state = state.map_err(|error| failed(&error))?;
         let network =
             Network { local: self.config.local, group, channels: self.channels.clone(), copies: copies.clone() };
@@ -337,8 +338,6 @@ impl RaftHost {
         let (publish, leadership) = watch::channel(Leadership::default());
         let node = self.config.local.node;
         let plan = Arc::new(MemberPlan::new(members.clone()));
-        let changes =
-            member_changes::run((group, node), raft.clone(), plan.clone(), self.heartbeat(), leadership.clone());
         let restore_preferred_leader = preferred_leader::restore_preferred_leader(
             group,
             raft.clone(),
@@ -347,12 +346,16 @@ impl RaftHost {
             leadership.clone(),
             plan.subscribe(),
         );
-        let mut tasks = vec![
-            tokio::spawn(leadership::follow(raft.clone(), applied_term, publish)).abort_handle(),
-            tokio::spawn(trim::run(raft.clone(), size, copies.clone(), network, self.heartbeat())).abort_handle(),
-            tokio::spawn(changes).abort_handle(),
-            tokio::spawn(restore_preferred_leader).abort_handle(),
-        ];
+        let workers = self.workers.group();
+        let stop_on_drop = workers.stop_on_drop();
+        // Only membership changes can fail while the group runs, so the other tasks would just lengthen the list.
+        workers.task("leadership", leadership::follow(raft.clone(), applied_term, publish));
+        workers
+            .task("trimming of a raft log", trim::run(raft.clone(), size, copies.clone(), network, self.heartbeat()));
+        workers.task("preferred leader", restore_preferred_leader);
+        workers.run(format!("members of group {group}"), |health| {
+            member_changes::run((group, node), raft.clone(), plan.clone(), self.heartbeat(), leadership.clone(), health)
+        });
         // Register the group (below) before it starts an election, so that messages from peers find it.
         let initialized = raft.is_initialized().await.map_err(|error| failed(&error))?;
         let (voters, is_first) = (members.voters(), members.first() == node);
@@ -362,16 +365,17 @@ impl RaftHost {
         }
         if founds && !is_first && voters.contains(&node) {
             let wait = Duration::from_millis(self.config.election_ms_max);
-            tasks.push(tokio::spawn(bootstrap_late(group, raft.clone(), voters.clone(), wait)).abort_handle());
+            workers.task("late bootstrap", bootstrap_late(group, raft.clone(), voters.clone(), wait));
         }
         let left = self.store.get(Column::Log, group, LEFT_ROW)?;
         let left = left.map(|row| decode_left(&row)).transpose().map_err(|error| failed(&error))?;
         let running = Running {
             raft: raft.clone(),
+            machine,
             members: plan.clone(),
             left,
             leadership: leadership.clone(),
-            tasks,
+            workers: stop_on_drop,
             copies: copies.clone(),
             released,
         };
@@ -466,6 +470,10 @@ impl RaftHost {
 
     pub(crate) fn raft(&self, group: GroupId) -> Option<Raft> {
         self.groups.lock().running.get(&group)?.as_ref().map(|running| running.raft.clone())
+    }
+
+    pub(crate) fn machine(&self, group: GroupId) -> Option<Arc<dyn Machine>> {
+        self.groups.lock().running.get(&group)?.as_ref().map(|running| running.machine.clone())
     }
 
     pub(crate) fn copies(&self, group: GroupId) -> Option<Arc<Copies>> {

@@ -16,9 +16,7 @@
 mod error;
 mod forward;
 mod group;
-mod held_views;
 mod host;
-mod remote_view;
 mod route;
 mod salvage;
 mod storage;
@@ -32,7 +30,6 @@ pub use group::network::PeerChannels;
 pub use group::{Group, ProposalReceiver};
 pub use host::service::RaftService;
 pub use host::{HostConfig, RaftHost};
-pub use remote_view::{ReadView, RemoteView};
-pub use route::{Forwarded, Route};
+pub use route::{Forwarded, ReadAt, Route, SentQuery};
 pub use salvage::{SalvageSources, salvage_replica};
 pub use storage::stopped_replica::StoppedReplica;

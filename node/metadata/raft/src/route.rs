@@ -15,22 +15,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_store::{GroupId, Room};
+use meridian_store::{GroupId, GroupView, Room};
 use meridian_types::NodeId;
-use meridian_wire::raft::{ForwardRequest, GroupRefusal, GroupRequest};
+use meridian_wire::raft::{ForwardRequest, GroupRefusal, GroupRequest, QueryReply};
 use meridian_wire::{LocalNode, call, raft_client};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
 use crate::error::{ForwardError, ReadError};
 use crate::group::Group;
 use crate::group::leadership::Leadership;
 use crate::group::members::GroupMembers;
 use crate::group::network::PeerChannels;
-use crate::remote_view::{ReadView, RemoteView};
 
 /// The deadline of one request to a leader. It is long enough for a busy node to respond, and shorter than a client's
 /// timeout.
@@ -83,6 +82,42 @@ struct Confirmed {
 pub struct Forwarded {
     pub body: Bytes,
     pub index: u64,
+}
+
+/// Where a read is served. Both states contain everything that was acknowledged before the read began.
+pub enum ReadAt {
+    Here(GroupView),
+    /// The leader has confirmed a read index, and runs the query.
+    There(SentQuery),
+}
+
+/// A query whose reply is on its way.
+pub struct SentQuery {
+    node: NodeId,
+    pieces: Box<Streaming<QueryReply>>,
+}
+
+/// Returns the encoded query. It is called only if the query has to be sent.
+type Encode<'q> = &'q (dyn Fn() -> Bytes + Sync);
+
+impl SentQuery {
+    /// The encoded reply of the group's `Machine`.
+    ///
+    /// # Errors
+    /// `Unconfirmed` if the whole reply does not arrive within `deadline`.
+    pub async fn reply(mut self, deadline: Duration) -> Result<Vec<u8>, ReadError> {
+        let receive = async {
+            let mut reply = Vec::new();
+            while let Some(piece) = self.pieces.message().await? {
+                reply.extend_from_slice(&piece.body);
+            }
+            Ok(reply)
+        };
+        let reply = tokio::time::timeout(deadline, receive).await;
+        reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no reply in time"))).map_err(|status| {
+            ReadError::Unconfirmed { reason: format!("read the state at node {}: {}", self.node, status.message()) }
+        })
+    }
 }
 
 impl Route {
@@ -212,15 +247,30 @@ impl Route {
         }
     }
 
-    /// Returns a state with everything that was acknowledged before the call. Retries across elections until
+    /// Returns this node's state, with everything that was acknowledged before the call. Retries across elections until
     /// `deadline`.
     ///
     /// # Errors
+    /// The last error, if no attempt succeeded in time. `Unconfirmed` if this node has no replica that can follow.
+    pub async fn read(&self, deadline: Duration) -> Result<GroupView, ReadError> {
+        match self.read_at(deadline, None).await? {
+            ReadAt::Here(view) => Ok(view),
+            ReadAt::There(_) => unreachable!("no query was sent"),
+        }
+    }
+
+    /// Like `read`, but sends `query` to the leader if this node has no replica that can follow.
+    ///
+    /// # Errors
     /// The last error, if no attempt succeeded in time.
-    pub async fn read(&self, deadline: Duration) -> Result<ReadView, ReadError> {
+    pub async fn read_or_send(&self, deadline: Duration, query: Encode<'_>) -> Result<ReadAt, ReadError> {
+        self.read_at(deadline, Some(query)).await
+    }
+
+    async fn read_at(&self, deadline: Duration, query: Option<Encode<'_>>) -> Result<ReadAt, ReadError> {
         let until = Instant::now() + deadline;
         loop {
-            let error = match self.try_read(until).await {
+            let error = match self.try_read(until, query).await {
                 Ok(view) => return Ok(view),
                 Err(ReadError::Stopped) => return Err(ReadError::Stopped),
                 Err(error) => error,
@@ -232,13 +282,13 @@ impl Route {
         }
     }
 
-    /// Like `read`, but falls back to the leader if the local replica does not serve the read in time. The fallback is
-    /// needed when the local replica was removed from its group. The replica then gets no more entries, and this node
-    /// learns of the removal only later.
+    /// Like `read_or_send`, but also falls back to the leader if the local replica does not serve the read in time. The
+    /// fallback is needed when the local replica was removed from its group. The replica then gets no more entries, and
+    /// this node learns of the removal only later.
     ///
     /// # Errors
     /// As `read`.
-    pub async fn read_here_or_at_leader(&self, deadline: Duration) -> Result<ReadView, ReadError> {
+    pub async fn read_here_or_at_leader(&self, deadline: Duration, query: Encode<'_>) -> Result<ReadAt, ReadError> {
         let at_leader = async {
             loop {
                 tokio::time::sleep(FOLLOWER_WAIT).await;
@@ -250,15 +300,15 @@ impl Route {
                 // Try twice, because the first node may not be the leader. Its refusal then names the leader for the
                 // second try.
                 for _ in 0..2 {
-                    if let Ok(view) = self.open_view().await {
-                        return ReadView::There(view);
+                    if let Ok(sent) = self.send(query()).await {
+                        return ReadAt::There(sent);
                     }
                 }
             }
         };
         tokio::select! {
             biased;
-            view = self.read(deadline) => view,
+            view = self.read_or_send(deadline, query) => view,
             view = at_leader => Ok(view),
         }
     }
@@ -269,22 +319,27 @@ impl Route {
     /// its effect is visible here. Third, no other node applies the log, so no reader can have seen an entry that is
     /// not yet applied here. A learner could apply an entry before this node does, so a group with a learner uses a
     /// read index.
-    pub fn read_at_once(&self) -> Option<ReadView> {
+    pub fn read_at_once(&self) -> Option<GroupView> {
         let group = self.inner.here.as_ref()?;
         let is_alone = || group.is_alone() && self.is_serving();
         let view = is_alone().then(|| group.view());
         // Check again, because the group may have stopped or gained a member while the view was taken.
-        view.filter(|_| is_alone()).map(ReadView::Here)
+        view.filter(|_| is_alone())
     }
 
-    async fn try_read(&self, until: Instant) -> Result<ReadView, ReadError> {
+    async fn try_read(&self, until: Instant, query: Option<Encode<'_>>) -> Result<ReadAt, ReadError> {
         if let Some(view) = self.read_at_once() {
-            return Ok(view);
+            return Ok(ReadAt::Here(view));
         }
-        let Some(group) = self.follower() else { return self.open_view().await.map(ReadView::There) };
+        let Some(group) = self.follower() else {
+            let unusable =
+                || ReadError::Unconfirmed { reason: "this node has no replica that follows the leader".to_owned() };
+            let query = query.ok_or_else(unusable)?();
+            return self.send(query).await.map(ReadAt::There);
+        };
         let index = self.shared_read_index(group).await?;
         self.applied(index, until.saturating_duration_since(Instant::now())).await?;
-        Ok(ReadView::Here(group.view()))
+        Ok(ReadAt::Here(group.view()))
     }
 
     /// Obtains a read index. Only one request to the leader runs at a time. All reads that arrive meanwhile share the
@@ -321,21 +376,24 @@ impl Route {
         Ok(reply.index)
     }
 
-    async fn open_view(&self) -> Result<RemoteView, ReadError> {
+    async fn send(&self, body: Bytes) -> Result<SentQuery, ReadError> {
         let node = self.inner.search.lock().next;
         let channel = self.channel(node).ok_or_else(|| {
             self.look_elsewhere(node, 0);
             ReadError::NotLeader { leader: None }
         })?;
-        let mut client = raft_client(channel.clone());
-        let exchange =
-            call(READ_INDEX_DEADLINE, self.request(node), |request| async move { client.open_view(request).await });
-        let reply = exchange.await.map_err(|status| {
+        let request = ForwardRequest { caller: self.inner.local.caller(), group: self.inner.group.0, to: node.0, body };
+        let exchange = call(READ_INDEX_DEADLINE, request, |request| async move {
+            let mut pieces = Box::new(raft_client(channel).query(request).await?.into_inner());
+            let first = pieces.message().await?.ok_or_else(|| Status::data_loss("the reply is empty"))?;
+            Ok(tonic::Response::new((first, pieces)))
+        });
+        let (reply, pieces) = exchange.await.map_err(|status| {
             self.look_elsewhere(node, 0);
             ReadError::Unconfirmed { reason: status.message().to_owned() }
         })?;
         check(reply.refusal(), reply.leader).inspect_err(|_| self.look_elsewhere(node, reply.leader))?;
-        Ok(RemoteView::new(self.inner.local, channel, node, reply.view))
+        Ok(SentQuery { node, pieces })
     }
 
     fn request(&self, node: NodeId) -> GroupRequest {

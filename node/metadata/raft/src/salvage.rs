@@ -10,25 +10,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_index::kv::{KvRead, Step};
 use meridian_store::{Column, GroupId, Salvage};
 use meridian_types::NodeId;
-use meridian_wire::raft::GroupRequest;
+use meridian_wire::raft::{GroupRequest, ReadViewRequest, RowRange};
 use meridian_wire::{LocalNode, call, raft_client};
 use tokio::runtime::Handle;
 
 use crate::error::RaftError;
 use crate::group::network::PeerChannels;
-use crate::remote_view::RemoteView;
 use crate::storage::record::{
     APPLIED_ROW, COMMITTED_ROW, LEFT_ROW, PURGED_ROW, VOTE_ROW, decode_applied, decode_committed, decode_entry,
     decode_vote, encode_committed, encode_purged, entry_row, entry_rows_from,
 };
 use crate::storage::types::LogId;
 
-const OPEN_DEADLINE: Duration = Duration::from_secs(3);
+const CALL_DEADLINE: Duration = Duration::from_secs(3);
 /// How often each node is asked for its replica. It may be starting, or may have to catch up first.
 const ROUNDS_MAX: usize = 15;
+/// The number of rows that are requested at a time.
+const ROWS_IN_CALL: u32 = 512;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// A key above all rows of a state. Rows begin with a tag, and no tag has this value.
 const STATE_END: &[u8] = &[u8::MAX];
@@ -142,21 +142,35 @@ fn fetch_from(
     let channel = sources.channels.channel(node).ok_or("its address is unknown")?;
     let request = GroupRequest { caller: sources.local.caller(), group: group.0, to: node.0 };
     let mut client = raft_client(channel.clone());
-    let opened = sources.runtime.block_on(async {
-        let reply = call(OPEN_DEADLINE, request, |request| async move { client.open_replica(request).await }).await;
-        reply.map(|reply| (RemoteView::new(sources.local, channel, node, reply.view), reply))
-    });
-    let (view, reply) = opened.map_err(|status| status.message().to_owned())?;
-    let present = |row: Bytes| Some(row).filter(|row| !row.is_empty());
-    let position = position(present(reply.applied), present(reply.vote))?;
-    let position = position.filter(|position| position.last >= needed).ok_or("its replica is behind this one")?;
-    let mut installation = salvage.store().install(group).map_err(|error| error.to_string())?;
-    let mut written = Ok(());
-    let read = view.scan(b"", STATE_END, &mut |row, value| {
-        written = installation.put(row, value);
-        if written.is_ok() { Step::Next } else { Step::Stop }
-    });
-    read.map_err(|error| error.to_string())?;
-    written.and_then(|()| installation.finish(|_| ())).map_err(|error| error.to_string())?;
-    Ok(position)
+    let opening = call(CALL_DEADLINE, request, |request| async move { client.open_replica(request).await });
+    let reply = sources.runtime.block_on(opening).map_err(|status| status.message().to_owned())?;
+    let read = |range: Option<RowRange>| {
+        let (caller, close) = (sources.local.caller(), range.is_none());
+        let request = ReadViewRequest { caller, to: node.0, view: reply.view, close, range };
+        let mut client = raft_client(channel.clone());
+        let reading = call(CALL_DEADLINE, request, |request| async move { client.read_view(request).await });
+        sources
+            .runtime
+            .block_on(reading)
+            .map_err(|status| format!("read the state at node {node}: {}", status.message()))
+    };
+    let install = || {
+        let present = |row: &Bytes| Some(row.clone()).filter(|row| !row.is_empty());
+        let position = position(present(&reply.applied), present(&reply.vote))?;
+        let position = position.filter(|position| position.last >= needed).ok_or("its replica is behind this one")?;
+        let mut installation = salvage.store().install(group).map_err(|error| error.to_string())?;
+        let mut next = Some(Bytes::new());
+        while let Some(start) = next {
+            let page = read(Some(RowRange { start, end: Bytes::from_static(STATE_END), rows_max: ROWS_IN_CALL }))?;
+            for row in &page.rows {
+                installation.put(&row.key, &row.value).map_err(|error| error.to_string())?;
+            }
+            next = page.rows.last().filter(|_| page.more).map(|last| [&last.key[..], &[0]].concat().into());
+        }
+        installation.finish(|_| ()).map_err(|error| error.to_string())?;
+        Ok(position)
+    };
+    let installed = install();
+    let _ = read(None); // if this request is lost, the other node releases the view when it has been idle for a while
+    installed
 }

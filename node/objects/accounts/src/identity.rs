@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use meridian_index::kv::KvRead;
-use meridian_index::{MemberKind, UserRow, present, queries};
-use meridian_rows::{ObjectError, index_error};
+use meridian_index::query::{Group, Rights};
+use meridian_index::{UserRow, present};
 use meridian_sigv4::SecretKey;
 use parking_lot::Mutex;
 
@@ -130,9 +129,9 @@ impl Identities {
     }
 }
 
-pub(crate) fn identity(view: &impl KvRead, user: UserRow) -> Result<Identity, ObjectError> {
-    let policies = documents(view, &user)?.into_iter().map(|(_, text)| text).collect();
-    Ok(with_policies(user, policies))
+pub(crate) fn identity(rights: Rights) -> Identity {
+    let policies = documents(&rights).into_iter().map(|(_, text)| text).collect();
+    with_policies(rights.user, policies)
 }
 
 pub(crate) fn with_policies(user: UserRow, policies: Vec<Arc<str>>) -> Identity {
@@ -159,30 +158,29 @@ pub(crate) fn with_policies(user: UserRow, policies: Vec<Arc<str>>) -> Identity 
 
 /// Returns the name and the document of each policy of a user or role. This includes attached policies and the policies
 /// of the user's groups. An attached policy that does not exist has no effect.
-pub(crate) fn documents(view: &impl KvRead, row: &UserRow) -> Result<Vec<(String, Arc<str>)>, ObjectError> {
+pub(crate) fn documents(rights: &Rights) -> Vec<(String, Arc<str>)> {
+    let row = &rights.user;
     let policy = |name: &str, text: &str| (format!("policy {name}"), Arc::from(text));
     let of_group = |group: &str, name: &str, text: &str| (format!("policy {name} of group {group}"), Arc::from(text));
     let mut policies: Vec<(String, Arc<str>)> = present(&row.policies).map(|(name, text)| policy(name, text)).collect();
     let mut attached: Vec<String> = present(&row.attached).map(|(arn, ())| arn.to_owned()).collect();
-    for (name, ()) in present(&row.groups) {
-        if let Some(group) = queries::user(view, name).map_err(index_error)? {
-            let shown = &group.profile.display_name;
-            policies.extend(present(&group.policies).map(|(name, text)| of_group(shown, name, text)));
-            attached.extend(present(&group.attached).map(|(arn, ())| arn.to_owned()));
-        } else if let Some(group) = queries::group(view, name).map_err(index_error)? {
-            policies.extend(present(&group.policies).map(|(policy, text)| of_group(name, policy, text)));
+    for group in &rights.groups {
+        match group {
+            Group::Member(group) => {
+                let shown = &group.profile.display_name;
+                policies.extend(present(&group.policies).map(|(name, text)| of_group(shown, name, text)));
+                attached.extend(present(&group.attached).map(|(arn, ())| arn.to_owned()));
+            }
+            Group::Plain(name, group) => {
+                policies.extend(present(&group.policies).map(|(policy, text)| of_group(name, policy, text)));
+            }
         }
     }
     let managed = attached.iter().filter_map(|arn| managed_policy(arn));
     policies.extend(managed.map(|managed| policy(managed.name, managed.document)));
-    if attached.iter().any(|arn| managed_policy(arn).is_none()) {
-        let rows = queries::all_members(view).map_err(index_error)?;
-        let managed = rows.iter().filter(|row| row.profile.kind == MemberKind::Policy);
-        let wanted = managed.filter(|row| attached.contains(&policy_arn(row)));
-        policies
-            .extend(wanted.filter_map(|row| Some(policy(&row.profile.display_name, row.profile.document.as_deref()?))));
-    }
-    Ok(policies)
+    let wanted = rights.policies.iter().filter(|row| attached.contains(&policy_arn(row)));
+    policies.extend(wanted.filter_map(|row| Some(policy(&row.profile.display_name, row.profile.document.as_deref()?))));
+    policies
 }
 
 /// The name and id of the cluster's initial user. The access key of this user is stored in the nodes' secrets.

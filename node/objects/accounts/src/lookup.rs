@@ -10,9 +10,8 @@
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_index::kv::KvRead;
+use meridian_index::query::{self, Query, Rights};
 use meridian_index::{MemberKind, UserRow, queries};
-use meridian_partitions::ReadView;
 use meridian_rows::{ObjectError, index_error};
 use meridian_sigv4::{Purpose, SealError, SecretKey};
 use meridian_types::PartitionId;
@@ -42,16 +41,15 @@ impl Accounts {
         if let Some(found) = self.identities.at(changes, |remembered| remembered.keys.get(access_key).cloned()) {
             return Ok(Some(found));
         }
-        let (view, found) = match self.look_up(&view, access_key)? {
-            Some(found) => (ReadView::Here(view), Some(found)),
+        let holder = query::KeyHolder { access_key: access_key.to_owned(), administrator: ADMINISTRATOR.to_owned() };
+        let (found, changes) = match self.opened(holder.run(&view).map_err(index_error)?, access_key)? {
+            Some(found) => (Some(found), changes),
             None => {
-                let view = self.rows.read(PartitionId::CATALOG).await?;
-                let found = self.look_up(&view, access_key)?;
-                (view, found)
+                let (rights, changes) = self.rows.query(PartitionId::CATALOG, (holder, query::UserChanges {})).await?;
+                (self.opened(rights, access_key)?, changes)
             }
         };
         if let Some(found) = &found {
-            let changes = queries::user_changes(&view).map_err(index_error)?;
             self.identities.at(changes, |remembered| {
                 if remembered.keys.len() >= IDENTITIES_MAX {
                     remembered.keys.clear();
@@ -72,8 +70,8 @@ impl Accounts {
             return Ok(ExplainedUser { identity: Arc::new(Identity::administrator()), policies: Vec::new() });
         }
         let row = self.existing_user(name).await?;
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        let (policies, texts) = documents(&view, &row)?.into_iter().unzip();
+        let rights = self.rows.query(PartitionId::CATALOG, query::RightsOf { name: row.name.clone() }).await?;
+        let (policies, texts) = rights.as_ref().map(documents).unwrap_or_default().into_iter().unzip();
         Ok(ExplainedUser { identity: Arc::new(with_policies(row, texts)), policies })
     }
 
@@ -110,11 +108,10 @@ impl Accounts {
         Ok(people.id_by_email.get(&email.to_lowercase()).and_then(|id| people.by_id.get(id)).cloned())
     }
 
-    fn look_up(&self, view: &impl KvRead, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
-        let Some(user) = queries::user_by_access_key(view, access_key).map_err(index_error)? else { return Ok(None) };
-        if !has_account(view, &user)? {
-            return Ok(None); // its account was deleted
-        }
+    /// Opens the secret of an access key, if its holder was found and the key is active.
+    fn opened(&self, rights: Option<Rights>, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
+        let Some(rights) = rights else { return Ok(None) };
+        let user = &rights.user;
         let key = user.access_keys.get(access_key).and_then(|register| register.value.as_ref());
         let Some(key) = key.filter(|key| key.active) else { return Ok(None) };
         let damaged = |what: &str| ObjectError::Storage(format!("the secret of user {}: {what}", user.name));
@@ -128,7 +125,7 @@ impl Accounts {
         })?;
         let secret = std::str::from_utf8(&opened).map_err(|_| damaged("is not text"))?;
         let secret_key = SecretKey::new(secret);
-        let identity = Arc::new(identity(view, user)?);
+        let identity = Arc::new(identity(rights));
         Ok(Some(KeyHolder { identity, secret_key }))
     }
 
@@ -162,14 +159,4 @@ impl Accounts {
         self.identities.at(changes, |remembered| remembered.people = Some(Arc::clone(&people)));
         Ok(people)
     }
-}
-
-/// Whether the account that a user belongs to still exists.
-fn has_account(view: &impl KvRead, user: &UserRow) -> Result<bool, ObjectError> {
-    let account = user.account();
-    if account == user.profile.id || account == ADMINISTRATOR || !user.profile.is_member() {
-        return Ok(true);
-    }
-    let users = queries::users(view).map_err(index_error)?;
-    Ok(users.iter().any(|other| other.profile.id == account))
 }

@@ -7,8 +7,8 @@
 
 use meridian_boxed::boxed;
 use meridian_env::entropy;
-use meridian_index::{MemberKind, Profile, UserChange, UserRow, queries};
-use meridian_rows::{ObjectError, index_error};
+use meridian_index::{MemberKind, Profile, UserChange, UserRow, query};
+use meridian_rows::ObjectError;
 use meridian_types::PartitionId;
 
 use crate::accounts::Accounts;
@@ -63,8 +63,7 @@ impl Accounts {
     /// `Unavailable`.
     #[boxed]
     pub async fn all_members(&self) -> Result<Vec<UserRow>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        queries::all_members(&view).map_err(index_error)
+        self.rows.query(PartitionId::CATALOG, query::AllMembers {}).await
     }
 }
 

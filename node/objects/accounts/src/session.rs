@@ -20,7 +20,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
-use meridian_index::{MemberKind, UserRow, queries};
+use meridian_index::MemberKind;
+use meridian_index::query::{self, Query, Rights};
 use meridian_rows::{ObjectError, index_error};
 use meridian_sigv4::{ClusterKey, KeyVersion, NONCE_LENGTH, Purpose, SecretKey};
 use meridian_types::PartitionId;
@@ -172,18 +173,15 @@ impl Accounts {
             SessionOf::User { name } => (name, MemberKind::User),
             SessionOf::Role { role, .. } => (role, MemberKind::Role),
         };
-        let is_wanted = |row: &UserRow| row.profile.kind == kind;
-        let view = self.rows.local_view(PartitionId::CATALOG)?;
-        let found = match queries::user(&view, name).map_err(index_error)?.filter(is_wanted) {
-            Some(row) => Some(identity(&view, row)?),
-            // A role that was just created may not be applied here yet.
-            None => {
-                let view = self.rows.read(PartitionId::CATALOG).await?;
-                let row = queries::user(&view, name).map_err(index_error)?.filter(is_wanted);
-                row.map(|row| identity(&view, row)).transpose()?
-            }
-        };
-        Ok(found.map(|mut identity| {
+        let (is_wanted, rights) =
+            (|rights: &Rights| rights.user.profile.kind == kind, query::RightsOf { name: name.clone() });
+        let found =
+            match rights.run(&self.rows.local_view(PartitionId::CATALOG)?).map_err(index_error)?.filter(is_wanted) {
+                Some(rights) => Some(rights),
+                // A role that was just created may not be applied here yet.
+                None => self.rows.query(PartitionId::CATALOG, rights).await?.filter(is_wanted),
+            };
+        Ok(found.map(identity).map(|mut identity| {
             identity.tags.extend(claims.tags.clone());
             if let SessionOf::Role { session, .. } = &claims.of {
                 identity.id = format!("{}:{session}", identity.id);

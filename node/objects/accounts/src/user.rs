@@ -13,9 +13,9 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::{
-    AccessKey, GroupChange, GroupRow, Operation, Outcome, Profile, Secret, UserChange, UserRefusal, UserRow, queries,
+    AccessKey, GroupChange, GroupRow, Operation, Outcome, Profile, Secret, UserChange, UserRefusal, UserRow, query,
 };
-use meridian_rows::{ObjectError, index_error, unexpected};
+use meridian_rows::{ObjectError, unexpected};
 use meridian_sigv4::{NONCE_LENGTH, Purpose};
 use meridian_types::{PartitionId, Timestamp};
 
@@ -143,8 +143,7 @@ impl Accounts {
     /// `Unavailable`.
     #[boxed]
     pub async fn user(&self, name: &str) -> Result<Option<UserRow>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        queries::user(&view, name).map_err(index_error)
+        self.rows.query(PartitionId::CATALOG, query::User { name: name.to_owned() }).await
     }
 
     /// # Errors
@@ -160,8 +159,7 @@ impl Accounts {
     /// `Unavailable`.
     #[boxed]
     pub async fn list_users(&self) -> Result<Vec<UserRow>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        queries::users(&view).map_err(index_error)
+        self.rows.query(PartitionId::CATALOG, query::Users {}).await
     }
 
     /// All active groups, sorted by name.
@@ -170,8 +168,7 @@ impl Accounts {
     /// `Unavailable`.
     #[boxed]
     pub async fn list_groups(&self) -> Result<Vec<GroupRow>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        queries::groups(&view).map_err(index_error)
+        self.rows.query(PartitionId::CATALOG, query::Groups {}).await
     }
 
     /// Limits the total usage of all buckets of a user.

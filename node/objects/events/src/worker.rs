@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, EventMove, EventTarget, IndexError, ObjectEvent, queries};
+use meridian_index::{BucketRow, EventMove, EventTarget, IndexError, queries, query};
 use meridian_object::{EventRule, event_rules};
 use meridian_partitions::{Meta, MetaError};
-use meridian_replicator::{CursorVector, DeliveryProgress};
+use meridian_replicator::CursorVector;
 use meridian_types::{DatacenterId, PartitionId, Sequence, Timestamp};
 use meridian_workers::{Health, Workers};
 use tokio::sync::Notify;
@@ -54,8 +54,6 @@ pub struct EventsConfig {
     /// The name of the datacenter.
     pub region: String,
     pub webhooks: Vec<WebhookConfig>,
-    /// Whether every node of this datacenter supports the rows that store the progress of deliveries.
-    pub is_enabled: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// The handle for event delivery on this node. Clones share the same state.
@@ -180,40 +178,32 @@ impl Events {
         partition: PartitionId,
         rules: Arc<Rules>,
     ) -> Result<Vec<(EventTarget, RuleReport)>, EventsError> {
-        let (view, own) = (self.inner.meta.read(partition).await?, self.inner.config.datacenter);
-        let reading = tokio::task::spawn_blocking(move || {
-            let known: BTreeMap<EventTarget, DeliveryProgress> = queries::event_progress(&view)?.into_iter().collect();
-            let mut found = Vec::new();
-            for (target, (bucket, rule)) in &*rules {
-                let progress = match known.get(target) {
-                    Some(progress) => *progress,
-                    None => DeliveryProgress::starting(meridian_index::events_since(&view, own, rule.begins())?),
-                };
-                let wanted = |event: &ObjectEvent| event.bucket == bucket.id && rule.wants(event);
-                let backlog = meridian_index::event_backlog(&view, own, progress.through, &wanted)?;
-                let report = RuleReport {
-                    waiting: backlog.events,
-                    is_longer: backlog.is_longer,
-                    oldest_unix_ms: backlog.oldest.map(Timestamp::unix_ms),
-                    accepted: progress.accepted,
-                    refused: progress.refused,
-                    missed: progress.missed,
-                    ..RuleReport::default()
-                };
-                found.push((target.clone(), report));
-            }
-            Ok::<_, EventsError>(found)
-        });
-        reading.await?
+        let own = self.inner.config.datacenter;
+        let backlogs: Vec<_> = rules.iter().map(|(target, (_, rule))| rule.backlog(own, target.clone())).collect();
+        let backlogs = self.inner.meta.query(partition, backlogs).await?;
+        let mut found = Vec::new();
+        for (target, (progress, backlog)) in rules.keys().zip(backlogs) {
+            let report = RuleReport {
+                waiting: backlog.events,
+                is_longer: backlog.is_longer,
+                oldest_unix_ms: backlog.oldest.map(Timestamp::unix_ms),
+                accepted: progress.accepted,
+                refused: progress.refused,
+                missed: progress.missed,
+                ..RuleReport::default()
+            };
+            found.push((target.clone(), report));
+        }
+        Ok(found)
     }
 }
 
 /// Reads the rules of all buckets from the catalog's leader.
 async fn read_rules(meta: &Meta) -> Result<Rules, EventsError> {
-    let view = meta.read(PartitionId::CATALOG).await?;
+    let buckets = meta.query(PartitionId::CATALOG, query::Buckets {}).await?;
     let reading = tokio::task::spawn_blocking(move || {
         let mut rules = Rules::new();
-        for bucket in queries::buckets(&view)? {
+        for bucket in buckets {
             let of_bucket = event_rules(&bucket);
             if of_bucket.is_empty() {
                 continue;
@@ -255,9 +245,7 @@ struct Deliveries {
 impl Deliveries {
     async fn run(mut self, health: Health) {
         loop {
-            if (self.inner.config.is_enabled)() {
-                self.round().await.map_or_else(|error| health.failed(error), |()| health.succeeded());
-            }
+            self.round().await.map_or_else(|error| health.failed(error), |()| health.succeeded());
             let looks = (ROUND_INTERVAL.as_millis() / LOOK_INTERVAL.as_millis()) as u32;
             for _ in 0..looks {
                 tokio::time::sleep(LOOK_INTERVAL).await;

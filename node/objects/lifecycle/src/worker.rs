@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use meridian_control::Control;
 use meridian_index::{
-    BucketRow, ChunkRef, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, queries,
+    BucketRow, ChunkRef, DocumentKind, Operation, Outcome, UploadRow, VersionListPage, VersionListQuery, queries, query,
 };
 use meridian_rows::{DERIVED_LEVEL, ObjectError, Rows, expires_unix_ms, index_error, is_importing, on_blocking_thread};
 use meridian_types::{ObjectKey, PartitionId, Timestamp};
@@ -131,8 +131,7 @@ impl Lifecycle {
 
     /// Returns the buckets that have enabled rules or contain objects with a time to live.
     async fn buckets(&self) -> Result<Vec<(BucketRow, Vec<LifecycleRule>)>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        let rows = on_blocking_thread(move || queries::buckets(&view).map_err(index_error)).await?;
+        let rows = self.rows.query(PartitionId::CATALOG, query::Buckets {}).await?;
         let with_rules = rows.into_iter().filter_map(|row| {
             if is_importing(&row) {
                 // Skip the bucket during an import. The source of the import applies its own rules. If objects were

@@ -18,9 +18,8 @@ use std::sync::Arc;
 
 use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
-use meridian_index::kv::KvRead;
 use meridian_index::{
-    BucketRow, BucketSettings, DocumentKind, Operation, Outcome, SettingChange, WriteFreezeAttempt, queries,
+    BucketRow, BucketSettings, DocumentKind, Operation, Outcome, SettingChange, WriteFreezeAttempt, queries, query,
 };
 use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, meta_error, refusal, unexpected};
 use meridian_sigv4::ClusterKeys;
@@ -178,9 +177,7 @@ impl Buckets {
     /// `Unavailable`.
     #[boxed]
     pub async fn list_buckets(&self) -> Result<Vec<BucketRow>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        self.rows.trace().note_view(PartitionId::CATALOG, &view, self.rows.datacenter());
-        let mut buckets = queries::buckets(&view).map_err(index_error)?;
+        let mut buckets = self.rows.query_noted(PartitionId::CATALOG, query::Buckets {}).await?;
         buckets.retain(BucketRow::is_active);
         Ok(buckets)
     }
@@ -217,7 +214,7 @@ impl Buckets {
             return Ok(row);
         }
         let view = self.rows.local_view(PartitionId::CATALOG)?;
-        match self.active_bucket(&view, name)? {
+        match self.if_active(queries::bucket(&view, name).map_err(index_error)?) {
             Some(row) => {
                 self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
                 self.node.cache.remember(applied, &row);
@@ -229,17 +226,16 @@ impl Buckets {
 
     #[boxed]
     pub(crate) async fn bucket_row_linearizable(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        let row = self.active_bucket(&view, name)?.ok_or_else(|| ObjectError::NoSuchBucket(name.clone()))?;
+        let row = self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await?;
+        let row = self.if_active(row).ok_or_else(|| ObjectError::NoSuchBucket(name.clone()))?;
         self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
         Ok(row)
     }
 
-    fn active_bucket(&self, view: &dyn KvRead, name: &BucketName) -> Result<Option<Arc<BucketRow>>, ObjectError> {
-        let row = queries::bucket(view, name).map_err(index_error)?;
+    fn if_active(&self, row: Option<BucketRow>) -> Option<Arc<BucketRow>> {
         let own = self.rows.datacenter();
         row.iter().for_each(|row| self.rows.trace().note_entry(PartitionId::CATALOG, row.updated, own));
-        Ok(row.filter(BucketRow::is_active).map(Arc::new))
+        row.filter(BucketRow::is_active).map(Arc::new)
     }
 
     /// The replica code for new data in a bucket: the bucket's own code, or else the default (code-fits-machines).

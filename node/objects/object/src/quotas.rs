@@ -20,9 +20,8 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use meridian_accounts::{ADMINISTRATOR, Accounts, Quota};
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, Stored, VersionId, VersionMode, queries};
-use meridian_partitions::ReadView;
-use meridian_rows::{ObjectError, Rows, index_error, on_blocking_thread};
+use meridian_index::{BucketRow, Stored, VersionId, VersionMode, query};
+use meridian_rows::{ObjectError, Rows, meta_error};
 use meridian_types::{BucketId, ObjectKey, PartitionId, UploadId, short_bytes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -277,46 +276,41 @@ impl Quotas {
 
     /// The usage of a subject in all partitions.
     async fn used(&self, subject: &Subject, is_exact: bool) -> Result<Stored, ObjectError> {
-        let views = (0..self.rows.partitions()).map(PartitionId).map(|partition| async move {
-            match self.rows.meta().local_view(partition) {
-                Ok(view) if !is_exact => Ok(ReadView::Here(view)),
-                _ => self.rows.read(partition).await,
+        let buckets = match subject {
+            Subject::Bucket(bucket) => vec![*bucket],
+            Subject::Account(owner) => {
+                let rows = self
+                    .rows
+                    .meta()
+                    .query_applied(PartitionId::CATALOG, query::Buckets {})
+                    .await
+                    .map_err(meta_error)?;
+                rows.iter().filter(|row| row.owner == *owner).map(|row| row.id).collect()
+            }
+        };
+        let usages: &Vec<_> = &buckets.into_iter().map(|bucket| query::BucketUsage { bucket }).collect();
+        let replies = (0..self.rows.partitions()).map(PartitionId).map(|partition| async move {
+            match self.rows.meta().is_here(partition) && !is_exact {
+                true => self.rows.meta().query_applied(partition, usages.clone()).await.map_err(meta_error),
+                false => self.rows.query(partition, usages.clone()).await,
             }
         });
-        let views = try_join_all(views).await?;
-        let catalog = self.rows.local_view(PartitionId::CATALOG)?;
-        let subject = subject.clone();
-        on_blocking_thread(move || {
-            let buckets = match subject {
-                Subject::Bucket(bucket) => vec![bucket],
-                Subject::Account(owner) => {
-                    let rows = queries::buckets(&catalog).map_err(index_error)?;
-                    rows.iter().filter(|row| row.owner == owner).map(|row| row.id).collect()
-                }
-            };
-            let mut used = Stored::default();
-            for view in &views {
-                for bucket in &buckets {
-                    used = used + queries::bucket_usage(view, *bucket).map_err(index_error)?.stored();
-                }
-            }
-            Ok(used)
-        })
-        .await
+        Ok(try_join_all(replies).await?.iter().flatten().fold(Stored::default(), |used, usage| used + usage.stored()))
     }
 
     /// The usage that a write frees by replacing stored data.
     async fn replaced(&self, bucket: &BucketRow, key: &ObjectKey, addition: &Addition) -> Result<Stored, ObjectError> {
-        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
         if let Addition::Part { upload, number, .. } = addition {
-            let parts = queries::parts(&view, bucket.id, key, *upload, number - 1, 1).map_err(index_error)?;
+            let part =
+                query::Parts { bucket: bucket.id, key: key.clone(), upload: *upload, after: number - 1, limit: 1 };
+            let parts = self.rows.query(self.rows.partition(bucket.id, key), part).await?;
             let replaced = parts.iter().find(|(found, _)| found == number);
             return Ok(Stored { count: 0, bytes: replaced.map_or(0, |(_, part)| part.size) });
         }
         if bucket.settings.version_mode() == VersionMode::Versioned {
             return Ok(Stored::default());
         }
-        let row = queries::object_version(&view, bucket.id, key, VersionId::Null).map_err(index_error)?;
+        let row = self.rows.row(bucket.id, key, query::Which::Version(VersionId::Null)).await?;
         let body = row.as_ref().and_then(|row| row.body());
         Ok(body.map_or(Stored::default(), |body| Stored { count: 1, bytes: body.size }))
     }

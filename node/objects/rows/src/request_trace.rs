@@ -12,13 +12,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use meridian_index::kv::KvRead;
-use meridian_index::{Attributes, BucketRow, ChunkRef, DocumentKind, ObjectVersion, queries};
-use meridian_replicator::{LossBudget, OriginCursor};
+use meridian_index::{Attributes, BucketRow, ChunkRef, DocumentKind, ObjectVersion};
+use meridian_replicator::LossBudget;
 use meridian_traces::Parent;
-use meridian_types::{
-    BucketId, BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Sequence, Stamp, VolumeId,
-};
+use meridian_types::{BucketId, BucketName, CausalToken, DatacenterId, ObjectKey, PartitionId, Stamp, VolumeId};
 use parking_lot::Mutex;
 
 use crate::authorized_read::AuthorizedRead;
@@ -183,23 +180,8 @@ impl RequestTrace {
 
     /// Notes everything that a partition has applied. This is for responses that reveal that a key does not exist. Such
     /// a key has no stamp that could be noted.
-    pub fn note_view(&self, partition: PartitionId, view: &dyn KvRead, own: DatacenterId) {
-        self.record(|record| {
-            // Note the stamp of the last entry of each log, not the log's closed timestamp (the time up to which the
-            // log is known to be complete). A closed timestamp is not a write, so the client can't have seen it. Also,
-            // a closed timestamp may have reached only this datacenter. If its origin datacenter then went down,
-            // requests with this token would block in all other datacenters.
-            let Ok(state) = queries::state(view) else { return };
-            let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
-            for (origin, last) in state.cursors.iter().chain([(own, head)]) {
-                if let Ok(Some(stamp)) = queries::entry_stamp_at(view, origin, last) {
-                    record.seen.note(stamp);
-                    if let Some(places) = record.places.as_mut().filter(|_| origin == own) {
-                        places.note(partition, stamp.timestamp);
-                    }
-                }
-            }
-        });
+    pub fn note_stamps(&self, partition: PartitionId, last_stamps: &[Stamp], own: DatacenterId) {
+        last_stamps.iter().for_each(|stamp| self.note_entry(partition, *stamp, own));
     }
 
     /// Refuses the write if the client waits for a remote copy but the replica code keeps no copy in another

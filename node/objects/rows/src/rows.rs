@@ -8,11 +8,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt};
 use meridian_boxed::boxed;
 use meridian_chunks::RemoteError;
 use meridian_env::HybridClock;
-use meridian_index::{BucketRow, DocumentKind};
-use meridian_partitions::{Meta, ReadView};
+use meridian_index::query::{self, LastStamps, Query, Which};
+use meridian_index::{BucketRow, DocumentKind, ObjectVersion, VersionKind};
+use meridian_partitions::{Meta, Reading};
 use meridian_store::GroupView;
 use meridian_types::{
     BucketId, CausalToken, DatacenterId, DatacenterName, ObjectKey, PartitionId, Timestamp, partition_of,
@@ -22,6 +25,7 @@ use tokio::time::Instant;
 use crate::error::{ObjectError, meta_error};
 use crate::remote::{RemoteBuckets, RemoteBytes};
 use crate::request_trace::{AFTER_HEADER, RequestTrace};
+use crate::version_name::VersionName;
 
 /// How long one linearizable read waits for its partition.
 const READ_WAIT: Duration = Duration::from_secs(10);
@@ -123,26 +127,104 @@ impl Rows {
         partition_of(bucket, key, self.node.partitions)
     }
 
-    /// Returns a view of one partition. The view contains every write that was acknowledged before the call.
+    /// Runs a query in one partition. It sees every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// `Unavailable`; `Storage` if a row can't be read.
+    pub async fn query<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Q::Reply, ObjectError> {
+        self.read(partition, query).await?.reply().await.map_err(meta_error)
+    }
+
+    /// Like `query`, for a response that reveals the state of the whole partition. The trace records that state.
+    pub async fn query_noted<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Q::Reply, ObjectError> {
+        let (reply, stamps) = self.query(partition, (query, LastStamps { own: self.node.datacenter })).await?;
+        self.trace.note_stamps(partition, &stamps, self.node.datacenter);
+        Ok(reply)
+    }
+
+    /// Like `query_noted`, with one query and one reply for each partition, in order, without the catalog.
+    pub async fn query_all<Q: Query>(&self, queries: Vec<Q>) -> Result<Vec<Q::Reply>, ObjectError> {
+        Ok(self.read_all(queries).await?.into_iter().map(|(reply, _)| reply).collect())
+    }
+
+    /// The pages of a listing, as one stream for each partition. `take` converts a reply, advances the query, and
+    /// returns whether another page follows. That page is read only when the stream is polled again. A partition on
+    /// this node is read in one state. A partition on another node may have advanced between two pages.
+    pub async fn pages<Q: Query + Clone, Page: Send + 'static>(
+        &self,
+        first: Q,
+        take: impl Fn(&mut Q, Q::Reply) -> Result<(Page, bool), ObjectError> + Clone + Send + 'static,
+    ) -> Result<Vec<BoxStream<'static, Result<Page, ObjectError>>>, ObjectError> {
+        let replies = self.read_all(vec![first.clone(); usize::from(self.node.partitions)]).await?;
+        let streams = replies.into_iter().zip((0..).map(PartitionId)).map(|((reply, view), partition)| {
+            let start = Some((self.clone(), view, take.clone(), first.clone(), Some(reply)));
+            let pages = stream::try_unfold(start, move |state| async move {
+                let Some((rows, view, take, mut query, reply)) = state else { return Ok(None) };
+                let reply = match (reply, view.clone()) {
+                    (Some(reply), _) => reply,
+                    (None, Some(view)) => {
+                        Reading::of_view(partition, query.clone(), view).reply().boxed().await.map_err(meta_error)?
+                    }
+                    (None, None) => rows.query_noted(partition, query.clone()).boxed().await?,
+                };
+                let (page, more) = take(&mut query, reply)?;
+                Ok(Some((page, more.then_some((rows, view, take, query, None)))))
+            });
+            pages.boxed()
+        });
+        Ok(streams.collect())
+    }
+
+    /// The row of a version, which may be a delete marker or a tombstone.
     #[boxed]
-    pub async fn read(&self, partition: PartitionId) -> Result<ReadView, ObjectError> {
+    pub async fn row(
+        &self,
+        bucket: BucketId,
+        key: &ObjectKey,
+        which: Which,
+    ) -> Result<Option<ObjectVersion>, ObjectError> {
+        self.query(self.partition(bucket, key), query::Row { bucket, key: key.clone(), which }).await
+    }
+
+    /// The version with this name: an object or a delete marker.
+    pub async fn version(
+        &self,
+        bucket: BucketId,
+        key: &ObjectKey,
+        name: &VersionName,
+    ) -> Result<Option<ObjectVersion>, ObjectError> {
+        Ok(self
+            .row(bucket, key, VersionName::which(Some(name)))
+            .await?
+            .filter(|row| row.kind != VersionKind::Tombstone))
+    }
+
+    async fn read<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Reading<Q>, ObjectError> {
         if let Some(reason) = self.node.remote.missing_metadata() {
             // Refuse the read, because rows that are not copied yet would appear not to exist.
             return Err(ObjectError::unavailable(reason));
         }
-        match tokio::time::timeout(READ_WAIT, self.node.meta.read(partition)).await {
-            Ok(view) => view.map_err(meta_error),
+        match tokio::time::timeout(READ_WAIT, self.node.meta.read(partition, query)).await {
+            Ok(reading) => reading.map_err(meta_error),
             Err(_) => Err(ObjectError::unavailable(format!("partition {partition} does not respond to reads"))),
         }
     }
 
-    /// A linearizable view of every partition, without the catalog.
-    #[boxed]
-    pub async fn read_all(&self) -> Result<Vec<ReadView>, ObjectError> {
-        let views = try_join_all((0..self.node.partitions).map(|partition| self.read(PartitionId(partition)))).await?;
-        let partitions = (0..self.node.partitions).map(PartitionId);
-        partitions.zip(&views).for_each(|(at, view)| self.trace.note_view(at, view, self.node.datacenter));
-        Ok(views)
+    /// Runs one of `queries` in each partition. With each reply, returns the state if it is on this node.
+    async fn read_all<Q: Query>(&self, queries: Vec<Q>) -> Result<Vec<(Q::Reply, Option<GroupView>)>, ObjectError> {
+        assert_eq!(queries.len(), usize::from(self.node.partitions), "one query for each partition");
+        let (own, mut reads) = (self.node.datacenter, Vec::with_capacity(queries.len()));
+        for (query, partition) in queries.into_iter().zip(0..) {
+            reads.push(self.read(PartitionId(partition), (query, LastStamps { own })));
+        }
+        let readings = try_join_all(reads).await?;
+        let views: Vec<_> = readings.iter().map(|reading| reading.view().cloned()).collect();
+        let replies = Reading::replies(readings).await.map_err(meta_error)?;
+        let noted = replies.into_iter().zip(views).zip(0..).map(|(((reply, stamps), view), partition)| {
+            self.trace.note_stamps(PartitionId(partition), &stamps, own);
+            (reply, view)
+        });
+        Ok(noted.collect())
     }
 
     /// Waits until this datacenter has everything that a client has seen elsewhere. `text` is the client's token.

@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use meridian_index::kv::KvRead;
-use meridian_index::{IndexError, ObjectVersion, VersionId, VersionIdError, queries};
-use meridian_types::{BucketId, ObjectKey};
+use meridian_index::query::Which;
+use meridian_index::{ObjectVersion, VersionId, VersionIdError};
 
 /// The accepted lengths of version ids from other stores. S3 allows 1024 bytes. An id that is shorter than the minimum
 /// is probably a client's mistake.
@@ -27,16 +26,12 @@ impl VersionName {
         original.map_or(Self::Own(row.version), Self::Original)
     }
 
-    /// The version with this name: an object or a delete marker.
-    pub fn find(
-        &self,
-        view: &dyn KvRead,
-        bucket: BucketId,
-        key: &ObjectKey,
-    ) -> Result<Option<ObjectVersion>, IndexError> {
-        match self {
-            Self::Own(version) => queries::object_version(view, bucket, key, *version),
-            Self::Original(id) => queries::imported_version(view, bucket, key, id),
+    /// The version that a request names, for a query. Without a name, that is the current version.
+    pub fn which(name: Option<&Self>) -> Which {
+        match name {
+            None => Which::Current,
+            Some(Self::Own(version)) => Which::Version(*version),
+            Some(Self::Original(id)) => Which::Imported(id.clone()),
         }
     }
 }

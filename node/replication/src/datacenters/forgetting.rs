@@ -18,8 +18,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::try_join_all;
 use meridian_index::{
-    ChunkRef, DatacenterRow, DatacenterState, ForgottenAt, LostVersion, LostWriteRow, Operation, Outcome,
-    VersionSummary, lost_versions, queries, reverted_writes,
+    DatacenterRow, DatacenterState, ForgottenAt, LostBytes, LostVersion, LostWriteRow, Operation, Outcome,
+    VersionSummary, query,
 };
 use meridian_replicator::{Difference, OriginCursor};
 use meridian_types::{DatacenterId, FeatureLevel, Incarnation, PartitionId, Timestamp, VolumeId};
@@ -28,7 +28,6 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use crate::datacenters::Datacenters;
-use crate::datacenters::lost_bytes::LostBytes;
 use crate::error::{ReplicationError, reason_of};
 
 /// The first feature level at which a fall-back records its lost write.
@@ -238,7 +237,7 @@ impl Datacenters {
 
     /// The buckets whose home is in a datacenter.
     pub(crate) async fn homes_in(&self, datacenter: DatacenterId) -> Result<Vec<String>, ReplicationError> {
-        let buckets = queries::buckets(&self.local.view(PartitionId::CATALOG, "read a partition").await?)?;
+        let buckets = self.local.query(PartitionId::CATALOG, "read a partition", query::Buckets {}).await?;
         let homes = buckets.into_iter().filter(|bucket| bucket.settings.home == Some(datacenter));
         Ok(homes.map(|bucket| bucket.name.to_string()).collect())
     }
@@ -279,13 +278,14 @@ impl Datacenters {
             let (found, next) = self.search(request).await?;
             (found.iter().map(|(_, lost)| lost).filter(|lost| lost.is_write()).map(LostWriteRow::of).collect(), next)
         };
-        let catalog = self.local.view(PartitionId::CATALOG, "read a partition").await?;
+        let name_of =
+            self.local.bucket_names(found.iter().map(|lost| lost.bucket).collect(), "read a partition").await?;
+        let datacenters = self.local.query(PartitionId::CATALOG, "read a partition", query::Datacenters {}).await?;
         let mut writes = Vec::new();
         for lost in found {
-            let bucket = queries::bucket_by_id(&catalog, lost.bucket)?;
-            let bucket = bucket.map_or_else(|| lost.bucket.to_string(), |row| row.name.to_string());
+            let bucket = name_of(lost.bucket);
             // The catalog also has the name of a datacenter that has just been forgotten.
-            let writer = queries::datacenter(&catalog, lost.stamp.datacenter)?;
+            let writer = datacenters.iter().find(|row| row.id == lost.stamp.datacenter);
             let writer = writer.map_or_else(|| self.peers.name_of(lost.stamp.datacenter), |row| row.name.to_string());
             writes.push(Self::listing(bucket, writer, lost));
         }
@@ -304,12 +304,8 @@ impl Datacenters {
             if room == 0 {
                 return Ok((found, Some(place.to_text())));
             }
-            let rows = reverted_writes(
-                &self.local.view(place.partition, "read a partition").await?,
-                row.id,
-                place.row.as_deref(),
-                room,
-            )?;
+            let page = query::RevertedWrites { lost_with: row.id, after: place.row.clone(), limit: room };
+            let rows = self.local.query(place.partition, "read a partition", page).await?;
             place = place.next(rows.last().filter(|_| rows.len() == room).map(|(key, _)| key.clone()));
             found.extend(rows.into_iter().map(|(_, lost)| lost));
         }
@@ -435,12 +431,11 @@ impl Datacenters {
         let origins: Vec<DatacenterId> = others.chain([own]).collect();
         let mut heads: BTreeMap<DatacenterId, BTreeMap<PartitionId, OriginCursor>> = BTreeMap::new();
         for partition in self.local.meta.partitions() {
-            let view = self.local.view(partition, "read a partition").await?;
-            for origin in &origins {
-                let position = match *origin == own {
-                    true => queries::log_head(&view, own)?.position,
-                    false => queries::cursor(&view, *origin)?.position,
-                };
+            let applied: Vec<_> = origins.iter().map(|origin| query::Applied { origin: *origin }).collect();
+            let (head, cursors) =
+                self.local.query(partition, "read a partition", (query::Head { own }, applied)).await?;
+            for (origin, cursor) in origins.iter().zip(cursors) {
+                let position = if *origin == own { head } else { cursor.position };
                 heads.entry(*origin).or_default().insert(partition, OriginCursor::from(position));
             }
         }
@@ -509,15 +504,14 @@ impl Datacenters {
         lost: &LostBytes,
         after: Option<&String>,
     ) -> Result<(Vec<(PartitionId, LostVersion)>, Option<String>), ReplicationError> {
-        let is_lost = |chunk: &ChunkRef| lost.contains(chunk);
         let mut place = Place::after(after)?;
         let (until, mut found) = (Instant::now() + PAGE_TIME, Vec::new());
         while place.partition.0 < self.local.meta.partition_count() {
             if found.len() >= WRITES_IN_PAGE || Instant::now() >= until {
                 return Ok((found, Some(place.to_text())));
             }
-            let view = self.local.view(place.partition, "read a partition").await?;
-            let page = lost_versions(&view, place.row.as_deref(), ROWS_IN_STEP, &is_lost)?;
+            let step = query::LostVersions { after: place.row.clone(), rows_max: ROWS_IN_STEP, lost: lost.clone() };
+            let page = self.local.query(place.partition, "read a partition", step).await?;
             found.extend(page.versions.into_iter().map(|lost| (place.partition, lost)));
             place = place.next(page.next);
         }

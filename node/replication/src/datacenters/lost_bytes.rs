@@ -9,42 +9,11 @@
 
 use std::collections::BTreeMap;
 
-use meridian_index::{ChunkRef, DatacenterState, queries};
-use meridian_types::{DatacenterId, NeedleKey, PartitionId, VolumeId};
+use meridian_index::{DatacenterState, LostBytes, query};
+use meridian_types::{DatacenterId, PartitionId, VolumeId};
 
 use crate::datacenters::Datacenters;
 use crate::error::ReplicationError;
-
-/// How much is left of the volumes of some datacenters.
-#[derive(Debug, Default)]
-pub(crate) struct LostBytes {
-    /// The datacenters whose volumes are checked. For a datacenter that writes again, the value is the key of its first
-    /// new needle.
-    owners: BTreeMap<DatacenterId, Option<NeedleKey>>,
-    /// The surviving length of each volume, in bytes. Nothing is left of a volume that is not listed.
-    lengths: BTreeMap<VolumeId, u64>,
-}
-
-impl LostBytes {
-    fn add(
-        &mut self,
-        owner: DatacenterId,
-        first_new: Option<NeedleKey>,
-        lengths: impl IntoIterator<Item = (VolumeId, u64)>,
-    ) {
-        self.owners.insert(owner, first_new);
-        self.lengths.extend(lengths);
-    }
-
-    pub fn contains(&self, chunk: &ChunkRef) -> bool {
-        self.is_lost(chunk.fid.volume, chunk.fid.key, chunk.end_offset)
-    }
-
-    fn is_lost(&self, volume: VolumeId, key: NeedleKey, end_offset: u64) -> bool {
-        let is_checked = self.owners.get(&volume.datacenter()).is_some_and(|new| new.is_none_or(|new| key < new));
-        is_checked && end_offset > self.lengths.get(&volume).copied().unwrap_or(0)
-    }
-}
 
 impl Datacenters {
     /// The bytes that are lost without `datacenter`. `lengths` are the surviving lengths of its own volumes.
@@ -85,13 +54,15 @@ impl Datacenters {
     }
 
     pub(crate) async fn forgotten_datacenters(&self) -> Result<Vec<DatacenterId>, ReplicationError> {
-        let rows = queries::datacenters(&self.local.view(PartitionId::CATALOG, "read a partition").await?)?;
+        let rows = self.local.query(PartitionId::CATALOG, "read a partition", query::Datacenters {}).await?;
         Ok(rows.into_iter().filter(|row| row.state == DatacenterState::Forgotten).map(|row| row.id).collect())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use meridian_types::NeedleKey;
+
     use super::*;
 
     #[test]

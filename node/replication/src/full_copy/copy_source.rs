@@ -16,8 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use meridian_index::{COPY_END, CopiedRow, IndexError, queries};
-use meridian_partitions::ReadView;
+use meridian_index::{COPY_END, CopiedRow, IndexError, queries, query};
 use meridian_store::GroupView;
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, EntryHash, PartitionId};
@@ -110,14 +109,12 @@ impl FullCopy {
         }
         let (name, view) = match request.view {
             0 => {
-                let view = match self.local.meta.read(partition).await {
-                    Ok(ReadView::Here(view)) => view,
-                    Ok(ReadView::There(_)) => {
-                        return Err(Status::failed_precondition(format!("partition {partition} has left this node")));
-                    }
-                    Err(error) => return Err(Status::unavailable(error.to_string())),
+                let reading = self.local.meta.read(partition, query::FullCopy {}).await;
+                let reading = reading.map_err(|error| Status::unavailable(error.to_string()))?;
+                let Some(view) = reading.view().cloned() else {
+                    return Err(Status::failed_precondition(format!("partition {partition} has left this node")));
                 };
-                let copy = queries::copy_row(&view).map_err(|error| Status::internal(error.to_string()))?;
+                let copy = reading.reply().await.map_err(|error| Status::internal(error.to_string()))?;
                 if copy.is_some_and(|copy| copy.is_incomplete()) {
                     let reason = format!("this datacenter is still receiving its own copy of partition {partition}");
                     return Err(Status::unavailable(reason));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::ROUND_INTERVAL;
 use bytes::Bytes;
-use meridian_index::{CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, RemoteOutcome, queries};
+use meridian_index::{CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, RemoteOutcome, queries, query};
 use meridian_replicator::{Batch, CopyEffect, CopyEvent, CopyNeeds, CopyStage, Cursor, LogHead, PartitionCopy};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
@@ -195,9 +195,13 @@ impl Copying {
     /// was interrupted or is still running.
     async fn are_others_done(&self) -> Result<bool, String> {
         for partition in self.full_copy.local.meta.partitions().filter(|partition| !partition.is_catalog()) {
-            let view = self.full_copy.local.meta.read(partition).await.map_err(|error| error.to_string())?;
-            let row = queries::copy_row(&view).map_err(|error| error.to_string())?;
-            drop(view);
+            let row = self
+                .full_copy
+                .local
+                .meta
+                .query(partition, query::FullCopy {})
+                .await
+                .map_err(|error| error.to_string())?;
             if row.is_none() {
                 let started = self.full_copy.local.meta.start_copy(partition, self.reason, self.began, false).await;
                 started.map_err(|error| error.to_string())?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
-use meridian_index::{DatacenterState, queries};
+use meridian_index::{DatacenterState, query};
 use meridian_replicator::{Remains, Survivors};
 use meridian_types::{DatacenterId, Timestamp, VolumeId};
 use meridian_wire::common::PartitionPosition;
@@ -22,8 +22,12 @@ impl Peers {
     /// known. If such a mirror were reported as empty, intact objects would count as lost.
     pub(crate) async fn remains(&self, datacenter: DatacenterId) -> Result<Remains, String> {
         let cursors = self.local.meta.partitions().map(|partition| async move {
-            let view = self.local.meta.read(partition).await.map_err(|error| error.to_string())?;
-            let cursor = queries::cursor(&view, datacenter).map_err(|error| error.to_string())?;
+            let cursor = self
+                .local
+                .meta
+                .query(partition, query::Applied { origin: datacenter })
+                .await
+                .map_err(|error| error.to_string())?;
             Ok::<_, String>((partition, cursor))
         });
         let cursors = try_join_all(cursors).await?;

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use meridian_env::entropy;
-use meridian_index::{GUARD_LOCKS_LEVEL, Operation, queries};
+use meridian_index::{GUARD_LOCKS_LEVEL, Operation, queries, query};
 use meridian_replicator::{MemberReport, SourceReport, StableTimes, StableView};
 use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Timestamp};
 use meridian_wire::call;
@@ -234,9 +234,9 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
     // Read the list of datacenters after the reports. A datacenter that joins after this read starts by copying all
     // rows, and that copy contains every write that the reports cover. So nothing is removed that the new datacenter
     // still needs (silent-member-counts-zero).
-    let known = match stable.local.meta.read(PartitionId::CATALOG).await.map(|view| queries::datacenters(&view)) {
-        Ok(Ok(rows)) => rows,
-        Ok(Err(error)) => {
+    let known = match stable.local.meta.query(PartitionId::CATALOG, query::Datacenters {}).await {
+        Ok(rows) => rows,
+        Err(error @ meridian_partitions::MetaError::Damaged { .. }) => {
             return tracing::error!(%error, "can't read the list of datacenters; the stable times do not advance");
         }
         Err(error) => {

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use meridian_index::{IndexError, Mutation, queries};
+use meridian_index::{IndexError, Mutation, queries, query};
 use meridian_replicator::LogEntry;
 use meridian_store::GroupView;
 use meridian_types::{DatacenterId, PartitionId, Sequence};
@@ -29,9 +29,9 @@ impl Inspection {
     /// catalog changes that this datacenter has made so far. A datacenter that is known to be unreachable is named
     /// without a wait.
     pub async fn datacenters_without_catalog_changes(&self) -> Vec<String> {
-        let view = tokio::time::timeout(CONFIRMATION_WAIT_MAX, self.local.meta.read(PartitionId::CATALOG)).await;
-        let head = view.ok().and_then(Result::ok).and_then(|view| queries::log_head(&view, self.local.own()).ok());
-        let last = head.map(|head| head.position.sequence);
+        let head = self.local.meta.query(PartitionId::CATALOG, query::Head { own: self.local.own() });
+        let head = tokio::time::timeout(CONFIRMATION_WAIT_MAX, head).await;
+        let last = head.ok().and_then(Result::ok).map(|head| head.sequence);
         let checks = self.peers.sources().all().into_iter().map(|source| async move {
             let confirmed = tokio::time::timeout(CONFIRMATION_WAIT_MAX, confirms(self, &source, last)).await;
             (!confirmed.unwrap_or(false)).then(|| source.peer.name.to_string())

@@ -5,13 +5,13 @@
 //! Invariants: The conflicts of all partitions are ordered by the loser's stamp, oldest first. A page has more
 //! conflicts than were requested only if the limit would separate losers with the same stamp.
 
-use meridian_index::{ConflictRow, LostWrite, queries};
-use meridian_partitions::ReadView;
-use meridian_types::{BucketName, DatacenterId, PartitionId, Stamp, Timestamp};
+use meridian_index::{ConflictRow, LostWrite, query};
+use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::error::ReplicationError;
+use crate::local::Local;
 use crate::status::Inspection;
 
 /// A concurrent write that lost. Field names are part of the API.
@@ -111,11 +111,13 @@ impl Inspection {
     /// An unknown bucket, an invalid token, or a partition that can't be read.
     pub(crate) async fn own_conflicts(&self, query: &ConflictQuery) -> Result<ConflictPage, ReplicationError> {
         let limit = query.limit.clamp(1, CONFLICTS_PAGE_MAX);
-        let catalog = self.local.view(PartitionId::CATALOG, "read conflicts").await?;
+
         let bucket = match &query.bucket {
             None => None,
             Some(name) => Some(
-                queries::bucket(&catalog, name)?
+                self.local
+                    .query(PartitionId::CATALOG, "read conflicts", query::Bucket { name: name.clone() })
+                    .await?
                     .ok_or_else(|| ReplicationError::NoSuchBucket { bucket: name.to_string() })?,
             ),
         };
@@ -139,21 +141,29 @@ impl Inspection {
         };
         let (mut rows, now) = (Vec::new(), self.local.clock.wall());
         for partition in self.local.meta.partitions() {
-            let view = self.local.view(partition, "read conflicts").await?;
-            for row in wanted_rows(&view, after, limit, &is_wanted)? {
-                let is_kept = match &row {
-                    ConflictRow::Object { bucket, key, loser, .. } => {
-                        queries::kept_loser(&view, (*bucket, key), *loser, now)?.is_some()
-                    }
-                    ConflictRow::Bucket { .. } | ConflictRow::Setting { .. } => false,
-                };
-                rows.push((row, is_kept));
-            }
+            let wanted = wanted_rows(&self.local, partition, after, limit, &is_wanted).await?;
+            let loser_of = |row: &ConflictRow| match row {
+                ConflictRow::Object { bucket, key, loser, .. } => {
+                    vec![query::KeptLoser { bucket: *bucket, key: key.clone(), loser: *loser, now }]
+                }
+                ConflictRow::Bucket { .. } | ConflictRow::Setting { .. } => Vec::new(),
+            };
+            let losers: Vec<_> = wanted.iter().map(loser_of).collect();
+            let kept = self.local.query(partition, "read conflicts", losers).await?;
+            rows.extend(wanted.into_iter().zip(kept).map(|(row, kept)| (row, kept.iter().any(Option::is_some))));
         }
         rows.sort_by_key(|(row, _)| row.loser());
         let has_more = cut_between_stamps(&mut rows, limit, |(row, _)| row.loser());
         let next = if has_more { rows.last().map(|(row, _)| token_of(row.loser())) } else { None };
-        Ok(ConflictPage { conflicts: self.shown(rows, &catalog)?, next, not_asked: Vec::new() })
+        let buckets = rows
+            .iter()
+            .filter_map(|(row, _)| match row {
+                ConflictRow::Object { bucket, .. } => Some(*bucket),
+                ConflictRow::Bucket { .. } | ConflictRow::Setting { .. } => None,
+            })
+            .collect();
+        let name_of = self.local.bucket_names(buckets, "read conflicts").await?;
+        Ok(ConflictPage { conflicts: self.shown(rows, &name_of), next, not_asked: Vec::new() })
     }
 
     pub(crate) fn written_at(&self, stamp: Stamp) -> WrittenAt {
@@ -165,18 +175,17 @@ impl Inspection {
     }
 
     /// Converts rows to their API form. The flag of each row says whether its loser can still be restored.
-    fn shown(&self, rows: Vec<(ConflictRow, bool)>, catalog: &ReadView) -> Result<Vec<Conflict>, ReplicationError> {
+    fn shown(&self, rows: Vec<(ConflictRow, bool)>, name_of: &dyn Fn(BucketId) -> String) -> Vec<Conflict> {
         let written = |stamp: Stamp| self.written_at(stamp);
         rows.into_iter()
             .map(|(row, is_kept)| match row {
                 ConflictRow::Object { bucket, key, winner, loser, lost } => {
-                    let name = queries::bucket_by_id(catalog, bucket)?.map(|bucket| bucket.name.to_string());
                     let (lost, lost_size, lost_etag) = match lost {
                         LostWrite::Object { size, etag } => ("write", Some(size), Some(etag)),
                         LostWrite::Delete => ("delete", None, None),
                     };
-                    Ok(Conflict {
-                        bucket: name.unwrap_or_else(|| bucket.to_string()),
+                    Conflict {
+                        bucket: name_of(bucket),
                         key: key.to_string(),
                         lost: lost.to_owned(),
                         lost_size,
@@ -184,9 +193,9 @@ impl Inspection {
                         loser: written(loser),
                         winner: written(winner),
                         restore_id: is_kept.then(|| token_of(loser)),
-                    })
+                    }
                 }
-                ConflictRow::Bucket { name, winner, loser, .. } => Ok(Conflict {
+                ConflictRow::Bucket { name, winner, loser, .. } => Conflict {
                     bucket: name.to_string(),
                     key: String::new(),
                     lost: "bucket creation".to_owned(),
@@ -195,8 +204,8 @@ impl Inspection {
                     loser: written(loser),
                     winner: written(winner),
                     restore_id: None,
-                }),
-                ConflictRow::Setting { name, setting, winner, loser } => Ok(Conflict {
+                },
+                ConflictRow::Setting { name, setting, winner, loser } => Conflict {
                     bucket: name.to_string(),
                     key: String::new(),
                     lost: format!("setting {setting}"),
@@ -205,7 +214,7 @@ impl Inspection {
                     loser: written(loser),
                     winner: written(winner),
                     restore_id: None,
-                }),
+                },
             })
             .collect()
     }
@@ -227,16 +236,18 @@ fn cut_between_stamps<R>(rows: &mut Vec<R>, limit: usize, stamp: impl Fn(&R) -> 
 
 /// Returns the first matching rows of a partition: a page of `limit` rows, and at least one more if there is another
 /// page.
-fn wanted_rows(
-    view: &ReadView,
+async fn wanted_rows(
+    local: &Local,
+    partition: PartitionId,
     mut after: Option<Stamp>,
     limit: usize,
-    is_wanted: &dyn Fn(&ConflictRow) -> bool,
+    is_wanted: &(dyn Fn(&ConflictRow) -> bool + Sync),
 ) -> Result<Vec<ConflictRow>, ReplicationError> {
     let mut wanted: Vec<ConflictRow> = Vec::new();
     loop {
         // One write loses only a few conflicts, so the second half completes the last stamp of the first half.
-        let mut rows = queries::conflicts(view, after, 2 * CONFLICTS_PAGE_MAX)?;
+        let mut rows =
+            local.query(partition, "read conflicts", query::Conflicts { after, limit: 2 * CONFLICTS_PAGE_MAX }).await?;
         let is_last = !cut_between_stamps(&mut rows, CONFLICTS_PAGE_MAX, ConflictRow::loser);
         after = rows.last().map(ConflictRow::loser);
         wanted.extend(rows.into_iter().filter(is_wanted));

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use meridian_index::{VersionKind, queries};
+use meridian_index::{VersionKind, queries, query};
 use meridian_types::{BucketId, BucketName, ObjectKey, PartitionId, Timestamp, partition_of};
 use meridian_wire::call;
 use meridian_wire::replication::{ExplainReply, ExplainRequest};
@@ -169,9 +169,10 @@ impl Inspection {
         key: &ObjectKey,
     ) -> Result<ExplainReply, ReplicationError> {
         let partition = partition_of(bucket, key, self.local.meta.partition_count());
-        let view = self.local.view(partition, "read a key").await?;
+        let row = query::Row { bucket, key: key.clone(), which: query::Which::Current };
+        let row = self.local.query(partition, "read a key", row).await?;
         let mut reply = ExplainReply { partition: u32::from(partition.0), ..ExplainReply::default() };
-        let Some(row) = queries::object_row(&view, bucket, key)? else { return Ok(reply) };
+        let Some(row) = row else { return Ok(reply) };
         reply.found = true;
         reply.timestamp = row.stamp.timestamp.raw();
         reply.origin = u32::from(row.stamp.datacenter.get());

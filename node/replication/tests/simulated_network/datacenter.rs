@@ -89,7 +89,7 @@ impl Datacenter {
         };
         let host_config =
             HostConfig { election_ms_min: 200, election_ms_max: 400, heartbeat_ms: 100, ..HostConfig::new(local) };
-        let host = RaftHost::new(host_config, store, Arc::new(NoPeers));
+        let host = RaftHost::new(host_config, store, Arc::new(NoPeers), &Workers::for_tests());
         let service = ReplicationService::new(local, members(), clock.clone(), memory);
         let mut servers = JoinSet::new();
         let grpc = Port::counted(GRPC_PORT, taken.grpc.clone()).await.unwrap();
@@ -97,7 +97,7 @@ impl Datacenter {
         let secured = secured(incoming(grpc), &identity);
         servers.spawn(async move { router.serve_with_incoming(secured).await.unwrap() });
         let replicas = ReplicasConfig { local, boot_counter: 5, timings: ReplicaTimings::default() };
-        let replicas = Replicas::new(replicas, None, volumes.clone());
+        let replicas = Replicas::new(replicas, None, volumes.clone(), &Workers::for_tests());
         let bulk = Port::counted(BULK_PORT, taken.bulk.clone()).await.unwrap();
         {
             let identity = identity.clone();

@@ -14,7 +14,6 @@ use meridian_object::{Objects, ObjectsConfig, Spool};
 use meridian_replication::Replication;
 use meridian_rest::{BlobAuth, NodeMetrics, NodeView, RequestKind, RestConfig};
 use meridian_s3::{AccessCheck, GatewayLimits, RequestObserver, RequestReport, S3Config};
-use meridian_types::FeatureLevel;
 
 use crate::client_ports::ClientPorts;
 use crate::config::{BlobAuthSetting, NodeConfig};
@@ -29,10 +28,6 @@ use crate::node::workers::NodeWorkers;
 use crate::secrets::SealedSearch;
 use crate::secrets::key_list::KeyFile;
 use crate::secrets::users::Users;
-
-/// A feature level says which data formats all nodes of a datacenter understand. From this level on, they understand
-/// the rows that store webhook events.
-const EVENTS_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// Starts the S3 and REST servers. Returns the view from which the REST port reports this node's status.
 pub(super) fn serve(
@@ -119,12 +114,10 @@ pub(super) fn serve(
 }
 
 fn events(config: &NodeConfig, consensus: &Consensus) -> Result<Events> {
-    let control = consensus.control.clone();
     let events = EventsConfig {
         datacenter: config.datacenter.id,
         region: config.datacenter.name.to_string(),
         webhooks: config.webhooks.clone(),
-        is_enabled: Arc::new(move || control.feature_level() >= EVENTS_LEVEL),
     };
     Ok(Events::new(events, consensus.meta.clone())?)
 }

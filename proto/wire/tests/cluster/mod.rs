@@ -11,8 +11,8 @@ use bytes::{Buf, BufMut, Bytes};
 use meridian_types::{ClusterId, DatacenterId, NodeId};
 use meridian_wire::raft::raft_server::{Raft, RaftServer};
 use meridian_wire::raft::{
-    ForwardReply, ForwardRequest, GroupRequest, OpenReplicaReply, OpenViewReply, RaftMessage, RaftReply,
-    ReadIndexReply, ReadViewReply, ReadViewRequest, StatePart, StateReply,
+    ForwardReply, ForwardRequest, GroupRequest, OpenReplicaReply, QueryReply, RaftMessage, RaftReply, ReadIndexReply,
+    ReadViewReply, ReadViewRequest, StatePart, StateReply,
 };
 use meridian_wire::tls::Identity;
 use meridian_wire::{LinkTimings, LocalNode, Members, Peer, PeerCertificates, incoming, raft_server, secured, server};
@@ -136,7 +136,9 @@ impl Raft for Echo {
         Ok(Response::new(ForwardReply { body: request.into_inner().body, index: 0 }))
     }
 
-    async fn open_view(&self, _: Request<GroupRequest>) -> Result<Response<OpenViewReply>, Status> {
+    type QueryStream = tonic::Streaming<QueryReply>;
+
+    async fn query(&self, _: Request<ForwardRequest>) -> Result<Response<Self::QueryStream>, Status> {
         Err(no_group())
     }
 

@@ -10,7 +10,7 @@ use meridian_types::{DatacenterId, PartitionId, Plant, RecordError, Sound};
 use crate::apply;
 use crate::command::Command;
 use crate::error::IndexError;
-use crate::kv::{KvError, Overlay};
+use crate::kv::{KvError, KvRead, Overlay};
 
 /// How many request outcomes a partition remembers (retry-under-request-id). At 5,000 mutations a second in one
 /// partition this covers 13 s. A proposal with an unknown outcome is retried for less time than that.
@@ -29,6 +29,12 @@ pub trait Machine: Send + Sync + 'static {
     /// `MachineError` when data is damaged or the store fails. The group then stops. Input from a client or a
     /// peer never causes an error.
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError>;
+
+    /// Runs an encoded query from a node that can't read a replica of its own. Errors are part of the encoded reply. A
+    /// machine without queries replies with nothing.
+    fn query(&self, _view: &dyn KvRead, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
 }
 
 /// Why a group cannot continue.
@@ -60,6 +66,10 @@ pub struct IndexMachine {
 impl Machine for IndexMachine {
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
         PlantedMachine { machine: *self, plant: Sound }.apply(view, command)
+    }
+
+    fn query(&self, view: &dyn KvRead, query: &[u8]) -> Bytes {
+        crate::query::respond(view, query)
     }
 }
 

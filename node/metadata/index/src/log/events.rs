@@ -10,6 +10,7 @@
 
 use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Stamp, Timestamp};
+use serde::{Deserialize, Serialize};
 
 use crate::command::Mutation;
 use crate::error::IndexError;
@@ -23,7 +24,7 @@ use crate::rows::{ObjectVersion, VersionId, VersionKind};
 const ENTRIES_READ_MAX: usize = 4096;
 
 /// What happened to an object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EventKind {
     /// Written by one request, or copied.
     Written,
@@ -36,6 +37,11 @@ pub enum EventKind {
     TagsSet,
     TagsRemoved,
     AclSet,
+}
+
+impl EventKind {
+    pub const ALL: [Self; 7] =
+        [Self::Written, Self::Completed, Self::Removed, Self::Marked, Self::TagsSet, Self::TagsRemoved, Self::AclSet];
 }
 
 /// A change of an object, as its log entry describes it.
@@ -69,7 +75,7 @@ pub struct EventPage {
 }
 
 /// The events that a webhook has not received yet.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventBacklog {
     pub events: u64,
     /// There are more events, which were not counted.

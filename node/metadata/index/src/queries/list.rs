@@ -11,6 +11,7 @@
 //! scan skips the other keys under the prefix; tombstones, delete markers and older versions are never listed.
 
 use meridian_types::{BucketId, ObjectKey, Plant, Planted, Sound, Stamp};
+use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::keys;
@@ -19,7 +20,7 @@ use crate::queries::scan;
 use crate::rows::listed::{ListedKind, ListedObject, ListedVersion};
 
 /// The parameters of a listing.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListQuery {
     pub prefix: String,
     /// Keys that contain the delimiter after the prefix are rolled up into common prefixes. An empty delimiter is the
@@ -33,7 +34,7 @@ pub struct ListQuery {
 }
 
 /// One page of one partition.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListPage {
     /// Boxed, because a page of a thousand entries is moved several times.
     pub entries: Vec<Box<ListedObject>>,

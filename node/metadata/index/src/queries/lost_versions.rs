@@ -8,10 +8,11 @@
 //! Invariants: a key falls back to the newest version that is complete, meaning that none of its bytes were lost; a key
 //! never falls back to a version that was written after the lost version.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_replicator::OriginCursor;
-use meridian_types::{BucketId, DatacenterId, ObjectKey, Stamp, Timestamp};
+use meridian_types::{BucketId, DatacenterId, NeedleKey, ObjectKey, Stamp, Timestamp, VolumeId};
+use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::keys;
@@ -27,7 +28,7 @@ use crate::rows::{FALL_BACK_DATACENTER, ObjectVersion, Original, ReclaimRow, Ver
 const SUPERSEDED_MAX: usize = 1024;
 
 /// A version with at least one chunk (a piece of its data) that no datacenter has any more.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostVersion {
     pub bucket: BucketId,
     pub key: ObjectKey,
@@ -37,7 +38,7 @@ pub struct LostVersion {
 }
 
 /// One page of a search for lost versions.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostPage {
     pub versions: Vec<LostVersion>,
     /// Where the search continues; `None` at its end.
@@ -230,6 +231,37 @@ impl LostVersion {
     /// The name of the row that the key falls back to.
     pub fn falls_back_name(&self) -> Option<ReclaimName> {
         self.falls_back_to.as_ref().map(Reclaimable::name)
+    }
+}
+
+/// How much is left of the volumes of some datacenters.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct LostBytes {
+    /// The datacenters whose volumes are checked. For a datacenter that writes again, the value is the key of its first
+    /// new needle.
+    owners: BTreeMap<DatacenterId, Option<NeedleKey>>,
+    /// The surviving length of each volume, in bytes. Nothing is left of a volume that is not listed.
+    lengths: BTreeMap<VolumeId, u64>,
+}
+
+impl LostBytes {
+    pub fn add(
+        &mut self,
+        owner: DatacenterId,
+        first_new: Option<NeedleKey>,
+        lengths: impl IntoIterator<Item = (VolumeId, u64)>,
+    ) {
+        self.owners.insert(owner, first_new);
+        self.lengths.extend(lengths);
+    }
+
+    pub fn contains(&self, chunk: &ChunkRef) -> bool {
+        self.is_lost(chunk.fid.volume, chunk.fid.key, chunk.end_offset)
+    }
+
+    pub fn is_lost(&self, volume: VolumeId, key: NeedleKey, end_offset: u64) -> bool {
+        let is_checked = self.owners.get(&volume.datacenter()).is_some_and(|new| new.is_none_or(|new| key < new));
+        is_checked && end_offset > self.lengths.get(&volume).copied().unwrap_or(0)
     }
 }
 

@@ -60,7 +60,7 @@ pub struct RenameRow {
 row!(RenameRow, RenameRow, 1);
 
 /// An unfinished rename: some datacenter may still have the old names.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenRename {
     /// The stamp of the object under its new name.
     pub stamp: Stamp,
@@ -159,7 +159,7 @@ pub fn removed_at(kv: &dyn KvRead, bucket: BucketId, name: &OldName) -> Result<O
 }
 
 /// An old name that a rename has removed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedName {
     /// The stamp of the entry that removed the name.
     pub removed: Stamp,

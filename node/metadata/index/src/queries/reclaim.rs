@@ -66,7 +66,7 @@ impl ReclaimName {
 }
 
 /// A row of the reclaim queue, with the fields of its key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reclaimable {
     /// The stamp of the row's successor. The row is kept until this stamp is covered by the stable-data time, the time
     /// up to which the bytes of all writes have been replicated (reclaim-after-all-members).

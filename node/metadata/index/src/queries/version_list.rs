@@ -7,6 +7,7 @@
 //! prefix.
 
 use meridian_types::{BucketId, ObjectKey, Stamp};
+use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::keys;
@@ -16,7 +17,7 @@ use crate::queries::{self, scan};
 use crate::rows::{ObjectVersion, Row, VersionKind};
 
 /// The parameters of a listing.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionListQuery {
     pub prefix: String,
     /// Keys that contain the delimiter after the prefix are rolled up into common prefixes. An empty delimiter is the
@@ -32,7 +33,7 @@ pub struct VersionListQuery {
     pub limit: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedVersion {
     pub key: ObjectKey,
     /// An object or a delete marker.
@@ -42,7 +43,7 @@ pub struct ListedVersion {
 }
 
 /// One page of one partition.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionListPage {
     pub versions: Vec<ListedVersion>,
     pub common_prefixes: Vec<String>,

@@ -9,6 +9,7 @@
 //! catalog no longer shows the freeze, the view contains everything that the attempt will ever commit.
 
 use meridian_types::BucketId;
+use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::keys;
@@ -17,7 +18,7 @@ use crate::queries::{bucket, bucket_by_id, collect, count, decode, read};
 use crate::rows::{BucketHome, WriteFreezeAttempt, WriteFreezeRow};
 
 /// The outcome of an attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteFreezeOutcome {
     /// The attempt may still commit, so its write freezes must be kept.
     Undecided,

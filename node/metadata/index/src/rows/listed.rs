@@ -12,7 +12,7 @@ use std::marker::PhantomData;
 
 use meridian_types::{ObjectKey, RecordError, Stamp, decode_front};
 use serde::de::{SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::rows::attributes::{Annotations, Retention};
 use crate::rows::chunks::ChunkRef;
@@ -20,7 +20,7 @@ use crate::rows::encryption::Encryption;
 use crate::rows::{ChecksumAlgorithm, ObjectVersion, Row, StoredId, VersionId, place_of};
 
 /// An object as returned by a listing.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedObject {
     pub key: ObjectKey,
     pub stamp: Stamp,
@@ -50,7 +50,7 @@ impl ListedObject {
 }
 
 /// A checksum without its value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedChecksum {
     pub algorithm: ChecksumAlgorithm,
     /// A checksum of the parts' checksums rather than of the whole object.

@@ -28,7 +28,7 @@ struct Fixture {
     group: Group,
     clock: Arc<HybridClock>,
     queue: mpsc::Sender<Work>,
-    stop: watch::Sender<bool>,
+    workers: Workers,
     task: tokio::task::JoinHandle<()>,
     host: Arc<RaftHost>,
     _directory: tempfile::TempDir,
@@ -47,17 +47,17 @@ impl Fixture {
         let local = LocalNode { cluster: ClusterId([1; 16]), datacenter: datacenter(), node: NodeId(1) };
         let timings =
             HostConfig { heartbeat_ms: 50, election_ms_min: 100, election_ms_max: 200, ..HostConfig::new(local) };
-        let host = RaftHost::new(timings, store, Arc::new(Alone));
+        let host = RaftHost::new(timings, store, Arc::new(Alone), &Workers::for_tests());
         let machine = Arc::new(IndexMachine { datacenter: datacenter(), partition: PARTITION });
         let members = BTreeSet::from([NodeId(1)]);
         let group = host.start_group(GroupId::partition(PARTITION), machine, members).await.unwrap();
         let (queue, receiver) = mpsc::channel(64);
-        let (stop, stopping) = watch::channel(false);
+        let workers = Workers::for_tests();
         let activity = Arc::new(Notify::new());
         let proposer =
-            Proposer::new(datacenter(), PARTITION, group.clone(), clock.clone(), receiver, activity, stopping);
+            Proposer::new(datacenter(), PARTITION, group.clone(), clock.clone(), receiver, activity, workers.clone());
         let task = tokio::spawn(proposer.run());
-        Self { group, clock, queue, stop, task, host, _directory: directory }
+        Self { group, clock, queue, workers, task, host, _directory: directory }
     }
 
     async fn serving(&self) {
@@ -94,7 +94,7 @@ impl Fixture {
     }
 
     async fn end(self) {
-        self.stop.send_replace(true);
+        self.workers.stop();
         self.task.await.unwrap();
         self.host.shutdown().await;
     }
@@ -153,7 +153,7 @@ async fn proposals_of_cancelled_callers_are_not_stamped() {
 async fn queued_proposals_fail_with_stopped_when_the_proposer_stops() {
     let fixture = Fixture::new().await;
     fixture.serving().await;
-    fixture.stop.send_replace(true);
+    fixture.workers.stop();
     let response = fixture.enqueue("late");
     assert_eq!(response.await.unwrap(), Err(MetaError::Stopped));
     fixture.end().await;

@@ -4,12 +4,14 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use meridian_env::{ClockConfig, HybridClock};
-use meridian_partitions::{GroupMembers, MetaConfig, ReadView};
+use meridian_index::query;
+use meridian_partitions::{GroupMembers, MetaConfig};
 use meridian_raft::{HostConfig, PeerChannels, RaftHost};
 use meridian_store::{GroupId, SharedMemory, Store};
 use meridian_topology::{GroupNode, GroupPlan, GroupStanding, Member, plan_groups};
 use meridian_types::{ClusterId, NodeId, RequestId};
 use meridian_wire::LocalNode;
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -50,7 +52,7 @@ impl Node {
             election_ms_max: 3000,
             ..HostConfig::new(local)
         };
-        let host = RaftHost::new(config, store, addresses.clone());
+        let host = RaftHost::new(config, store, addresses.clone(), &Workers::for_tests());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = Server::builder().add_service(host.service());
@@ -94,13 +96,13 @@ async fn put_until_stored(meta: &Meta, partition: PartitionId, key: &str) {
 async fn is_readable(meta: &Meta, partition: PartitionId, key: &str) -> bool {
     let read = async {
         loop {
-            match meta.read(partition).await {
-                Ok(view) => return queries::object(&view, bucket(), &key.parse().unwrap()),
+            match meta.query(partition, query::Object { bucket: bucket(), key: key.parse().unwrap() }).await {
+                Ok(object) => return object,
                 Err(error) => assert_ne!(error, MetaError::Stopped),
             }
         }
     };
-    timeout(TIMEOUT, read).await.expect("the read timed out").unwrap().is_some()
+    timeout(TIMEOUT, read).await.expect("the read timed out").is_some()
 }
 
 /// Writes each key through one node and reads it through another node, until `is_stopped` is set.
@@ -207,9 +209,11 @@ async fn a_node_reads_at_the_leader_when_its_replica_was_removed() {
         for turn in 0.. {
             let key = format!("key {turn}");
             put_until_stored(&nodes[0].meta, partition, &key).await;
-            let Ok(view) = nodes[removed].meta.read(partition).await else { continue };
-            assert!(queries::object(&view, bucket(), &key.parse().unwrap()).unwrap().is_some(), "{key}");
-            if matches!(view, ReadView::There(_)) {
+            let object = query::Object { bucket: bucket(), key: key.parse().unwrap() };
+            let Ok(reading) = nodes[removed].meta.read(partition, object).await else { continue };
+            let is_sent = reading.view().is_none();
+            assert!(reading.reply().await.unwrap().is_some(), "{key}");
+            if is_sent {
                 return;
             }
         }

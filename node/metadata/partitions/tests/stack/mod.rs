@@ -13,6 +13,7 @@ use meridian_replicator::LogEntry;
 use meridian_store::{SharedMemory, Store, SyncHook};
 use meridian_types::{BucketId, ClusterId, DatacenterId, Incarnation, NodeId, PartitionId, Sequence, Stamp, Timestamp};
 use meridian_wire::LocalNode;
+use meridian_workers::Workers;
 use tonic::transport::Channel;
 
 pub const PARTITION: PartitionId = PartitionId(0);
@@ -68,7 +69,7 @@ impl Stack {
         let local = LocalNode { cluster: ClusterId([1; 16]), datacenter: datacenter(1), node };
         let timings =
             HostConfig { heartbeat_ms: 50, election_ms_min: 100, election_ms_max: 200, ..HostConfig::new(local) };
-        let host = RaftHost::new(timings, store, Arc::new(Alone));
+        let host = RaftHost::new(timings, store, Arc::new(Alone), &Workers::for_tests());
         let mut config = MetaConfig::new(datacenter(1), PARTITIONS, BTreeSet::from([node]));
         change(&mut config);
         let meta = Meta::start(config, host.clone(), clock.clone()).await.unwrap();

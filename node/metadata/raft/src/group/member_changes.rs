@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use meridian_store::{GroupId, Store};
 use meridian_types::NodeId;
+use meridian_workers::Health;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 use serde::{Deserialize, Serialize};
@@ -170,9 +171,13 @@ pub(crate) async fn run(
     plan: Arc<MemberPlan>,
     heartbeat: Duration,
     mut leadership: watch::Receiver<Leadership>,
+    health: Health,
 ) {
     let (own, mut changes) = (u64::from(own.0), plan.subscribe());
     loop {
+        if !leadership.borrow().serving {
+            health.succeeded(); // the change is left to the next leader
+        }
         if leadership.wait_for(|leadership| leadership.serving).await.is_err() {
             return;
         }
@@ -187,6 +192,7 @@ pub(crate) async fn run(
         // group.
         plan.is_alone.store(step.is_none() && present.nodes == BTreeSet::from([own]), Ordering::Release);
         let Some(step) = step else {
+            health.succeeded();
             let deposed = async { leadership.wait_for(|leadership| !leadership.serving).await.is_ok() };
             let is_going_on = tokio::select! {
                 deposed = deposed => deposed,
@@ -207,7 +213,10 @@ pub(crate) async fn run(
         tracing::info!(%group, ?step, "changing the members of a group");
         if let Err(reason) = perform(&raft, step, members.first(), heartbeat, &leadership).await {
             tracing::debug!(%group, reason, "could not change the members; will retry");
+            health.failed(reason);
             tokio::time::sleep(RETRY_PAUSE).await;
+        } else {
+            health.succeeded();
         }
     }
 }

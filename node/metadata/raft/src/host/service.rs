@@ -8,15 +8,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::{self, BoxStream};
 use meridian_index::kv::{KvRead, Step};
 use meridian_store::GroupId;
 use meridian_types::NodeId;
 use meridian_wire::PeerCertificates;
 use meridian_wire::raft::raft_server::Raft as RaftRpc;
-use meridian_wire::raft::read_view_request::Read;
 use meridian_wire::raft::{
-    ForwardReply, ForwardRequest, GroupRefusal, GroupRequest, MessageKind, OpenReplicaReply, OpenViewReply,
-    RaftMessage, RaftReply, ReadIndexReply, ReadViewReply, ReadViewRequest, Row, RowRange, StatePart, StateReply,
+    ForwardReply, ForwardRequest, GroupRefusal, GroupRequest, MessageKind, OpenReplicaReply, QueryReply, RaftMessage,
+    RaftReply, ReadIndexReply, ReadViewReply, ReadViewRequest, Row, RowRange, StatePart, StateReply,
 };
 use openraft::Snapshot;
 use serde::Serialize;
@@ -27,13 +28,16 @@ use crate::group::confirm;
 use crate::group::member_changes::committed_members;
 use crate::group::network::{decode_body, encode_body};
 use crate::host::RaftHost;
-use crate::remote_view::ROWS_MAX;
 use crate::storage::copies::Taken;
 use crate::storage::record::{APPLIED_ROW, VOTE_ROW};
 use crate::storage::snapshot::{SnapshotData, SnapshotError, SnapshotHead};
 use crate::storage::state::applied_in;
 use crate::storage::types::Raft;
 
+/// The maximum number of rows in one reply.
+const ROWS_MAX: u32 = 512;
+/// The size of the pieces in which the reply to a query is sent, in bytes.
+const PIECE_SIZE: usize = 1 << 20;
 /// The target size of the rows in one reply, in bytes. The row that crosses the limit is sent whole.
 const ROWS_SIZE_TARGET: usize = 1 << 20;
 
@@ -172,20 +176,30 @@ impl RaftRpc for RaftService {
         Ok(Response::new(ForwardReply { body, index }))
     }
 
-    async fn open_view(&self, request: Request<GroupRequest>) -> Result<Response<OpenViewReply>, Status> {
+    type QueryStream = BoxStream<'static, Result<QueryReply, Status>>;
+
+    async fn query(&self, request: Request<ForwardRequest>) -> Result<Response<Self::QueryStream>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
-        let peer = self.host.check(&shown, request.caller.as_ref(), request.to)?;
-        let raft = self.group(request.group)?;
-        Ok(Response::new(match crate::group::linearizable(&raft).await {
-            Ok(()) => {
-                let view = self.host.store().view(GroupId(request.group));
-                OpenViewReply { view: self.host.views.hold(peer.node, view), ..OpenViewReply::default() }
-            }
-            Err(error) => {
-                let (refusal, leader) = refusal_of(&error);
-                OpenViewReply { refusal, leader, view: 0 }
-            }
-        }))
+        self.host.check(&shown, request.caller.as_ref(), request.to)?;
+        let (group, raft) = (GroupId(request.group), self.group(request.group)?);
+        let machine = self.host.machine(group).ok_or_else(|| Status::not_found("the group has stopped"))?;
+        if let Err(error) = crate::group::linearizable(&raft).await {
+            let (refusal, leader) = refusal_of(&error);
+            return Ok(Response::new(stream::iter([Ok(QueryReply { refusal, leader, body: Bytes::new() })]).boxed()));
+        }
+        let view = self.host.store().view(group);
+        // Use a blocking thread, because a scan takes milliseconds, or longer if it waits for the disk.
+        let reply = tokio::task::spawn_blocking(move || machine.query(&view, &request.body));
+        let pieces = stream::once(reply).flat_map(|reply| {
+            stream::iter(match reply {
+                Ok(body) => {
+                    let piece = |piece| QueryReply { body: body.slice_ref(piece), ..QueryReply::default() };
+                    body.chunks(PIECE_SIZE).map(piece).map(Ok).collect()
+                }
+                Err(error) => vec![Err(stopped(error))],
+            })
+        });
+        Ok(Response::new(stream::iter([Ok(QueryReply::default())]).chain(pieces).boxed()))
     }
 
     async fn open_replica(&self, request: Request<GroupRequest>) -> Result<Response<OpenReplicaReply>, Status> {
@@ -203,11 +217,11 @@ impl RaftRpc for RaftService {
         let peer = self.host.check(&shown, request.caller.as_ref(), request.to)?;
         let (reader, id) = (peer.node, request.view);
         let mut reply = ReadViewReply::default();
-        if let Some(read) = request.read {
+        if let Some(range) = request.range {
             let view =
                 self.host.views.get(reader, id).ok_or_else(|| Status::not_found("the view has been released"))?;
             // Use a blocking thread, because a scan takes milliseconds, or longer if it waits for the disk.
-            let rows = tokio::task::spawn_blocking(move || read_rows(&view, read)).await;
+            let rows = tokio::task::spawn_blocking(move || read_rows(&view, range)).await;
             reply = rows.map_err(stopped)?.map_err(stopped)?;
         }
         if request.close {
@@ -225,14 +239,8 @@ fn refusal_of(error: &ReadError) -> (i32, u32) {
     }
 }
 
-fn read_rows(view: &dyn KvRead, read: Read) -> Result<ReadViewReply, meridian_index::kv::KvError> {
-    let RowRange { start, end, reverse, rows_max } = match read {
-        Read::Key(key) => {
-            let row = view.get(&key)?.map(|value| Row { key, value });
-            return Ok(ReadViewReply { rows: row.into_iter().collect(), more: false });
-        }
-        Read::Range(range) => range,
-    };
+fn read_rows(view: &dyn KvRead, range: RowRange) -> Result<ReadViewReply, meridian_index::kv::KvError> {
+    let RowRange { start, end, rows_max } = range;
     let rows_max = rows_max.clamp(1, ROWS_MAX) as usize;
     let (mut rows, mut size, mut more) = (Vec::new(), 0, false);
     let mut visit = |key: &[u8], value: &[u8]| {
@@ -244,10 +252,6 @@ fn read_rows(view: &dyn KvRead, read: Read) -> Result<ReadViewReply, meridian_in
         rows.push(Row { key: key.to_vec().into(), value: value.to_vec().into() });
         Step::Next
     };
-    if reverse {
-        view.scan_reverse(&start, &end, &mut visit)?;
-    } else {
-        view.scan(&start, &end, &mut visit)?;
-    }
+    view.scan(&start, &end, &mut visit)?;
     Ok(ReadViewReply { rows, more })
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use meridian_chaos::link_proxy::{Direction, LinkProxy};
 use meridian_index::MachineError;
 use meridian_index::kv::{KvRead, Overlay, Step};
-use meridian_store::{Column, GroupView, SharedMemory};
+use meridian_store::{Column, SharedMemory};
 use meridian_types::{ClusterId, DatacenterId};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -50,9 +50,14 @@ impl Machine for Journal {
         view.put(COUNT_ROW.to_vec(), Bytes::copy_from_slice(&(count + 1).to_be_bytes()));
         Ok(Bytes::copy_from_slice(&count.to_be_bytes()))
     }
+
+    /// Replies with the query, followed by all commands.
+    fn query(&self, view: &dyn KvRead, query: &[u8]) -> Bytes {
+        [query, &journal(view).concat()].concat().into()
+    }
 }
 
-fn journal(view: &GroupView) -> Vec<Bytes> {
+fn journal(view: &dyn KvRead) -> Vec<Bytes> {
     let mut found = Vec::new();
     view.scan(b"entry/", b"entry0", &mut |_, value| {
         found.push(Bytes::copy_from_slice(value));
@@ -128,7 +133,7 @@ fn commands(range: std::ops::Range<u64>) -> Vec<Bytes> {
 
 /// Starts a host with one group. The host is the only member of that group.
 async fn alone(path: &Path) -> (Arc<RaftHost>, Group) {
-    let host = RaftHost::new(config(1), open_store(path), Arc::new(Addresses::default()));
+    let host = RaftHost::new(config(1), open_store(path), Arc::new(Addresses::default()), &Workers::for_tests());
     let group = host.start_group(GROUP, Arc::new(Journal), members([1])).await.unwrap();
     serving(&group).await;
     (host, group)
@@ -180,7 +185,7 @@ async fn a_sync_that_fails_acknowledges_nothing() {
         move || if broken.load(Ordering::SeqCst) { Err("injected".to_owned()) } else { Ok(()) }
     });
     let store = Store::open_with(directory.path(), &SharedMemory::new(1 << 20, 8 << 20), Some(hook)).unwrap();
-    let host = RaftHost::new(config(1), store, Arc::new(Addresses::default()));
+    let host = RaftHost::new(config(1), store, Arc::new(Addresses::default()), &Workers::for_tests());
     let group = host.start_group(GROUP, Arc::new(Journal), members([1])).await.unwrap();
     serving(&group).await;
     propose(&group, "before").await.unwrap();
@@ -218,7 +223,7 @@ async fn the_log_of_a_busy_group_stays_short_in_count_and_in_bytes() {
     let directory = tempfile::tempdir().unwrap();
     let store = open_store(directory.path());
     let config = HostConfig { log_entries_max: 100_000, log_bytes_max: 1 << 20, ..config(1) };
-    let host = RaftHost::new(config, store.clone(), Arc::new(Addresses::default()));
+    let host = RaftHost::new(config, store.clone(), Arc::new(Addresses::default()), &Workers::for_tests());
     let group = host.start_group(GROUP, Arc::new(Journal), members([1])).await.unwrap();
     serving(&group).await;
     let mut proposed = 0;
@@ -305,7 +310,12 @@ impl Cluster {
     }
 
     async fn start_replica(&mut self, node: u32, members: GroupMembers, founds: bool) {
-        let host = RaftHost::new(config(node), reopened_store(&self.path(node)).await, self.addresses.clone());
+        let host = RaftHost::new(
+            config(node),
+            reopened_store(&self.path(node)).await,
+            self.addresses.clone(),
+            &Workers::for_tests(),
+        );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut address: SocketAddr = listener.local_addr().unwrap();
         if self.bytes_per_s_max.is_some() {

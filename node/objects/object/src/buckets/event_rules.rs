@@ -17,17 +17,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, DocumentKind, EventKind, ObjectEvent};
+use meridian_index::{BucketRow, DocumentKind, EventKind, EventTarget, ObjectEvent, query};
 use meridian_rows::ObjectError;
 use meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT;
-use meridian_types::{BucketName, FeatureLevel, Timestamp};
+use meridian_types::{BucketName, DatacenterId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Buckets;
 
-/// The lowest feature level (version of the formats that a release understands) that supports event rules.
-const LEVEL: FeatureLevel = FeatureLevel(2);
 /// The maximum number of rules of a bucket, as in S3.
 pub const EVENT_RULES_MAX: usize = 100;
 /// Longest id, in bytes.
@@ -93,6 +91,13 @@ impl EventRule {
     pub fn wants(&self, event: &ObjectEvent) -> bool {
         let key = event.key.as_str();
         key.starts_with(&self.prefix) && key.ends_with(&self.suffix) && self.names(event.kind)
+    }
+
+    /// The query for the progress of this rule in a partition, and for the events that wait for it.
+    pub fn backlog(&self, own: DatacenterId, target: EventTarget) -> query::Backlog {
+        let kinds = EventKind::ALL.into_iter().filter(|kind| self.names(*kind)).collect();
+        let (prefix, suffix) = (self.prefix.clone(), self.suffix.clone());
+        query::Backlog { own, target, begins: self.begins(), prefix, suffix, kinds }
     }
 
     fn names(&self, kind: EventKind) -> bool {
@@ -191,7 +196,6 @@ impl Buckets {
     ///
     /// # Errors
     /// `InvalidArgument` that names the rule and what is wrong with it; `NoSuchBucket`, `Busy`, `Unavailable`.
-    /// `Unavailable` is also returned while a datacenter runs an older release.
     #[boxed]
     pub async fn set_event_rules(&self, name: &BucketName, rules: Vec<EventRule>) -> Result<(), ObjectError> {
         let revised = self.revise_event_rules(name, |known| {
@@ -263,12 +267,7 @@ impl Buckets {
             });
             checked.map_err(|reason| invalid(format!("{:?}: {reason}", rule.id)))?;
         }
-        if self.rows.others().feature_level() < LEVEL {
-            return Err(ObjectError::unavailable(
-                "a datacenter runs an older release, which sends no events, or this node has not reached it yet: \
-                 upgrade it, or retry when `meridian replication status` shows all datacenters",
-            ));
-        }
+
         Ok(())
     }
 }

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, BucketSettings, Operation, Outcome, SettingChange, queries};
+use meridian_index::{BucketRow, BucketSettings, Operation, Outcome, SettingChange, queries, query};
 use meridian_replicator::OriginCursor;
-use meridian_rows::{ObjectError, WriteFreezeReport, index_error, refusal, unexpected};
+use meridian_rows::{ObjectError, WriteFreezeReport, refusal, unexpected};
 use meridian_types::{BucketId, BucketName, DatacenterId, PartitionId};
 use tokio::time::Instant;
 
@@ -99,15 +99,13 @@ impl Buckets {
         settings: BucketSettings,
         owner: &str,
     ) -> Result<CreateBucketOutcome, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        let deletions = match queries::bucket(&view, name).map_err(index_error)? {
+        let deletions = match self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await? {
             Some(bucket) if bucket.is_active() => {
                 return Ok(CreateBucketOutcome { bucket: Arc::new(bucket), existed: true });
             }
             Some(row) => row.deletions,
             None => 0,
         };
-        drop(view);
         let (id, home) = (BucketId::derive(name, deletions), settings.home);
         let create = Operation::CreateBucket { name: name.clone(), settings, owner: owner.to_owned() };
         let existed = match self.agree_on_home(name, id, home, create).await? {

@@ -7,12 +7,9 @@ use meridian_env::entropy;
 use meridian_index::{BucketRow, DocumentKind, SettingChange, SettingName, queries};
 use meridian_rows::{ObjectError, index_error};
 use meridian_sigv4::{NONCE_LENGTH, Purpose, key_version};
-use meridian_types::{BucketName, DatacenterId, FeatureLevel, PartitionId};
+use meridian_types::{BucketName, DatacenterId, PartitionId};
 
 use super::Buckets;
-
-/// The feature level from which all datacenters understand imports.
-const IMPORT_LEVEL: FeatureLevel = FeatureLevel(2);
 
 /// The encryption context of a source's secret key. A user's secret key is sealed with the access key as its context.
 /// No access key equals this string, so a user's secret can't be opened as a source's secret.
@@ -47,14 +44,13 @@ impl Buckets {
     /// by the text.
     ///
     /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn set_import(
         &self,
         name: &BucketName,
         import: Option<(&str, &str)>,
     ) -> Result<Arc<BucketRow>, ObjectError> {
-        self.rows.require_level(IMPORT_LEVEL, "support imports").await?;
         let document = import.map(|(secret, text)| format!("{}\n{text}", self.sealed_secret(secret)));
         self.change_bucket(name, SettingChange::Document(DocumentKind::Import, document)).await?;
         self.bucket_row_linearizable(name).await

@@ -5,17 +5,13 @@ use std::sync::Arc;
 
 use meridian_accounts::Quota;
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, DocumentKind, SettingChange, Usage, queries};
+use meridian_index::{BucketRow, DocumentKind, SettingChange, Usage, query};
 use meridian_replicator::LossBudget;
-use meridian_rows::{BudgetOf, ObjectError, index_error, on_blocking_thread};
-use meridian_types::{BucketId, BucketName, FeatureLevel};
+use meridian_rows::{BudgetOf, ObjectError};
+use meridian_types::{BucketId, BucketName};
 
 use super::Buckets;
 
-/// The feature level that all datacenters must support before a bucket can have a quota.
-const QUOTA_LEVEL: FeatureLevel = FeatureLevel(2);
-/// The feature level from which all datacenters understand loss budgets.
-const LOSS_BUDGET_LEVEL: FeatureLevel = FeatureLevel(2);
 /// The smallest budget. With a smaller budget, most writes would wait, because other datacenters report their progress
 /// only about once a second.
 const MAX_LOSS_MS_MIN: u64 = 1_000;
@@ -38,26 +34,22 @@ impl Buckets {
     /// `Unavailable` when a partition can't be read.
     #[boxed]
     pub async fn usage(&self) -> Result<UsageReport, ObjectError> {
-        let views = self.rows.read_all().await?;
-        on_blocking_thread(move || {
-            let mut report = UsageReport { buckets: BTreeMap::new(), is_complete: true };
-            for view in views {
-                report.is_complete &= queries::is_usage_counted(&view).map_err(index_error)?;
-                for (bucket, usage) in queries::usage(&view).map_err(index_error)? {
-                    let sum = report.buckets.entry(bucket).or_default();
-                    *sum = *sum + usage;
-                }
+        let mut report = UsageReport { buckets: BTreeMap::new(), is_complete: true };
+        for (usages, is_counted) in self.rows.query_all(vec![query::AllUsage {}; self.rows.partitions().into()]).await?
+        {
+            report.is_complete &= is_counted;
+            for (bucket, usage) in usages {
+                let sum = report.buckets.entry(bucket).or_default();
+                *sum = *sum + usage;
             }
-            Ok(report)
-        })
-        .await
+        }
+        Ok(report)
     }
 
     /// # Errors
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn set_bucket_quota(&self, name: &BucketName, quota: Quota) -> Result<Arc<BucketRow>, ObjectError> {
-        self.rows.require_level(QUOTA_LEVEL, "support quotas of buckets").await?;
         self.change_bucket(name, SettingChange::Document(DocumentKind::Quota, quota.text())).await?;
         self.bucket_row_linearizable(name).await
     }
@@ -71,7 +63,7 @@ impl Buckets {
     ///
     /// # Errors
     /// `InvalidArgument` if the budget is less than a second, or if no other datacenter stores the bucket.
-    /// `NoSuchBucket`, `Busy`, `Unavailable`. `Unavailable` is also returned while a datacenter runs an older release.
+    /// `NoSuchBucket`, `Busy`, `Unavailable`.
     #[boxed]
     pub async fn set_loss_budget(
         &self,
@@ -90,7 +82,6 @@ impl Buckets {
                 return Err(refused("the bucket's replica code keeps no copy in another datacenter: change it first"));
             }
         }
-        self.rows.require_level(LOSS_BUDGET_LEVEL, "support loss budgets").await?;
         let text = budget.map(|budget| budget.to_string());
         self.change_bucket(name, SettingChange::Document(DocumentKind::LossBudget, text)).await?;
         self.bucket_row_linearizable(name).await

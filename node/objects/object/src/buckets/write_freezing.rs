@@ -20,12 +20,10 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use meridian_boxed::boxed;
 use meridian_env::{entropy, stop_point};
-use meridian_index::{BucketHome, Operation, WriteFreezeAttempt, WriteFreezeOutcome, queries};
+use meridian_index::{BucketHome, Operation, WriteFreezeAttempt, WriteFreezeOutcome, query};
 use meridian_partitions::Meta;
 use meridian_replicator::OriginCursor;
-use meridian_rows::{
-    ObjectError, Proposed, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, index_error, meta_error,
-};
+use meridian_rows::{ObjectError, Proposed, WriteFreezePosition, WriteFreezeReport, WriteFreezeStep, meta_error};
 use meridian_types::{BucketId, DatacenterId, NodeId, PartitionId, RequestId, Timestamp};
 use tokio::time::Instant;
 
@@ -65,12 +63,11 @@ pub async fn freeze_bucket(
     // No mutation of the bucket can follow the write freeze. So the log positions that are read now cover all mutations
     // of the bucket.
     for partition in meta.partitions() {
-        let view = meta.read(partition).await.map_err(meta_error)?;
-        let head = queries::log_head(&view, datacenter).map_err(index_error)?.position;
+        let logs = (query::Head { own: datacenter }, query::AllApplied {});
+        let (head, cursors) = meta.query(partition, logs).await.map_err(meta_error)?;
         positions.push(WriteFreezePosition::new(partition, head));
-        for (origin, _) in queries::state(&view).map_err(index_error)?.cursors.iter() {
-            let position = queries::cursor(&view, origin).map_err(index_error)?.position;
-            applied.push((origin, WriteFreezePosition::new(partition, position)));
+        for (origin, cursor) in cursors {
+            applied.push((origin, WriteFreezePosition::new(partition, cursor.position)));
         }
     }
     Ok(WriteFreezeReport { datacenter, empty, positions, applied })
@@ -93,12 +90,8 @@ pub(super) async fn take_step(
 /// Whether no object of a bucket is visible here.
 pub(super) async fn is_empty(meta: &Meta, bucket: BucketId) -> Result<bool, ObjectError> {
     let partitions = meta.partitions().filter(|partition| !partition.is_catalog());
-    for view in try_join_all(partitions.map(|partition| meta.read(partition))).await.map_err(meta_error)? {
-        if !queries::bucket_is_empty(&view, bucket).map_err(index_error)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    let empty = try_join_all(partitions.map(|partition| meta.query(partition, query::BucketIsEmpty { bucket })));
+    Ok(!empty.await.map_err(meta_error)?.contains(&false))
 }
 
 async fn within<T>(wait: Duration, slow: &str, work: impl Future<Output = T>) -> Result<T, ObjectError> {
@@ -116,9 +109,8 @@ pub async fn write_freeze_outcome(
     bucket: BucketId,
     attempt: WriteFreezeAttempt,
 ) -> Result<WriteFreezeOutcome, ObjectError> {
-    let reading = meta.read(PartitionId::CATALOG);
-    let catalog = within(OUTCOME_WAIT, "the catalog does not respond to reads", reading).await?.map_err(meta_error)?;
-    queries::write_freeze_outcome(&catalog, bucket, attempt).map_err(index_error)
+    let reading = meta.query(PartitionId::CATALOG, query::FreezeOutcome { bucket, attempt });
+    within(OUTCOME_WAIT, "the catalog does not respond to reads", reading).await?.map_err(meta_error)
 }
 
 /// Coordinates one attempt to get all members to agree on a change of a bucket. A node runs at most one attempt per
@@ -199,8 +191,8 @@ impl WriteFreezeCoordinator {
         for (datacenter, position) in ends {
             loop {
                 advanced.mark_unchanged();
-                let view = self.buckets.rows.read(position.partition).await?;
-                let applied = queries::cursor(&view, datacenter).map_err(index_error)?.position;
+                let applied =
+                    self.buckets.rows.query(position.partition, query::Applied { origin: datacenter }).await?.position;
                 if OriginCursor::from(applied) >= position.cursor() {
                     break;
                 }
@@ -223,12 +215,10 @@ impl WriteFreezeCoordinator {
     pub(super) async fn end(&self) -> Result<WriteFreezeOutcome, ObjectError> {
         let Self { buckets, bucket, attempt } = self;
         buckets.rows.meta().write_freeze(PartitionId::CATALOG, *bucket, *attempt, false).await.map_err(meta_error)?;
-        let catalog = buckets.rows.read(PartitionId::CATALOG).await?;
-        let outcome = queries::write_freeze_outcome(&catalog, *bucket, *attempt).map_err(index_error)?;
+        let outcome = query::FreezeOutcome { bucket: *bucket, attempt: *attempt };
         // The outcome may reveal a commit whose response was lost, so add the catalog's state to the causal token,
         // which records what the client has seen.
-        buckets.rows.trace().note_view(PartitionId::CATALOG, &catalog, buckets.rows.datacenter());
-        drop(catalog);
+        let outcome = buckets.rows.query_noted(PartitionId::CATALOG, outcome).await?;
         if let WriteFreezeOutcome::Over { home } = outcome {
             let step = lifting(home);
             let here = step_here(buckets, *bucket, *attempt, step).await;

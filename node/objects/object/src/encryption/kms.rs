@@ -16,7 +16,7 @@ use std::time::Duration;
 use meridian_boxed::boxed;
 use meridian_env::Backoff;
 use meridian_index::{
-    KmsKeyChange, KmsKeyRow, Operation, Outcome, UserRefusal, is_kms_key_id, kms_key_row, kms_key_rows,
+    KmsKeyChange, KmsKeyRow, Operation, Outcome, UserRefusal, is_kms_key_id, kms_key_row, kms_key_rows, query,
 };
 use meridian_rows::{ObjectError, RequestTrace, Rows, index_error, unexpected};
 use meridian_types::{FeatureLevel, PartitionId, Timestamp};
@@ -124,8 +124,7 @@ impl Kms {
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn kms_keys(&self) -> Result<Vec<KmsKey>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        let rows = kms_key_rows(&view, usize::MAX).map_err(index_error)?;
+        let rows = self.rows.query(PartitionId::CATALOG, query::KmsKeys {}).await?;
         let mut rows: BTreeMap<String, KmsKeyRow> = rows.into_iter().map(|row| (row.id.clone(), row)).collect();
         let listed = self.listed.all().into_iter().map(|key| key.id);
         let ids: BTreeSet<String> = rows.keys().cloned().chain(listed).chain([MANAGED_KEY_ID.to_owned()]).collect();
@@ -217,8 +216,7 @@ impl Kms {
     }
 
     async fn newest_kms_row(&self, id: &str) -> Result<Option<KmsKeyRow>, ObjectError> {
-        let view = self.rows.read(PartitionId::CATALOG).await?;
-        kms_key_row(&view, id).map_err(index_error)
+        self.rows.query(PartitionId::CATALOG, query::KmsKey { id: id.to_owned() }).await
     }
 
     /// The state that a key has once this node's list is in the catalog. The built-in key always exists.

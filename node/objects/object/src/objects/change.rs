@@ -8,7 +8,7 @@ use meridian_boxed::boxed;
 use meridian_index::{Attributes, BucketRow, Change, Condition, Operation, Outcome, VersionId, Wanted};
 use meridian_rows::{DERIVED_LEVEL, ObjectError, VersionName, expiry_in, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
-use meridian_types::{BucketName, FeatureLevel, ObjectKey, Timestamp};
+use meridian_types::{BucketName, ObjectKey, Timestamp};
 
 use super::Objects;
 use super::copy::{CopyRequest, CopySource, Directive};
@@ -18,9 +18,6 @@ use super::version::shown_version;
 use crate::encryption::RequestedEncryption;
 use crate::precondition::Preconditions;
 
-/// An object's user metadata can be changed only when every datacenter has at least this feature level, that is, runs a
-/// release that understands such a change.
-const METADATA_LEVEL: FeatureLevel = FeatureLevel(2);
 /// How often a change is tried while other requests replace the object between its check and its commit.
 const ATTEMPTS_MAX: u32 = 10;
 
@@ -67,9 +64,6 @@ impl Objects {
         request: ChangeRequest,
         preconditions: &Preconditions,
     ) -> Result<ChangeOutcome, ObjectError> {
-        if matches!(request.change, Change::Metadata(_)) && self.rows.others().feature_level() < METADATA_LEVEL {
-            return Err(ObjectError::unavailable("a datacenter runs an older release: upgrade it first"));
-        }
         let bucket = self.bucket_for_write(&request.bucket).await?;
         self.bring(&bucket, &request.key, request.version.as_ref()).await?;
         for _ in 0..ATTEMPTS_MAX {

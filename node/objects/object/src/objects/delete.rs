@@ -6,7 +6,7 @@
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, Condition, Operation, Outcome, VersionId};
-use meridian_rows::{ObjectError, VersionName, index_error, is_importing, refusal, unexpected};
+use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, Stamp, Timestamp};
 
 use super::Objects;
@@ -79,8 +79,7 @@ impl Objects {
         let version = match version {
             Some(VersionName::Own(version)) => Some(version),
             Some(named) => {
-                let found = named.find(&self.rows.read(partition).await?, bucket.id, &key).map_err(index_error)?;
-                let Some(found) = found else {
+                let Some(found) = self.rows.version(bucket.id, &key, &named).await? else {
                     // Deleting a version that does not exist succeeds, for imported version ids as for native ones.
                     let stamp = Stamp::new(Timestamp::ZERO, self.rows.datacenter());
                     return Ok(DeleteOutcome { stamp, existed: false, version: None, marker: false });

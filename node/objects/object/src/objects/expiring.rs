@@ -4,15 +4,11 @@
 
 use meridian_index::{Attributes, BucketRow, DocumentKind, SettingChange};
 use meridian_rows::{EXPIRY_METADATA, ObjectError, expires_unix_ms};
-use meridian_types::FeatureLevel;
 
 use super::Objects;
 
 /// The content of the document that marks a bucket.
 const MARK: &str = "true";
-
-/// The lowest feature level (version of the formats that a release understands) at which expired objects are deleted.
-const LEVEL: FeatureLevel = FeatureLevel(2);
 
 impl Objects {
     /// The attributes of a new object that expires after `ttl_ms`.
@@ -38,7 +34,6 @@ impl Objects {
         if expires_unix_ms(attributes).is_none() || is_marked() {
             return Ok(());
         }
-        self.rows.require_level(LEVEL, "delete files with a ttl").await?;
         let mark = SettingChange::Document(DocumentKind::ExpiringObjects, Some(MARK.to_owned()));
         self.buckets.change_bucket(&bucket.name, mark).await
     }

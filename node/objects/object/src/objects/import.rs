@@ -10,11 +10,12 @@ use bytes::Bytes;
 use futures::StreamExt;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
+use meridian_index::query::{self, Which};
 use meridian_index::{
     Attributes, BucketRow, Condition, ObjectBody, ObjectVersion, Operation, Original, Outcome, PartSize, VersionId,
-    VersionKind, VersionMode, imported_place, queries,
+    VersionKind, VersionMode, imported_place,
 };
-use meridian_rows::{ObjectError, VersionName, index_error, is_importing, refusal, unexpected};
+use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{ObjectKey, Timestamp};
 use parking_lot::Mutex;
@@ -188,16 +189,16 @@ impl Objects {
     #[boxed]
     pub async fn free_row(&self, bucket: &BucketRow, new: ImportedRow<'_>) -> Result<Option<VersionId>, ObjectError> {
         let ImportedRow { key, slot, modified_ms, version_id, etag } = new;
-        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
         let ImportedSlot::Version { mut rank } = slot else {
-            let row = queries::version_row(&view, bucket.id, key, VersionId::Null).map_err(index_error)?;
+            let row = self.rows.row(bucket.id, key, Which::Version(VersionId::Null)).await?;
             let is_free = row.is_none_or(|row| {
                 let is_equal = row.modified_ms() == modified_ms && row.body().map(|body| body.etag.as_str()) == etag;
                 row.is_imported() && (row.kind == VersionKind::Tombstone || !(is_equal || is_annotated(&row)))
             });
             return Ok(is_free.then_some(VersionId::Null));
         };
-        let mut taken = queries::imported_at(&view, bucket.id, key, modified_ms).map_err(index_error)?;
+        let taken = query::ImportedAt { bucket: bucket.id, key: key.clone(), modified_ms };
+        let mut taken = self.rows.query(self.rows.partition(bucket.id, key), taken).await?;
         taken.retain(|row| !is_withdrawn(row));
         let has_place = |rank| {
             let id = ImportedSlot::Version { rank }.version_id(modified_ms);
@@ -236,8 +237,8 @@ impl Objects {
     /// `Unavailable`.
     #[boxed]
     pub async fn removed_versions(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<Vec<String>, ObjectError> {
-        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
-        queries::removed_imports(&view, bucket.id, key).map_err(index_error)
+        let removed = query::RemovedImports { bucket: bucket.id, key: key.clone() };
+        self.rows.query(self.rows.partition(bucket.id, key), removed).await
     }
 
     /// Removes an imported version because the source no longer has it. If a client has changed the version here, the
@@ -252,9 +253,7 @@ impl Objects {
         key: &ObjectKey,
         version: VersionId,
     ) -> Result<bool, ObjectError> {
-        let partition = self.rows.partition(bucket.id, key);
-        let view = self.rows.read(partition).await?;
-        let row = queries::version_row(&view, bucket.id, key, version).map_err(index_error)?;
+        let row = self.rows.row(bucket.id, key, Which::Version(version)).await?;
         match row.filter(|row| row.is_imported()) {
             Some(row) => self.withdraw(bucket, key, &row).await,
             None => Ok(false),
@@ -268,9 +267,7 @@ impl Objects {
     /// `Unavailable`.
     #[boxed]
     pub async fn remove_import_marker(&self, bucket: &BucketRow, key: &ObjectKey) -> Result<(), ObjectError> {
-        let partition = self.rows.partition(bucket.id, key);
-        let view = self.rows.read(partition).await?;
-        let row = queries::version_row(&view, bucket.id, key, VersionId::Null).map_err(index_error)?;
+        let row = self.rows.row(bucket.id, key, Which::Version(VersionId::Null)).await?;
         let Some(row) = row.filter(|row| row.kind == VersionKind::DeleteMarker) else { return Ok(()) };
         self.withdraw(bucket, key, &row).await.map(drop)
     }

@@ -5,14 +5,13 @@
 //! that does not change while the page is merged.
 
 use meridian_boxed::boxed;
-use meridian_index::{ListPage as PartitionPage, ListQuery, ListedObject, queries};
-use meridian_partitions::ReadView;
-use meridian_rows::{ObjectError, index_error, on_blocking_thread};
+use meridian_index::{ListPage as PartitionPage, ListQuery, ListedObject, query};
+use meridian_rows::{ObjectError, index_error};
 use meridian_types::limits::LIST_PAGE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey};
 
 use super::Objects;
-use super::merge::{Fetched, Item, Lane, merge, share_of};
+use super::merge::{Fetched, Item, merge, share_of};
 
 #[derive(Debug, Clone)]
 pub struct ListRequest {
@@ -60,47 +59,32 @@ impl Objects {
     /// A page from this datacenter's index only. During an import, it omits objects that are not copied yet.
     pub(super) async fn list_here(&self, bucket: BucketId, request: ListRequest) -> Result<ListPage, ObjectError> {
         let limit = request.limit;
-        let views = self.rows.read_all().await?;
+
         let query = ListQuery {
             prefix: request.prefix,
             delimiter: request.delimiter,
             after: request.after,
-            limit: share_of(limit, views.len()),
+            limit: share_of(limit, self.rows.partitions().into()),
         };
-        on_blocking_thread(move || merge_views(views, bucket, &query, limit)).await
-    }
-}
-
-fn merge_views(
-    views: Vec<ReadView>,
-    bucket: BucketId,
-    query: &ListQuery,
-    limit: usize,
-) -> Result<ListPage, ObjectError> {
-    let mut lanes: Vec<_> = views
-        .into_iter()
-        .map(|view| {
-            let mut query = query.clone();
-            Lane::new(move || {
-                let page = queries::list(&view, bucket, &query).map_err(index_error)?;
-                let (items, more) = items_of(page)?;
-                if let Some(last) = items.last() {
-                    query.after = Some(last.at.as_str().to_owned());
-                }
-                Ok::<_, ObjectError>((items, more))
-            })
-        })
-        .collect();
-    let (items, truncated) = merge(&mut lanes, limit)?;
-    let next = if truncated { items.last().map(|item| item.at.as_str().to_owned()) } else { None };
-    let mut page = ListPage { entries: Vec::with_capacity(items.len()), common_prefixes: Vec::new(), truncated, next };
-    for item in items {
-        match item.value {
-            Some(info) => page.entries.push(info),
-            None => page.common_prefixes.push(item.at.as_str().to_owned()),
+        let lanes = self.rows.pages(query::List { bucket, query }, |list, page| {
+            let (items, more) = items_of(page)?;
+            if let Some(last) = items.last() {
+                list.query.after = Some(last.at.as_str().to_owned());
+            }
+            Ok((items, more))
+        });
+        let (items, truncated) = merge(lanes.await?, limit).await?;
+        let next = if truncated { items.last().map(|item| item.at.as_str().to_owned()) } else { None };
+        let mut page =
+            ListPage { entries: Vec::with_capacity(items.len()), common_prefixes: Vec::new(), truncated, next };
+        for item in items {
+            match item.value {
+                Some(info) => page.entries.push(info),
+                None => page.common_prefixes.push(item.at.as_str().to_owned()),
+            }
         }
+        Ok(page)
     }
-    Ok(page)
 }
 
 /// A partition's entries and common prefixes in one ordered list.

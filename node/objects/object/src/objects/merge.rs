@@ -1,5 +1,5 @@
 //! Merges the sorted listings of all partitions into one page. The listing of one partition is called a lane. The only
-//! I/O is in the fetch functions of the lanes.
+//! I/O is in the streams of the lanes.
 //!
 //! A lane first fetches slightly more than its share of the page. It fetches again only when it runs out of items. A
 //! page of a thousand keys therefore does not need a thousand rows from every partition.
@@ -9,6 +9,9 @@
 
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
 
 /// A lane's share is the page size divided by the number of lanes. A lane reads its share plus some extra rows. The
 /// number of extra rows is this factor times the square root of the share. Keys are distributed by hash, so with a
@@ -25,26 +28,21 @@ pub(super) struct Item<K, T> {
 /// The next items of a lane, in order, and whether more follow them.
 pub(super) type Fetched<K, T> = (Vec<Item<K, T>>, bool);
 
-/// One partition's items, fetched in pieces.
-pub(super) struct Lane<K, T, F> {
+/// One partition's items, which a stream fetches in pieces.
+struct Lane<K, T, E> {
     items: VecDeque<Item<K, T>>,
-    more: bool,
-    fetch: F,
+    pieces: Pieces<K, T, E>,
 }
 
-impl<K: Ord, T, F, E> Lane<K, T, F>
-where
-    F: FnMut() -> Result<Fetched<K, T>, E>,
-{
-    pub(super) fn new(fetch: F) -> Self {
-        Self { items: VecDeque::new(), more: true, fetch }
-    }
+type Pieces<K, T, E> = BoxStream<'static, Result<Vec<Item<K, T>>, E>>;
 
-    fn pop(&mut self) -> Result<Option<Item<K, T>>, E> {
-        while self.items.is_empty() && self.more {
-            let (items, more) = (self.fetch)()?;
+impl<K: Ord, T, E> Lane<K, T, E> {
+    /// Must not be called again after it has returned `None`.
+    async fn pop(&mut self) -> Result<Option<Item<K, T>>, E> {
+        while self.items.is_empty() {
+            let Some(items) = self.pieces.next().await.transpose()? else { break };
             debug_assert!(items.is_sorted_by(|a, b| a.at <= b.at), "a lane is in order");
-            (self.items, self.more) = (items.into(), more);
+            self.items = items.into();
         }
         Ok(self.items.pop_front())
     }
@@ -83,22 +81,23 @@ impl<K: Ord, T> PartialEq for Head<K, T> {
 
 impl<K: Ord, T> Eq for Head<K, T> {}
 
-/// The first `limit` items of all lanes, and whether more follow. With a limit of 0, nothing is fetched, and the empty
+/// The first `limit` items of all lanes, and whether more follow. With a limit of 0, no lane is polled, and the empty
 /// page does not count as truncated.
 ///
 /// # Errors
 /// The first error of any lane. A partial page is never returned (listing-complete-or-error).
-pub(super) fn merge<K: Ord, T, F, E>(lanes: &mut [Lane<K, T, F>], limit: usize) -> Result<(Vec<Item<K, T>>, bool), E>
-where
-    F: FnMut() -> Result<Fetched<K, T>, E>,
-{
+pub(super) async fn merge<K: Ord, T, E>(
+    lanes: Vec<Pieces<K, T, E>>,
+    limit: usize,
+) -> Result<(Vec<Item<K, T>>, bool), E> {
+    let mut lanes: Vec<_> = lanes.into_iter().map(|pieces| Lane { items: VecDeque::new(), pieces }).collect();
     let mut page: Vec<Item<K, T>> = Vec::new();
     if limit == 0 {
         return Ok((page, false));
     }
     let mut heads = BinaryHeap::with_capacity(lanes.len());
     for (index, lane) in lanes.iter_mut().enumerate() {
-        heads.extend(lane.pop()?.map(|item| Head { item, lane: index }));
+        heads.extend(lane.pop().await?.map(|item| Head { item, lane: index }));
     }
     while let Some(Head { item, lane }) = heads.pop() {
         if page.last().is_none_or(|last| last.at < item.at) {
@@ -107,7 +106,7 @@ where
             }
             page.push(item);
         }
-        heads.extend(lanes[lane].pop()?.map(|item| Head { item, lane }));
+        heads.extend(lanes[lane].pop().await?.map(|item| Head { item, lane }));
     }
     Ok((page, false))
 }
@@ -115,6 +114,8 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::executor::block_on;
+    use futures::stream;
     use std::convert::Infallible;
 
     type Keys = Item<String, u32>;
@@ -125,17 +126,13 @@ mod tests {
 
     /// Merges lanes that are fetched in pieces of `piece` items.
     fn merged(lanes: &[&[&str]], piece: usize, limit: usize) -> (Vec<String>, bool) {
-        let mut lanes: Vec<_> = lanes
-            .iter()
-            .map(|keys| {
-                let mut left: VecDeque<Keys> = keys.iter().map(|key| item(key)).collect();
-                Lane::new(move || {
-                    let items: Vec<_> = left.drain(..piece.min(left.len())).collect();
-                    Ok::<_, Infallible>((items, !left.is_empty()))
-                })
-            })
-            .collect();
-        let Ok((page, truncated)) = merge(&mut lanes, limit);
+        let lane = |keys: &&[&str]| {
+            let pieces = keys
+                .chunks(piece)
+                .map(|keys| Ok::<_, Infallible>(keys.iter().map(|key| item(key)).collect::<Vec<_>>()));
+            stream::iter(pieces.collect::<Vec<_>>()).boxed()
+        };
+        let Ok((page, truncated)) = block_on(merge(lanes.iter().map(lane).collect(), limit));
         (page.into_iter().map(|item| item.at).collect(), truncated)
     }
 
@@ -165,12 +162,8 @@ mod tests {
 
     #[test]
     fn an_error_in_one_lane_fails_the_page() {
-        let mut calls = 0;
-        let mut lanes = [Lane::new(move || {
-            calls += 1;
-            if calls == 1 { Ok((vec![item("a")], true)) } else { Err("gone") }
-        })];
-        assert_eq!(merge(&mut lanes, 10), Err("gone"));
+        let lane = stream::iter([Ok(vec![item("a")]), Err("gone")]).boxed();
+        assert_eq!(block_on(merge(vec![lane], 10)), Err("gone"));
     }
 
     #[test]

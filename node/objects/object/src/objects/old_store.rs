@@ -16,12 +16,10 @@ use async_trait::async_trait;
 use meridian_boxed::boxed;
 use meridian_chunks::{ByteStream, ChunkStore, ReadLease};
 use meridian_cipher::DataKey;
-use meridian_index::kv::KvRead;
-use meridian_index::{
-    BucketRow, IndexError, ObjectVersion, PartSize, VersionId, VersionKind, VersionListQuery, imported_place, queries,
-};
-use meridian_rows::{ObjectError, VersionName, index_error, is_importing, on_blocking_thread};
-use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp, partition_of};
+use meridian_index::query::{self, Query, Which};
+use meridian_index::{BucketRow, ObjectVersion, PartSize, VersionId, VersionKind, VersionListQuery, imported_place};
+use meridian_rows::{ObjectError, VersionName, is_importing};
+use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use super::Objects;
 use super::head::ObjectInfo;
@@ -206,19 +204,14 @@ impl Objects {
         key: &ObjectKey,
         version: Option<&VersionName>,
     ) -> Result<Here, ObjectError> {
-        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
-        let row = match version {
-            None => queries::object_row(&view, bucket.id, key),
-            Some(VersionName::Own(version)) => queries::version_row(&view, bucket.id, key, *version),
-            Some(VersionName::Original(id)) => queries::imported_row(&view, bucket.id, key, id),
-        };
+        let row = self.rows.row(bucket.id, key, VersionName::which(version)).await?;
         // `Written` means that the old store is not queried. It is returned in three cases. First, a client has changed
         // the key here. Second, the request names a version id that has a local row. Such a version is immutable, so
         // the row is up to date. Third, the request names an id that was generated here. Such an id can't exist in the
         // old store.
         let has_id = version.is_some_and(|version| *version != VersionName::Own(VersionId::Null));
         let is_own = matches!(version, Some(VersionName::Own(id @ VersionId::Stamp(_))) if !id.is_imported());
-        Ok(match row.map_err(index_error)?.filter(|row| !is_withdrawn(row)) {
+        Ok(match row.filter(|row| !is_withdrawn(row)) {
             None if is_own => Here::Written,
             None => Here::Nothing,
             Some(row) if !has_id && row.is_imported() && !is_annotated(&row) => {
@@ -322,42 +315,49 @@ impl Objects {
         if prefixes.is_empty() {
             return Ok(prefixes);
         }
-        let views = self.rows.read_all().await?;
-        on_blocking_thread(move || {
-            let mut found = Vec::new();
-            for prefix in prefixes {
-                let query = VersionListQuery { prefix, delimiter: None, after: None, limit: 1 };
-                for view in &views {
-                    if !queries::list_versions(view, bucket, &query).map_err(index_error)?.versions.is_empty() {
-                        found.push(query.prefix);
-                        break;
-                    }
-                }
-            }
-            Ok(found)
-        })
-        .await
+        let first = |prefix: &String| {
+            let query = VersionListQuery { prefix: prefix.clone(), delimiter: None, after: None, limit: 1 };
+            query::ListVersions { bucket, query }
+        };
+        let firsts: Vec<_> = prefixes.iter().map(first).collect();
+        let pages = self.rows.query_all(vec![firsts; self.rows.partitions().into()]).await?;
+        let has_version = |index: usize| pages.iter().any(|pages| !pages[index].versions.is_empty());
+        Ok(prefixes
+            .into_iter()
+            .enumerate()
+            .filter(|(index, _)| has_version(*index))
+            .map(|(_, prefix)| prefix)
+            .collect())
+    }
+
+    /// Runs each query in the partition of its key. Returns the replies in the order of the queries.
+    async fn query_keys<Q: Query>(
+        &self,
+        bucket: BucketId,
+        queries: Vec<(ObjectKey, Q)>,
+    ) -> Result<Vec<Q::Reply>, ObjectError> {
+        let mut grouped: Vec<Vec<Q>> = (0..self.rows.partitions()).map(|_| Vec::new()).collect();
+        let mut partitions = Vec::with_capacity(queries.len());
+        for (key, query) in queries {
+            let partition = usize::from(self.rows.partition(bucket, &key).0);
+            grouped[partition].push(query);
+            partitions.push(partition);
+        }
+        let mut replies: Vec<_> = self.rows.query_all(grouped).await?.into_iter().map(Vec::into_iter).collect();
+        Ok(partitions.into_iter().filter_map(|partition| replies[partition].next()).collect())
     }
 
     /// Decides for each of the old store's keys whether it appears in the merged listing.
     async fn listed_states(&self, bucket: BucketId, keys: Vec<ObjectKey>) -> Result<Vec<ListedState>, ObjectError> {
-        let (views, partitions) = (self.rows.read_all().await?, self.rows.partitions());
-        on_blocking_thread(move || {
-            let state_of = |key: ObjectKey| {
-                let PartitionId(partition) = partition_of(bucket, &key, partitions);
-                let view = &views[usize::from(partition)];
-                Ok(match queries::object_row(view, bucket, &key)? {
-                    // A client may have written the key after the local page was read. The listing then shows the old
-                    // store's entry. That is correct, because this entry was the key's state before the write.
-                    Some(row) if !row.is_imported() && !row.kind.is_visible() => ListedState::Deleted,
-                    Some(row) if !row.is_imported() => ListedState::Shown,
-                    _ if !queries::removed_imports(view, bucket, &key)?.is_empty() => ListedState::HasRemovals,
-                    _ => ListedState::Shown,
-                })
-            };
-            keys.into_iter().map(state_of).collect::<Result<_, _>>().map_err(|error: IndexError| index_error(error))
-        })
-        .await
+        let states: Vec<_> = keys.into_iter().map(|key| (key.clone(), query::RowAndRemovals { bucket, key })).collect();
+        let state_of = |(row, has_removals): (Option<ObjectVersion>, bool)| match row {
+            // A client may have written the key after the local page was read. The listing then shows the old store's
+            // entry. That is correct, because this entry was the key's state before the write.
+            Some(row) if !row.is_imported() && !row.kind.is_visible() => ListedState::Deleted,
+            _ if has_removals => ListedState::HasRemovals,
+            _ => ListedState::Shown,
+        };
+        Ok(self.query_keys(bucket, states).await?.into_iter().map(state_of).collect())
     }
 
     /// A page of a bucket's versions, including the versions that exist only in its old store.
@@ -380,30 +380,27 @@ impl Objects {
         let limit = request.limit;
         let here = self.list_versions_here(bucket.id, request).await?;
         let Some(mut there) = there else { return Ok(here) };
-        let (views, partitions, id) = (self.rows.read_all().await?, self.rows.partitions(), bucket.id);
-        on_blocking_thread(move || {
-            let mut new = Vec::with_capacity(there.versions.len());
-            let nulls = here.versions.iter().filter(|version| version.version == VersionId::Null);
-            let nulls: HashSet<&ObjectKey> = nulls.map(|version| &version.key).collect();
-            for version in std::mem::take(&mut there.versions) {
-                let PartitionId(partition) = partition_of(id, &version.key, partitions);
-                let row = row_of(&views[usize::from(partition)], id, &version).map_err(index_error)?;
-                let is_listed = match row {
-                    None => true,
-                    Some(row) if row.kind == VersionKind::Tombstone => row.is_imported(),
-                    Some(row) if row.version == VersionId::Null => row.is_imported() && !nulls.contains(&version.key),
-                    // The version is on the local page too, unless it was imported after that page was read. The merge
-                    // detects the duplicate by its position.
-                    Some(row) => row.version == version.version,
-                };
-                if is_listed {
-                    new.push(version);
-                }
+        let rows: Vec<_> =
+            there.versions.iter().map(|version| (version.key.clone(), row_of(bucket.id, version))).collect();
+        let rows = self.query_keys(bucket.id, rows).await?;
+        let mut new = Vec::with_capacity(there.versions.len());
+        let nulls = here.versions.iter().filter(|version| version.version == VersionId::Null);
+        let nulls: HashSet<&ObjectKey> = nulls.map(|version| &version.key).collect();
+        for (version, row) in std::mem::take(&mut there.versions).into_iter().zip(rows) {
+            let is_listed = match row {
+                None => true,
+                Some(row) if row.kind == VersionKind::Tombstone => row.is_imported(),
+                Some(row) if row.version == VersionId::Null => row.is_imported() && !nulls.contains(&version.key),
+                // The version is on the local page too, unless it was imported after that page was read. The merge
+                // detects the duplicate by its position.
+                Some(row) => row.version == version.version,
+            };
+            if is_listed {
+                new.push(version);
             }
-            there.versions = new;
-            Ok(merge_version_pages(here, there, limit, continues.as_deref()))
-        })
-        .await
+        }
+        there.versions = new;
+        Ok(merge_version_pages(here, there, limit, continues.as_deref()))
     }
 }
 
@@ -434,13 +431,12 @@ impl ReadRow {
 }
 
 /// The local row of a version that the old store lists.
-fn row_of(view: &dyn KvRead, id: BucketId, version: &VersionInfo) -> Result<Option<ObjectVersion>, IndexError> {
-    let VersionName::Original(name) = &version.shown_version else {
-        return queries::version_row(view, id, &version.key, version.version);
+fn row_of(bucket: BucketId, version: &VersionInfo) -> query::Row {
+    let which = match &version.shown_version {
+        VersionName::Original(id) => Which::ImportedAt(id.clone(), version.last_modified_unix_ms),
+        VersionName::Own(_) => Which::Version(version.version),
     };
-    let named = |row: &ObjectVersion| row.original.as_ref().is_some_and(|it| it.version_id.as_ref() == Some(name));
-    let rows = queries::imported_at(view, id, &version.key, version.last_modified_unix_ms)?;
-    Ok(rows.into_iter().find(named))
+    query::Row { bucket, key: version.key.clone(), which }
 }
 
 /// Whether a key of the old store appears in the merged listing.

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use meridian_boxed::boxed;
 use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_index::{
-    Attributes, BucketRow, Checksum, Condition, Encryption, ObjectBody, Operation, Outcome, VersionId, queries,
+    Attributes, BucketRow, Checksum, Condition, Encryption, ObjectBody, Operation, Outcome, VersionId, query,
 };
-use meridian_rows::{ObjectError, index_error, refusal, unexpected};
+use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::limits::{PART_SIZE_MAX, USER_METADATA_SIZE_MAX};
 use meridian_types::{BucketName, ObjectKey, Stamp};
 
@@ -152,8 +152,8 @@ impl Objects {
         // checked against it.
         self.bring(bucket, key, None).await?;
         let partition = self.rows.partition(bucket.id, key);
-        let view = self.rows.read(partition).await?;
-        let existing = queries::object(&view, bucket.id, key).map_err(index_error)?;
+        let (object, own) = (query::Object { bucket: bucket.id, key: key.clone() }, self.rows.datacenter());
+        let (existing, stamps) = self.rows.query(partition, (object, query::LastStamps { own })).await?;
         let refusal = match (condition, existing.as_ref().and_then(|version| version.body())) {
             (Condition::Absent, Some(_)) => ObjectError::PreconditionFailed("If-None-Match"),
             // A missing object under If-Match is a 404 (S3).
@@ -165,7 +165,7 @@ impl Objects {
         };
         // The refusal reveals the partition's state to the client. So that state must be recorded in the client's
         // causal token, which tracks what the client has seen.
-        self.rows.trace().note_view(partition, &view, self.rows.datacenter());
+        self.rows.trace().note_stamps(partition, &stamps, own);
         Err(refusal)
     }
 

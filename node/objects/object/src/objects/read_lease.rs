@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use meridian_chunks::{ChunkError, ReadLease};
-use meridian_index::{VersionId, queries};
-use meridian_rows::{ObjectError, Rows, index_error};
+use meridian_index::{VersionId, VersionKind, query};
+use meridian_rows::{ObjectError, Rows};
 use meridian_types::{BucketId, ObjectKey, PartitionId, Stamp};
 use tokio::time::Instant;
 
@@ -62,8 +62,8 @@ impl ReadLease for RowLease {
 
 impl RowLease {
     async fn is_there(&self) -> Result<bool, ObjectError> {
-        let view = self.rows.read(self.partition).await?;
-        let row = queries::object_version(&view, self.bucket, &self.key, self.version).map_err(index_error)?;
-        Ok(row.is_some_and(|row| row.stamp == self.stamp))
+        let row = query::Row { bucket: self.bucket, key: self.key.clone(), which: query::Which::Version(self.version) };
+        let row = self.rows.query(self.partition, row).await?;
+        Ok(row.is_some_and(|row| row.kind != VersionKind::Tombstone && row.stamp == self.stamp))
     }
 }

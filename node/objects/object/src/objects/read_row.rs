@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use meridian_chunks::Source;
 use meridian_cipher::DataKey;
-use meridian_index::{BucketRow, ChunkRef, ObjectBody, ObjectVersion, VersionId, VersionKind, Versioning, queries};
-use meridian_rows::{ObjectError, VersionName, expires_unix_ms, index_error};
+use meridian_index::{BucketRow, ChunkRef, ObjectBody, ObjectVersion, VersionKind, Versioning, query};
+use meridian_rows::{ObjectError, VersionName, expires_unix_ms};
 use meridian_types::ObjectKey;
 use meridian_types::limits::PART_NUMBER_MAX;
 use tokio::time::Instant;
@@ -81,22 +81,18 @@ impl Objects {
         version: Option<&VersionName>,
     ) -> Result<ReadRow, ObjectError> {
         let (partition, found_at) = (self.rows.partition(bucket.id, key), Instant::now());
-        let view = self.rows.read(partition).await?;
-        let found = match version {
-            Some(version) => version.find(&view, bucket.id, key),
-            None => queries::object_row(&view, bucket.id, key),
-        };
-        let found = found.map_err(index_error)?;
-        match &found {
+        let (which, own) = (VersionName::which(version), self.rows.datacenter());
+        let is_versioned = bucket.settings.versioning != Versioning::Off;
+        let read = query::Read { bucket: bucket.id, key: key.clone(), which, is_versioned, own };
+        let (found, last_stamps) = self.rows.query(partition, read).await?;
+        match last_stamps {
             // Record which writes this read has seen. The response reports them in its causal token, so that the
             // client's later requests see these writes too. Without versioning, a key has only one row. That row
             // carries the stamp of the last write or delete of the key, so it is enough to record that stamp.
-            Some(row) if row.version == VersionId::Null && bucket.settings.versioning == Versioning::Off => {
-                self.rows.trace().note_row(partition, row, self.rows.datacenter());
-            }
+            None => found.iter().for_each(|row| self.rows.trace().note_row(partition, row, own)),
             // Otherwise the result may depend on the removal of another version, and the row that was found does not
             // carry the stamp of that removal. So record the state of the whole partition.
-            _ => self.rows.trace().note_view(partition, &view, self.rows.datacenter()),
+            Some(stamps) => self.rows.trace().note_stamps(partition, &stamps, own),
         }
         let now_unix_ms = self.now_unix_ms();
         let is_expired = |row: &ObjectVersion| {
@@ -200,6 +196,8 @@ pub(super) fn check_part_number(number: u16) -> Result<(), ObjectError> {
 
 #[cfg(test)]
 mod tests {
+    use meridian_index::VersionId;
+
     use super::*;
     use meridian_index::{Attributes, PartSize};
     use meridian_types::{DatacenterId, Stamp, Timestamp};

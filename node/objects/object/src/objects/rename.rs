@@ -17,17 +17,15 @@ use meridian_chunks::{ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::{
     Attributes, BucketRow, Condition, LoanDecision, ObjectBody, ObjectVersion, OldName, Operation, Outcome,
-    VersionMode, directly_after, queries,
+    VersionMode, directly_after, query,
 };
-use meridian_rows::{DERIVED_LEVEL, ObjectError, expires_unix_ms, index_error, is_importing, refusal, unexpected};
-use meridian_types::{BucketId, BucketName, FeatureLevel, ObjectKey, Stamp, Timestamp};
+use meridian_rows::{DERIVED_LEVEL, ObjectError, expires_unix_ms, is_importing, refusal, unexpected};
+use meridian_types::{BucketId, BucketName, ObjectKey, Stamp, Timestamp};
 
 use super::Objects;
 use super::loans::Loan;
 use crate::precondition::Preconditions;
 
-/// The lowest feature level (version of the data formats) at which every datacenter understands renames.
-const RENAME_LEVEL: FeatureLevel = FeatureLevel(2);
 /// The maximum number of attempts. A rename is retried if another request has replaced the object or is renaming it.
 const ATTEMPTS_MAX: u32 = 10;
 /// The longest pause before the first retry, in milliseconds. It doubles with each attempt. The pause is random, so
@@ -184,10 +182,8 @@ impl Objects {
         bucket: &BucketRow,
         key: &ObjectKey,
     ) -> Result<Option<(ObjectVersion, Option<Vec<OldName>>)>, ObjectError> {
-        let view = self.rows.read(self.rows.partition(bucket.id, key)).await?;
-        let Some(version) = queries::object(&view, bucket.id, key).map_err(index_error)? else { return Ok(None) };
-        let old_names = queries::old_names(&view, self.rows.datacenter(), key, &version).map_err(index_error)?;
-        Ok(Some((version, old_names)))
+        let object = query::ObjectAndOldNames { bucket: bucket.id, key: key.clone(), own: self.rows.datacenter() };
+        self.rows.query(self.rows.partition(bucket.id, key), object).await
     }
 
     /// The stamp of the object under the old key, if it can be renamed without a copy.
@@ -195,7 +191,7 @@ impl Objects {
         let Rename { request, from_bucket: bucket, to_bucket } = rename;
         // In a bucket that is being imported, the object may not be here yet.
         let is_plain = bucket.settings.version_mode() == VersionMode::Null && !is_importing(bucket);
-        if self.rows.others().feature_level() < RENAME_LEVEL || !is_plain || bucket.id != to_bucket.id {
+        if !is_plain || bucket.id != to_bucket.id {
             return Ok(None);
         }
         let Some((version, old_names)) = self.stored_version(bucket, &request.from).await? else {
@@ -312,9 +308,7 @@ impl Objects {
     }
 
     async fn is_being_renamed(&self, bucket: BucketId, key: &ObjectKey) -> Result<bool, ObjectError> {
-        let view = self.rows.read(self.rows.partition(bucket, key)).await?;
-        let Some(version) = queries::object(&view, bucket, key).map_err(index_error)? else { return Ok(false) };
-        Ok(queries::loan(&view, bucket, key, version.stamp).map_err(index_error)?.is_some())
+        self.rows.query(self.rows.partition(bucket, key), query::IsLent { bucket, key: key.clone() }).await
     }
 
     /// The object's attributes under the new key. The data key is bound to the object's name, so it is sealed

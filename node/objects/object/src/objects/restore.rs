@@ -5,8 +5,8 @@
 
 use meridian_boxed::boxed;
 use meridian_chunks::{ProposedChunks, greatest_stamp};
-use meridian_index::{Attributes, BucketRow, Condition, EncryptionMethod, Operation, Outcome, queries};
-use meridian_rows::{DERIVED_LEVEL, ObjectError, index_error, refusal, unexpected};
+use meridian_index::{Attributes, BucketRow, Condition, EncryptionMethod, Operation, Outcome, query};
+use meridian_rows::{DERIVED_LEVEL, ObjectError, refusal, unexpected};
 use meridian_types::limits::OBJECT_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
 
@@ -34,10 +34,10 @@ impl Objects {
         let bucket = self.bucket_for_write(&bucket).await?;
         self.rows.require_level(DERIVED_LEVEL, "restore a write safely").await?;
         let partition = self.rows.partition(bucket.id, &key);
-        let view = self.rows.read(partition).await?;
-        let kept = queries::kept_loser(&view, (bucket.id, &key), loser, self.rows.wall()).map_err(index_error)?;
-        let read = queries::object(&view, bucket.id, &key).map_err(index_error)?.map(|current| current.stamp);
-        drop(view);
+        let kept = query::KeptLoser { bucket: bucket.id, key: key.clone(), loser, now: self.rows.wall() };
+        let (kept, current) =
+            self.rows.query(partition, (kept, query::Object { bucket: bucket.id, key: key.clone() })).await?;
+        let read = current.map(|current| current.stamp);
         let (Some(row), Some(read)) = (kept.and_then(|version| read_row(key.clone(), version)), read) else {
             let reason = "that write is not kept; `meridian replication conflicts` lists the kept writes".to_owned();
             return Err(ObjectError::InvalidArgument { argument: "id", reason });

@@ -6,9 +6,8 @@
 
 use meridian_accounts::keys_under;
 use meridian_boxed::boxed;
-use meridian_index::{SealedObjects, queries, sealed_objects};
-use meridian_rows::{ObjectError, index_error, on_blocking_thread};
-use meridian_sigv4::key_version;
+use meridian_index::{SealedObjects, queries, query};
+use meridian_rows::{ObjectError, index_error};
 use meridian_types::PartitionId;
 
 use super::Objects;
@@ -22,11 +21,7 @@ impl Objects {
     /// `Unavailable`, `Storage`.
     #[boxed]
     pub async fn objects_under(&self, version: u32, partition: PartitionId) -> Result<SealedObjects, ObjectError> {
-        let view = self.rows.read(partition).await?;
-        on_blocking_thread(move || {
-            sealed_objects(&view, &|sealed| key_version(sealed) == Ok(version)).map_err(index_error)
-        })
-        .await
+        self.rows.query(partition, query::Sealed { prefixes: meridian_sigv4::sealed_prefixes(version) }).await
     }
 
     /// Reseals the secret keys of users and of imports that are sealed under `version` of the cluster key.

@@ -12,10 +12,9 @@ use meridian_chunks::{BodyCipher, ByteStream, ProposedChunks, greatest_stamp};
 use meridian_env::entropy;
 use meridian_index::{
     Attributes, BucketRow, Checksum, Condition, Encryption, EncryptionMethod, Operation, Outcome, Part, PartChoice,
-    UploadChecksum, UploadRow, VersionId, queries,
+    UploadChecksum, UploadRow, VersionId, query,
 };
-use meridian_partitions::ReadView;
-use meridian_rows::{ObjectError, index_error, refusal, unexpected};
+use meridian_rows::{ObjectError, refusal, unexpected};
 use meridian_types::limits::PART_SIZE_MAX;
 use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Stamp, Timestamp, UploadId};
 
@@ -196,7 +195,7 @@ impl Objects {
         let PutPartRequest { bucket, key, upload, number, body, length, content_md5, finish } = request;
         check_part_number(number)?;
         let bucket = self.bucket_for_write(&bucket).await?;
-        let (row, _) = self.upload_row(bucket.id, &key, upload).await?;
+        let row = self.upload_row(bucket.id, &key, upload).await?;
         let new = self.encryption_of_upload(bucket.id, &row, customer)?;
         if is_sent && finish.is_none() {
             check_claimed(row.checksum)?;
@@ -338,29 +337,43 @@ impl Objects {
     }
 
     /// Checks that the upload's id names this datacenter (upload-has-one-datacenter).
-    fn check_upload_here(&self, upload: UploadId) -> Result<(), ObjectError> {
+    pub(super) fn check_upload_here(&self, upload: UploadId) -> Result<(), ObjectError> {
         let datacenter = upload.datacenter();
         let here = datacenter == self.rows.datacenter();
         if here { Ok(()) } else { Err(ObjectError::UploadElsewhere { upload, datacenter }) }
     }
 
-    /// The upload's row and the view it was read from.
     pub(super) async fn upload_row(
         &self,
         bucket: BucketId,
         key: &ObjectKey,
         upload: UploadId,
-    ) -> Result<(UploadRow, ReadView), ObjectError> {
+    ) -> Result<UploadRow, ObjectError> {
         self.check_upload_here(upload)?;
-        let view = self.rows.read(self.rows.partition(bucket, key)).await?;
-        let row = queries::upload(&view, bucket, key, upload).map_err(index_error)?;
-        row.map(|row| (row, view)).ok_or_else(|| ObjectError::NoSuchUpload { key: key.clone(), upload })
+        let row = self
+            .rows
+            .query(self.rows.partition(bucket, key), query::Upload { bucket, key: key.clone(), upload })
+            .await?;
+        row.ok_or_else(|| ObjectError::NoSuchUpload { key: key.clone(), upload })
+    }
+
+    /// The row of an upload, and up to `limit` of its parts with numbers above `after`.
+    pub(super) async fn upload_and_parts(
+        &self,
+        bucket: BucketId,
+        key: &ObjectKey,
+        upload: UploadId,
+        after: u16,
+        limit: usize,
+    ) -> Result<(Option<UploadRow>, Vec<(u16, Part)>), ObjectError> {
+        let row = query::Upload { bucket, key: key.clone(), upload };
+        let parts = query::Parts { bucket, key: key.clone(), upload, after, limit };
+        self.rows.query(self.rows.partition(bucket, key), (row, parts)).await
     }
 
     /// When the key was last written or deleted; zero if it never was.
     async fn last_change(&self, bucket: BucketId, key: &ObjectKey) -> Result<Timestamp, ObjectError> {
-        let view = self.rows.read(self.rows.partition(bucket, key)).await?;
-        let current = queries::object_row(&view, bucket, key).map_err(index_error)?;
+        let current = self.rows.row(bucket, key, query::Which::Current).await?;
         Ok(current.map_or(Timestamp::ZERO, |row| row.stamp.timestamp))
     }
 
@@ -373,7 +386,7 @@ impl Objects {
             Condition::Etag(_) => "If-Match",
         };
         let begun = match self.upload_row(bucket.id, &request.key, request.upload).await {
-            Ok((row, _)) => row.initiated,
+            Ok(row) => row.initiated,
             Err(ObjectError::NoSuchUpload { .. }) => return Ok(()), // a repeated Complete gets the first one's outcome
             Err(failure) => return Err(failure),
         };
@@ -425,8 +438,7 @@ impl Objects {
         bucket: &BucketRow,
         request: &CompleteRequest,
     ) -> Result<(Vec<Checksum>, Option<Box<Encryption>>), ObjectError> {
-        let view = self.rows.read(self.rows.partition(bucket.id, &request.key)).await?;
-        let row = queries::upload(&view, bucket.id, &request.key, request.upload).map_err(index_error)?;
+        let (row, parts) = self.upload_and_parts(bucket.id, &request.key, request.upload, 0, usize::MAX).await?;
         let Some(row) = row else {
             // This may be a repeated Complete. The first Complete has removed the rows of the parts, so it is unknown
             // which volumes hold the object's bytes. A request with `x-meridian-ack: remote` must then wait for all
@@ -434,10 +446,7 @@ impl Objects {
             self.rows.trace().note_bytes_anywhere();
             return Ok((Vec::new(), None));
         };
-        let stored: BTreeMap<u16, Part> = queries::parts(&view, bucket.id, &request.key, request.upload, 0, usize::MAX)
-            .map_err(index_error)?
-            .into_iter()
-            .collect();
+        let stored: BTreeMap<u16, Part> = parts.into_iter().collect();
         stored.values().for_each(|part| self.rows.trace().note_chunks(&part.chunks));
         let checksums = assembled_checksums(row.checksum, &stored, request)?;
         self.parts.quotas.check_quota(bucket, &request.key, Addition::Complete).await?;

@@ -5,14 +5,13 @@
 //! index that was taken after the request arrived (listing-complete-or-error).
 
 use meridian_boxed::boxed;
-use meridian_index::{Attributes, Checksum, Part, UploadChecksum, UploadRow, queries};
-use meridian_partitions::ReadView;
-use meridian_rows::{ObjectError, index_error, on_blocking_thread};
+use meridian_index::{Attributes, Checksum, Part, UploadChecksum, UploadRow, query};
+use meridian_rows::ObjectError;
 use meridian_types::limits::LIST_PAGE_MAX;
-use meridian_types::{BucketId, BucketName, NameError, ObjectKey, Timestamp, UploadId};
+use meridian_types::{BucketName, NameError, ObjectKey, Timestamp, UploadId};
 
 use super::Objects;
-use super::merge::{Fetched, Item, Lane, merge, share_of};
+use super::merge::{Fetched, Item, merge, share_of};
 
 #[derive(Debug, Clone)]
 pub struct ListPartsRequest {
@@ -86,8 +85,9 @@ impl Objects {
         let ListPartsRequest { bucket, key, upload, after, limit } = request;
         let bucket = self.buckets.bucket_row(&bucket).await?.id;
         let limit = limit.min(LIST_PAGE_MAX);
-        let (row, view) = self.upload_row(bucket, &key, upload).await?;
-        let found = queries::parts(&view, bucket, &key, upload, after, limit + 1).map_err(index_error)?;
+        self.check_upload_here(upload)?;
+        let (row, found) = self.upload_and_parts(bucket, &key, upload, after, limit + 1).await?;
+        let row = row.ok_or_else(|| ObjectError::NoSuchUpload { key: key.clone(), upload })?;
         let truncated = limit > 0 && found.len() > limit;
         let parts: Vec<_> = found
             .into_iter()
@@ -120,32 +120,14 @@ impl Objects {
             }
         };
         let limit = request.limit.min(LIST_PAGE_MAX);
-        let views = self.rows.read_all().await?;
+
         let delimiter = request.delimiter.filter(|delimiter| !delimiter.is_empty());
-        let scan = UploadScan { bucket, prefix: request.prefix, delimiter, after, share: share_of(limit, views.len()) };
-        on_blocking_thread(move || scan.page(views, limit)).await
-    }
-}
-
-/// The query that is run on every partition.
-struct UploadScan {
-    bucket: BucketId,
-    prefix: String,
-    delimiter: Option<String>,
-    after: Option<(ObjectKey, Option<UploadId>)>,
-    share: usize,
-}
-
-impl UploadScan {
-    fn page(&self, views: Vec<ReadView>, limit: usize) -> Result<UploadsPage, ObjectError> {
-        let mut lanes: Vec<_> = views
-            .into_iter()
-            .map(|view| {
-                let mut after = self.after.clone();
-                Lane::new(move || self.fetch(&view, &mut after))
-            })
-            .collect();
-        let (items, truncated) = merge(&mut lanes, limit)?;
+        let listed_before = after.as_ref().map_or_else(String::new, |(key, _)| key.to_string());
+        let share = share_of(limit, self.rows.partitions().into());
+        let first = query::Uploads { bucket, prefix: request.prefix.clone(), after, limit: share };
+        let scan = UploadScan { prefix: request.prefix, delimiter, listed_before };
+        let lanes = self.rows.pages(first, move |query, rows| Ok(scan.items_of(query, rows))).await?;
+        let (items, truncated) = merge(lanes, limit).await?;
         let (next_key, next_upload) = match items.last() {
             Some(last) if truncated => (Some(last.at.0.clone()), last.at.1),
             _ => (None, None),
@@ -160,19 +142,29 @@ impl UploadScan {
         }
         Ok(page)
     }
+}
 
-    fn fetch(
+/// Groups the uploads of each partition by their common prefixes.
+#[derive(Clone)]
+struct UploadScan {
+    prefix: String,
+    delimiter: Option<String>,
+    /// The key after which the page begins.
+    listed_before: String,
+}
+
+impl UploadScan {
+    /// Converts a partition's rows, and advances `query` past them.
+    fn items_of(
         &self,
-        view: &ReadView,
-        after: &mut Option<(ObjectKey, Option<UploadId>)>,
-    ) -> Result<Fetched<(String, Option<UploadId>), UploadInfo>, ObjectError> {
-        let marker = after.as_ref().map(|(key, upload)| (key, *upload));
-        let rows = queries::uploads(view, self.bucket, &self.prefix, marker, self.share).map_err(index_error)?;
-        let more = rows.len() == self.share;
+        query: &mut query::Uploads,
+        rows: Vec<UploadRow>,
+    ) -> Fetched<(String, Option<UploadId>), UploadInfo> {
+        let more = rows.len() == query.limit;
         if let Some(last) = rows.last() {
-            *after = Some((last.key.clone(), Some(last.upload)));
+            query.after = Some((last.key.clone(), Some(last.upload)));
         }
-        let listed_before = self.after.as_ref().map_or("", |(key, _)| key.as_str());
+        let listed_before = self.listed_before.as_str();
         let mut items: Vec<Item<(String, Option<UploadId>), UploadInfo>> = Vec::with_capacity(rows.len());
         for row in rows {
             match self.common_prefix(row.key.as_str()) {
@@ -190,7 +182,7 @@ impl UploadScan {
                 }
             }
         }
-        Ok((items, more))
+        (items, more)
     }
 
     /// The key up to and including the first delimiter after the prefix.

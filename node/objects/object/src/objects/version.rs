@@ -8,16 +8,15 @@ use std::cmp::Reverse;
 
 use meridian_boxed::boxed;
 use meridian_index::{
-    Attributes, BucketRow, Retention, VersionId, VersionKind, VersionListPage, VersionListQuery, Versioning, queries,
+    Attributes, BucketRow, Retention, VersionId, VersionKind, VersionListPage, VersionListQuery, Versioning, query,
 };
-use meridian_partitions::ReadView;
-use meridian_rows::{ObjectError, VersionName, index_error, on_blocking_thread};
+use meridian_rows::{ObjectError, VersionName};
 use meridian_types::limits::LIST_PAGE_MAX;
 use meridian_types::{BucketId, BucketName, ObjectKey, Stamp};
 
 use super::Objects;
 use super::head::ObjectInfo;
-use super::merge::{Fetched, Item, Lane, merge, share_of};
+use super::merge::{Fetched, Item, merge, share_of};
 use super::read_row::read_row;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -142,14 +141,22 @@ impl Objects {
                 Some((key, place))
             }
         };
-        let views = self.rows.read_all().await?;
+
         let query = VersionListQuery {
             prefix: request.prefix,
             delimiter: request.delimiter,
             after,
-            limit: share_of(limit, views.len()),
+            limit: share_of(limit, self.rows.partitions().into()),
         };
-        on_blocking_thread(move || merge_views(views, bucket, &query, limit)).await
+        let lanes = self.rows.pages(query::ListVersions { bucket, query }, |list, page| {
+            let (items, more) = items_of(page);
+            if let Some(last) = items.last() {
+                list.query.after = Some((last.at.0.clone(), last.at.1.map(|Reverse(stamp)| stamp)));
+            }
+            Ok((items, more))
+        });
+        let (items, truncated) = merge(lanes.await?, limit).await?;
+        Ok(page_of(items, truncated))
     }
 
     /// The position of a version among the versions of its key.
@@ -160,32 +167,11 @@ impl Objects {
         version: &VersionName,
     ) -> Result<Option<Stamp>, ObjectError> {
         let Ok(key) = key.parse::<ObjectKey>() else { return Ok(None) };
-        let view = self.rows.read(self.rows.partition(bucket, &key)).await?;
-        Ok(version.find(&view, bucket, &key).map_err(index_error)?.map(|row| row.place()))
+        Ok(self.rows.version(bucket, &key, version).await?.map(|row| row.place()))
     }
 }
 
-fn merge_views(
-    views: Vec<ReadView>,
-    bucket: BucketId,
-    query: &VersionListQuery,
-    limit: usize,
-) -> Result<VersionsPage, ObjectError> {
-    let mut lanes: Vec<_> = views
-        .into_iter()
-        .map(|view| {
-            let mut query = query.clone();
-            Lane::new(move || {
-                let page = queries::list_versions(&view, bucket, &query).map_err(index_error)?;
-                let (items, more) = items_of(page);
-                if let Some(last) = items.last() {
-                    query.after = Some((last.at.0.clone(), last.at.1.map(|Reverse(stamp)| stamp)));
-                }
-                Ok::<_, ObjectError>((items, more))
-            })
-        })
-        .collect();
-    let (items, truncated) = merge(&mut lanes, limit)?;
+fn page_of(items: Vec<Item<Place, VersionInfo>>, truncated: bool) -> VersionsPage {
     let (next_key, next_version) = match items.last().filter(|_| truncated) {
         Some(last) => (Some(last.at.0.clone()), last.value.as_ref().map(|info| info.version)),
         None => (None, None),
@@ -197,7 +183,7 @@ fn merge_views(
             None => common_prefixes.push(item.at.0),
         }
     }
-    Ok(VersionsPage { versions, common_prefixes, truncated, next_key, next_version })
+    VersionsPage { versions, common_prefixes, truncated, next_key, next_version }
 }
 
 /// A partition's versions and common prefixes in one ordered list.

@@ -150,7 +150,7 @@ async fn bucket_deletion_waits_for_the_logs_of_other_datacenters() {
 /// The chunks of an object, from its row.
 async fn chunks(stack: &Stack, bucket: &BucketName, name: &str) -> Vec<Fid> {
     let id = stack.objects.buckets().head_bucket(bucket).await.unwrap().id;
-    let view = stack.meta.read(partition_of(id, &key(name), PARTITIONS)).await.unwrap();
+    let view = stack.meta.local_view(partition_of(id, &key(name), PARTITIONS)).unwrap();
     let version = queries::object(&view, id, &key(name)).unwrap().unwrap();
     version.body().unwrap().chunks.iter().flat_map(|chunk| chunk.fids()).collect()
 }

@@ -9,13 +9,13 @@
 use std::time::Duration;
 
 use meridian_env::entropy;
-use meridian_index::{Change, GUARD_LOCKS_LEVEL, Operation, queries};
+use meridian_index::{Change, GUARD_LOCKS_LEVEL, Operation, query};
 use meridian_types::{PartitionId, Timestamp};
 use tokio::time::Instant;
 
 use super::Rows;
 use super::propose::PROPOSE_WAIT;
-use crate::error::{ObjectError, index_error, meta_error};
+use crate::error::{ObjectError, meta_error};
 
 /// How long a node waits to learn the feature levels of the other datacenters. It waits only once, because a datacenter
 /// with an older release must not delay every lock.
@@ -41,8 +41,7 @@ impl Rows {
     /// # Errors
     /// `Unavailable` or `Busy` if the partition can't be read or written.
     pub(super) async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
-        let is_guarded = queries::guards_locks(&self.read(partition).await?);
-        if is_guarded.map_err(index_error)? {
+        if self.query(partition, query::GuardsLocks {}).await? {
             return Ok(());
         }
         while self.node.others.feature_level() < GUARD_LOCKS_LEVEL {

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use meridian_boxed::boxed;
 use meridian_env::{Backoff, entropy};
-use meridian_index::{Operation, Outcome};
+use meridian_index::{Operation, Outcome, query};
 use meridian_partitions::MetaError;
+use meridian_traces::Traced;
 use meridian_types::{FeatureLevel, PartitionId, Timestamp};
 use tokio::time::Instant;
 
@@ -22,8 +23,6 @@ use crate::error::{ObjectError, meta_error};
 pub(super) const PROPOSE_WAIT: Duration = Duration::from_secs(10);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
-/// At this level or higher, every datacenter understands log entries with a trace context.
-const TRACED_LEVEL: FeatureLevel = FeatureLevel(2);
 /// At this level or higher, every datacenter understands derived changes (`derived-follows-read`) and guarded retries.
 pub const DERIVED_LEVEL: FeatureLevel = FeatureLevel(3);
 
@@ -56,14 +55,12 @@ impl Rows {
         {
             return Proposed { outcome: Err(failure), certain: true };
         }
-        let mut span = self.trace.parent().child("commit");
+        let span = self.trace.parent().child("commit");
         span.set_number("meridian.partition", partition.0.into());
-        let operation = match span.context() {
+        let operation = match span.trace_context() {
             // The entry of a sampled write carries the trace to the other datacenters.
-            Some(trace) if self.node.others.feature_level() >= TRACED_LEVEL => {
-                Operation::Traced { trace, operation: Box::new(operation) }
-            }
-            _ => operation,
+            Some(trace) => Operation::Traced { trace, operation: Box::new(operation) },
+            None => operation,
         };
         let request = entropy::request_id();
         let deadline = Instant::now() + PROPOSE_WAIT;
@@ -115,8 +112,8 @@ impl Rows {
             Outcome::PartStored | Outcome::UploadCreated | Outcome::Aborted => {}
             _ => {
                 // This outcome has no stamp, so record the state of the whole partition.
-                match self.read(partition).await {
-                    Ok(view) => self.trace.note_view(partition, &view, self.node.datacenter),
+                match self.query(partition, query::LastStamps { own: self.node.datacenter }).await {
+                    Ok(stamps) => self.trace.note_stamps(partition, &stamps, self.node.datacenter),
                     Err(_) => self.trace.note_unstamped(),
                 }
             }

@@ -12,10 +12,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_env::Backoff;
-use meridian_index::kv::KvRead;
-use meridian_index::{IndexError, queries};
+use meridian_index::query;
 use meridian_object::WrittenPlaces;
-use meridian_replicator::{OriginCursor, StreamState};
+use meridian_replicator::StreamState;
 use meridian_types::{DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
@@ -67,11 +66,7 @@ async fn is_applied(waits: &Waits, origin: DatacenterId, partition: PartitionId,
     loop {
         advanced.borrow_and_update();
         let is_here = waits.local.meta.is_here(partition);
-        let reached = match is_here {
-            true => waits.local.meta.local_view(partition).ok().map(|view| has_reached(&view, origin, stamp)),
-            false => waits.local.meta.read(partition).await.ok().map(|view| has_reached(&view, origin, stamp)),
-        };
-        if matches!(reached, Some(Ok(true))) {
+        if waits.local.meta.query_applied(partition, query::HasReached { origin, stamp }).await == Ok(true) {
             return true;
         }
         if waits.peers.sources().get(origin).is_none_or(|source| is_stopped(&source, partition)) {
@@ -83,18 +78,6 @@ async fn is_applied(waits: &Waits, origin: DatacenterId, partition: PartitionId,
             backoff.pause().await;
         }
     }
-}
-
-/// Whether a partition has applied an origin's log up to `stamp`. This is the case if it has applied an entry with this
-/// stamp or a later one. It is also the case if the origin has promised that no further entry has a stamp at or below
-/// `stamp` (stamps-only-rise).
-fn has_reached(view: &dyn KvRead, origin: DatacenterId, stamp: Timestamp) -> Result<bool, IndexError> {
-    let cursor = queries::cursor(view, origin)?;
-    if cursor.applied_through >= stamp {
-        return Ok(true);
-    }
-    let last = queries::entry_stamp_at(view, origin, OriginCursor::from(cursor.position))?;
-    Ok(last.is_some_and(|last| last.timestamp >= stamp))
 }
 
 /// Whether the stream of a partition has stopped at an entry that can't be applied (state `Held`). The stream resumes

@@ -1,41 +1,7 @@
 //! Tests reads through followers, learners and nodes without a replica.
 
 use super::*;
-use crate::{GroupMembers, ReadView};
-
-type Rows = Vec<(Vec<u8>, Bytes)>;
-
-/// The result of a scan that skips ahead after every seventh row.
-fn skipping(view: &dyn KvRead, reverse: bool) -> Rows {
-    let mut rows = Rows::new();
-    let mut visit = |key: &[u8], value: &[u8]| {
-        rows.push((key.to_vec(), Bytes::copy_from_slice(value)));
-        if !rows.len().is_multiple_of(7) {
-            return Step::Next;
-        }
-        // A node without a replica fetches rows from the leader in batches. Some skips are long enough to go past the
-        // current batch.
-        let count = u64::from_be_bytes(key[b"entry/".len()..].try_into().unwrap());
-        let step = 1 + count % 90;
-        Step::Seek(journal_row(if reverse { count.saturating_sub(step) } else { count + step }))
-    };
-    if reverse {
-        view.scan_reverse(b"entry/", b"entry0", &mut visit).unwrap();
-    } else {
-        view.scan(b"entry/", b"entry0", &mut visit).unwrap();
-    }
-    rows
-}
-
-fn all(view: &dyn KvRead) -> Vec<Bytes> {
-    let mut found = Vec::new();
-    view.scan(b"entry/", b"entry0", &mut |_, value| {
-        found.push(Bytes::copy_from_slice(value));
-        Step::Next
-    })
-    .unwrap();
-    found
-}
+use crate::{GroupMembers, ReadAt};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_without_a_replica_reads_what_the_leader_has() {
@@ -44,26 +10,24 @@ async fn a_node_without_a_replica_reads_what_the_leader_has() {
     for command in commands(0..1500) {
         propose(&leader, command).await.unwrap();
     }
-    let host = RaftHost::new(config(4), open_store(&cluster.path(4)), cluster.addresses.clone());
+    let host = RaftHost::new(config(4), open_store(&cluster.path(4)), cluster.addresses.clone(), &Workers::for_tests());
     let route = host.route(GROUP, members(1..=3).into(), None);
-    let view = route.read(TIMEOUT).await.unwrap();
-    assert!(matches!(view, ReadView::There(_)));
-    let at_leader = leader.view();
-    assert_eq!(all(&view), commands(0..1500));
-    for reverse in [false, true] {
-        assert_eq!(skipping(&view, reverse), skipping(&at_leader, reverse), "reverse: {reverse}");
+    let send = async || match route.read_or_send(TIMEOUT, &|| "query".into()).await.unwrap() {
+        ReadAt::There(sent) => sent,
+        ReadAt::Here(_) => panic!("this node has no replica"),
+    };
+    let (first, mut expected) = (send().await, [b"query", &commands(0..1500).concat()[..]].concat());
+
+    // The reply is from the time when the query was sent. A large reply arrives in pieces.
+    let large = Bytes::from(vec![7; 1 << 20]);
+    for _ in 0..2 {
+        propose(&leader, large.clone()).await.unwrap();
     }
-    assert_eq!(count_in(&view), 1500);
-    assert_eq!(view.get(b"nothing").unwrap(), None);
-
-    // The view is a snapshot of one point in time.
-    propose(&leader, "later").await.unwrap();
-    assert_eq!((count_in(&view), count_in(&route.read(TIMEOUT).await.unwrap())), (1500, 1501));
-
-    // Reading a view that the leader has released must fail, instead of returning no rows.
-    cluster.nodes[&cluster.leader().await].host.views.clear();
-    assert!(view.get(COUNT_ROW).is_err());
-    drop((view, route));
+    assert!(first.reply(TIMEOUT).await.unwrap() == expected);
+    expected.extend(large.repeat(2));
+    assert!(send().await.reply(TIMEOUT).await.unwrap() == expected);
+    assert!(route.read(Duration::from_millis(100)).await.is_err(), "there is no local state to read");
+    drop(route);
     host.shutdown().await;
     cluster.stop().await;
 }
@@ -102,7 +66,7 @@ async fn a_learner_joins_and_replicates_without_voting() {
     }
     let learner = &cluster.nodes[&2];
     let route = learner.host.route(GROUP, members.clone(), Some(learner.group.clone()));
-    assert_eq!(all(&route.read(TIMEOUT).await.unwrap()), commands(0..20));
+    assert_eq!(journal(&route.read(TIMEOUT).await.unwrap()), commands(0..20));
     drop(route);
 
     // The group continues while the learner is down. The learner catches up after it returns.
@@ -113,7 +77,7 @@ async fn a_learner_joins_and_replicates_without_voting() {
     cluster.start_member(2, members.clone()).await;
     let learner = &cluster.nodes[&2];
     let route = learner.host.route(GROUP, members, Some(learner.group.clone()));
-    assert_eq!(all(&route.read(TIMEOUT).await.unwrap()), commands(0..40));
+    assert_eq!(journal(&route.read(TIMEOUT).await.unwrap()), commands(0..40));
     drop(route);
     cluster.stop().await;
 }

@@ -81,7 +81,7 @@ impl Stack {
         let local = LocalNode { cluster: ClusterId([1; 16]), datacenter: here(), node };
         let host_config =
             HostConfig { election_ms_min: 50, election_ms_max: 100, heartbeat_ms: 25, ..HostConfig::new(local) };
-        let host = RaftHost::new(host_config, store, Arc::new(NoPeers));
+        let host = RaftHost::new(host_config, store, Arc::new(NoPeers), &Workers::for_tests());
         std::fs::create_dir_all(directory.join("volumes")).unwrap();
         let options = VolumeOptions { size_max: settings.volume_size_max };
         let volumes =
@@ -112,7 +112,7 @@ impl Stack {
             wait_ms_max: 10_000,
         };
         let replicas = ReplicasConfig { local, boot_counter, timings: ReplicaTimings::default() };
-        let replicas = Replicas::new(replicas, None, volumes.clone());
+        let replicas = Replicas::new(replicas, None, volumes.clone(), &Workers::for_tests());
         let workers = Workers::for_tests();
         let control =
             Control::start(control_config, host.clone(), clock.clone(), replicas.clone(), &workers).await.unwrap();

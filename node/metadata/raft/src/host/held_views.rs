@@ -1,5 +1,4 @@
-//! Snapshots ("views") of a raft group's state. This node pins them for readers on nodes without a replica of the
-//! group.
+//! Snapshots ("views") of a raft group's state. This node pins them for nodes that salvage a damaged replica.
 //!
 //! Invariants: at most `VIEWS_HELD_MAX` views are pinned. A view that has been idle for `VIEW_AGE_MAX` is released. If
 //! there is no room for a new view, the least recently used view is released. So a reader can't block other readers by
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use meridian_store::GroupView;
 use meridian_types::NodeId;
+use meridian_workers::Workers;
 use parking_lot::Mutex;
 
 /// The maximum number of pinned views, for all readers together.
@@ -22,12 +22,7 @@ const VIEW_AGE_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct HeldViews {
     held: Arc<Mutex<Held>>,
     age_max: Duration,
-}
-
-impl Default for HeldViews {
-    fn default() -> Self {
-        Self { held: Arc::default(), age_max: VIEW_AGE_MAX }
-    }
+    workers: Workers,
 }
 
 #[derive(Default)]
@@ -39,13 +34,17 @@ struct Held {
 }
 
 impl HeldViews {
+    pub(crate) fn new(workers: &Workers) -> Self {
+        Self { held: Arc::default(), age_max: VIEW_AGE_MAX, workers: workers.clone() }
+    }
+
     /// Pins `view` for `reader`, and returns the id of the view. The id is valid only on this node, and only until the
     /// node restarts. To be called within a tokio runtime.
     pub(crate) fn hold(&self, reader: NodeId, view: GroupView) -> u64 {
         let mut held = self.held.lock();
         let now = Instant::now();
         if !std::mem::replace(&mut held.is_watched, true) {
-            tokio::spawn(release_idle(Arc::downgrade(&self.held), self.age_max));
+            self.workers.task("release of idle views", release_idle(Arc::downgrade(&self.held), self.age_max));
         }
         while held.views.len() >= VIEWS_HELD_MAX {
             let oldest = held.views.iter().min_by_key(|(_, (_, used, _))| *used).map(|(id, _)| *id);
@@ -108,7 +107,7 @@ mod tests {
     async fn an_abandoned_view_is_released_although_no_other_is_opened() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path(), &SharedMemory::new(1 << 20, 8 << 20)).unwrap();
-        let views = HeldViews { age_max: Duration::from_millis(20), ..HeldViews::default() };
+        let views = HeldViews { age_max: Duration::from_millis(20), ..HeldViews::new(&Workers::for_tests()) };
         for _ in 0..2 {
             views.hold(NodeId(1), store.view(GroupId::CONTROL));
             assert_eq!(store.stats().views, 1);

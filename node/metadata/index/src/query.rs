@@ -1,0 +1,136 @@
+//! Typed queries: reads that can run on this node's replica, or be sent to another node in one round trip.
+//!
+//! A tuple or a vector of queries is a query too. All its parts read the same state of the partition.
+//!
+//! A request is a version byte and a sequence of steps. A step is the number of a query and its fields, or `COUNT` and
+//! the length of a vector. A reply is a `Result<(), String>`, followed by the result of each step. All values are
+//! encoded with postcard, which writes a tuple as its parts and a vector as its length and its elements. So the replica
+//! needs to know only the single queries. Nothing here is stored.
+
+mod kinds;
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::IndexError;
+use crate::kv::KvRead;
+pub use kinds::{
+    AllApplied, AllMembers, AllUsage, Applied, Backlog, Bucket, BucketById, BucketIsEmpty, BucketUsage, Buckets,
+    Conflicts, Datacenters, Entries, FreezeOutcome, FullCopy, Group, Groups, GuardsLocks, HasReached, Head, ImportedAt,
+    IsLent, KeptLoser, KeyHolder, KmsKey, KmsKeys, LastStamps, List, ListVersions, LostVersions, MayHaveRenames,
+    MayShareChunks, Object, ObjectAndOldNames, OpenRenames, Parts, Read, RemovedAt, RemovedImports, RemovedNames,
+    RevertedWrites, Rights, RightsOf, Row, RowAndRemovals, Sealed, Upload, Uploads, UsedIn, UsedNeedles, UsedOf, User,
+    UserChanges, Users, Which, WholeThrough,
+};
+
+const VERSION: u8 = 1;
+/// The number of the step that begins a vector.
+const COUNT: u8 = 0;
+
+/// A read of one partition.
+pub trait Query: Send + Sync + 'static {
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+
+    /// # Errors
+    /// `IndexError` when the store fails or a row is damaged.
+    fn run(&self, kv: &dyn KvRead) -> Result<Self::Reply, IndexError>;
+
+    fn effort(&self) -> Effort;
+
+    /// Appends the steps of this query to a request.
+    fn append_to(&self, request: Vec<u8>) -> Vec<u8>;
+}
+
+/// How much a query may read. It decides on which thread the query runs, and how long its reply is awaited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effort {
+    /// A few rows.
+    Lookup,
+    /// A page of rows, or a table of the catalog.
+    Range,
+    /// Every row of the partition.
+    Partition,
+}
+
+impl<A: Query, B: Query> Query for (A, B) {
+    type Reply = (A::Reply, B::Reply);
+
+    fn run(&self, kv: &dyn KvRead) -> Result<Self::Reply, IndexError> {
+        Ok((self.0.run(kv)?, self.1.run(kv)?))
+    }
+
+    fn effort(&self) -> Effort {
+        self.0.effort().max(self.1.effort())
+    }
+
+    fn append_to(&self, request: Vec<u8>) -> Vec<u8> {
+        self.1.append_to(self.0.append_to(request))
+    }
+}
+
+impl<Q: Query> Query for Vec<Q> {
+    type Reply = Vec<Q::Reply>;
+
+    fn run(&self, kv: &dyn KvRead) -> Result<Self::Reply, IndexError> {
+        self.iter().map(|query| query.run(kv)).collect()
+    }
+
+    fn effort(&self) -> Effort {
+        let least = if self.len() > 1 { Effort::Range } else { Effort::Lookup };
+        self.iter().map(Query::effort).fold(least, Effort::max)
+    }
+
+    fn append_to(&self, request: Vec<u8>) -> Vec<u8> {
+        self.iter().fold(appended(request, &(COUNT, self.len())), |request, query| query.append_to(request))
+    }
+}
+
+/// The request that makes another node run `query`.
+pub fn encode(query: &impl Query) -> Bytes {
+    query.append_to(vec![VERSION]).into()
+}
+
+/// # Errors
+/// The reason, if the query has failed on the other node or the reply can't be decoded.
+pub fn decode_reply<Q: Query>(reply: &[u8]) -> Result<Q::Reply, String> {
+    let (outcome, reply): (Result<(), String>, _) = taken(reply)?;
+    outcome?;
+    Ok(taken(reply)?.0)
+}
+
+/// Runs an encoded query, and returns the encoded reply.
+pub(crate) fn respond(kv: &dyn KvRead, request: &[u8]) -> Bytes {
+    let reply = || {
+        let mut steps = request.strip_prefix(&[VERSION]).ok_or("the query has an unknown version")?;
+        let mut reply = appended(Vec::new(), &Ok::<(), String>(()));
+        while let Some((&number, fields)) = steps.split_first() {
+            (steps, reply) = match number {
+                COUNT => taken::<usize>(fields).map(|(count, steps)| (steps, appended(reply, &count)))?,
+                _ => kinds::run_step(kv, number, fields, reply)?,
+            };
+        }
+        Ok(reply)
+    };
+    reply().unwrap_or_else(|reason: String| appended(Vec::new(), &Err::<(), String>(reason))).into()
+}
+
+/// Runs the query at the start of `fields`. Returns the remaining steps, and the extended reply.
+fn run_as<'r, Q: Query + DeserializeOwned>(
+    kv: &dyn KvRead,
+    fields: &'r [u8],
+    reply: Vec<u8>,
+) -> Result<(&'r [u8], Vec<u8>), String> {
+    let (query, steps) = taken::<Q>(fields)?;
+    Ok((steps, appended(reply, &query.run(kv).map_err(|error| error.to_string())?)))
+}
+
+fn appended(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(value, bytes).expect("our types serialise into memory")
+}
+
+fn taken<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
+    postcard::take_from_bytes(bytes).map_err(|error| format!("a query or its reply does not decode: {error}"))
+}

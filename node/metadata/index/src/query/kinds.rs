@@ -1,0 +1,317 @@
+//! The single queries. Each has a number, an effort, its fields, the type of its reply, and the code that reads it.
+//! Most call the function of `queries` with the same name, which documents the details.
+//!
+//! Invariant: a number is never reused, and the fields and the reply of a released query never change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use meridian_replicator::{Cursor, DeliveryProgress, OriginCursor};
+use meridian_types::{
+    BucketId, BucketName, DatacenterId, Incarnation, LogPosition, NeedleKey, ObjectKey, Sequence, Stamp, Timestamp,
+    UploadId, VolumeId,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::kv::KvRead;
+use crate::query::{Effort, Query, appended, run_as};
+use crate::{
+    BucketRow, ConflictRow, CopyRow, DatacenterRow, EventBacklog, EventKind, EventTarget, GroupRow, IndexError,
+    KmsKeyRow, ListPage, ListQuery, LostBytes, LostPage, LostWriteRow, MemberKind, ObjectEvent, ObjectVersion, OldName,
+    OpenRename, Part, RemovedName, SealedObjects, UploadRow, Usage, UserRow, VersionId, VersionListPage,
+    VersionListQuery, WriteFreezeAttempt, WriteFreezeOutcome, keys, present, queries,
+};
+
+macro_rules! queries {
+    ($kv:ident; $(
+        $(#[$doc:meta])*
+        $number:literal $effort:ident $name:ident { $($field:ident: $type:ty),* } -> $reply:ty = $run:expr;
+    )*) => {
+        $(
+            $(#[$doc])*
+            #[derive(Debug, Clone, Serialize, Deserialize)]
+            pub struct $name { $(pub $field: $type),* }
+
+            impl Query for $name {
+                type Reply = $reply;
+
+                fn run(&self, $kv: &dyn KvRead) -> Result<$reply, IndexError> {
+                    let Self { $($field),* } = self;
+                    $run
+                }
+
+                fn effort(&self) -> Effort {
+                    Effort::$effort
+                }
+
+                fn append_to(&self, request: Vec<u8>) -> Vec<u8> {
+                    let number: u8 = $number;
+                    appended(request, &(number, self))
+                }
+            }
+        )*
+
+        pub(super) fn run_step<'r>(
+            kv: &dyn KvRead,
+            number: u8,
+            fields: &'r [u8],
+            reply: Vec<u8>,
+        ) -> Result<(&'r [u8], Vec<u8>), String> {
+            match number {
+                $($number => run_as::<$name>(kv, fields, reply),)*
+                _ => Err(format!("query {number} is unknown to the node that has the rows; upgrade that node")),
+            }
+        }
+    };
+}
+
+queries! { kv;
+    /// The row of a version, which may be a delete marker or a tombstone.
+    1 Lookup Row { bucket: BucketId, key: ObjectKey, which: Which } -> Option<ObjectVersion> =
+        which.row(kv, *bucket, key);
+    /// What a GET reads: the current row, or the named version unless it was removed. Also returns the `LastStamps`,
+    /// unless the row is the only one that its key can have, and so carries the stamp of the last change.
+    2 Lookup Read { bucket: BucketId, key: ObjectKey, which: Which, is_versioned: bool, own: DatacenterId }
+        -> (Option<ObjectVersion>, Option<Vec<Stamp>>) = {
+        let is_shown = |row: &ObjectVersion| *which == Which::Current || row.kind != crate::VersionKind::Tombstone;
+        let row = which.row(kv, *bucket, key)?.filter(is_shown);
+        let is_only = !is_versioned && row.as_ref().is_some_and(|row| row.version == VersionId::Null);
+        Ok((row, (!is_only).then(|| last_stamps(kv, *own))))
+    };
+    3 Lookup Object { bucket: BucketId, key: ObjectKey } -> Option<ObjectVersion> = queries::object(kv, *bucket, key);
+    4 Lookup ImportedAt { bucket: BucketId, key: ObjectKey, modified_ms: u64 } -> Vec<ObjectVersion> =
+        queries::imported_at(kv, *bucket, key, *modified_ms);
+    5 Lookup RemovedImports { bucket: BucketId, key: ObjectKey } -> Vec<String> =
+        queries::removed_imports(kv, *bucket, key);
+    6 Range List { bucket: BucketId, query: ListQuery } -> ListPage = queries::list(kv, *bucket, query);
+    7 Range ListVersions { bucket: BucketId, query: VersionListQuery } -> VersionListPage =
+        queries::list_versions(kv, *bucket, query);
+    8 Range BucketIsEmpty { bucket: BucketId } -> bool = queries::bucket_is_empty(kv, *bucket);
+    9 Lookup Upload { bucket: BucketId, key: ObjectKey, upload: UploadId } -> Option<UploadRow> =
+        queries::upload(kv, *bucket, key, *upload);
+    10 Lookup Parts { bucket: BucketId, key: ObjectKey, upload: UploadId, after: u16, limit: usize }
+        -> Vec<(u16, Part)> = queries::parts(kv, *bucket, key, *upload, *after, *limit);
+    11 Range Uploads { bucket: BucketId, prefix: String, after: Option<(ObjectKey, Option<UploadId>)>, limit: usize }
+        -> Vec<UploadRow> =
+        queries::uploads(kv, *bucket, prefix, after.as_ref().map(|(key, upload)| (key, *upload)), *limit);
+    /// The usage of all buckets, and whether all rows are counted.
+    12 Range AllUsage {} -> (BTreeMap<BucketId, Usage>, bool) =
+        Ok((queries::usage(kv)?, queries::is_usage_counted(kv)?));
+    13 Lookup BucketUsage { bucket: BucketId } -> Usage = queries::bucket_usage(kv, *bucket);
+    14 Lookup GuardsLocks {} -> bool = queries::guards_locks(kv);
+    15 Range Conflicts { after: Option<Stamp>, limit: usize } -> Vec<ConflictRow> =
+        queries::conflicts(kv, *after, *limit);
+    16 Lookup KeptLoser { bucket: BucketId, key: ObjectKey, loser: Stamp, now: Timestamp } -> Option<ObjectVersion> =
+        queries::kept_loser(kv, (*bucket, key), *loser, *now);
+    /// Counts the objects whose sealed key begins with one of `prefixes`.
+    17 Partition Sealed { prefixes: Vec<Vec<u8>> } -> SealedObjects =
+        crate::sealed_objects(kv, &|sealed| prefixes.iter().any(|prefix| sealed.starts_with(prefix)));
+    /// The current row of a key. Unless a client has written that row, also whether clients have removed imported
+    /// versions of the key.
+    18 Lookup RowAndRemovals { bucket: BucketId, key: ObjectKey } -> (Option<ObjectVersion>, bool) = {
+        let row = queries::object_row(kv, *bucket, key)?;
+        let is_written = row.as_ref().is_some_and(|row| !row.is_imported());
+        Ok((row, !is_written && !queries::removed_imports(kv, *bucket, key)?.is_empty()))
+    };
+
+    /// The current object of a key, with its `old_names`.
+    20 Lookup ObjectAndOldNames { bucket: BucketId, key: ObjectKey, own: DatacenterId }
+        -> Option<(ObjectVersion, Option<Vec<OldName>>)> = {
+        let Some(version) = queries::object(kv, *bucket, key)? else { return Ok(None) };
+        queries::old_names(kv, *own, key, &version).map(|old_names| Some((version, old_names)))
+    };
+    /// Whether the current object of a key is lent to a rename.
+    21 Lookup IsLent { bucket: BucketId, key: ObjectKey } -> bool = match queries::object(kv, *bucket, key)? {
+        Some(version) => Ok(queries::loan(kv, *bucket, key, version.stamp)?.is_some()),
+        None => Ok(false),
+    };
+    22 Range OpenRenames { origin: DatacenterId, after: Timestamp, limit: usize } -> Vec<OpenRename> =
+        queries::open_renames(kv, *origin, (*after, Timestamp::MAX), *limit);
+    23 Range RemovedNames { origin: DatacenterId, after: Timestamp, limit: usize } -> Vec<RemovedName> =
+        queries::removed_names(kv, *origin, *after, *limit);
+    24 Lookup RemovedAt { bucket: BucketId, name: OldName } -> Option<Stamp> = queries::removed_at(kv, *bucket, name);
+    /// Like `has_renames_before`, but also true while the partition is being copied and is missing rows.
+    25 Range MayHaveRenames { origin: DatacenterId, before: Incarnation } -> bool =
+        Ok(queries::state(kv)?.is_incomplete || queries::has_renames_before(kv, *origin, *before)?);
+
+    30 Lookup MayShareChunks { bucket: BucketId } -> bool = queries::may_share_chunks(kv, *bucket);
+    /// Those of `needles` that an object uses.
+    31 Partition UsedOf { needles: BTreeSet<(VolumeId, NeedleKey)> } -> BTreeSet<(VolumeId, NeedleKey)> =
+        Ok(crate::needle_owners(kv, needles, usize::MAX)?.iter().map(|owner| (owner.volume, owner.needle)).collect());
+    /// The needles in `volumes` that any row refers to.
+    32 Partition UsedIn { volumes: Vec<VolumeId> } -> UsedNeedles = used_in(kv, volumes);
+    33 Range LostVersions { after: Option<Vec<u8>>, rows_max: usize, lost: LostBytes } -> LostPage =
+        crate::lost_versions(kv, after.as_deref(), *rows_max, &|chunk| lost.contains(chunk));
+    34 Range RevertedWrites { lost_with: DatacenterId, after: Option<Vec<u8>>, limit: usize }
+        -> Vec<(Vec<u8>, LostWriteRow)> = crate::reverted_writes(kv, *lost_with, after.as_deref(), *limit);
+
+    /// The stamp of the last entry of each log, which together cover everything that the partition has applied.
+    40 Lookup LastStamps { own: DatacenterId } -> Vec<Stamp> = Ok(last_stamps(kv, *own));
+    /// The end of this datacenter's log.
+    41 Lookup Head { own: DatacenterId } -> LogPosition = Ok(queries::log_head(kv, *own)?.position);
+    /// How far the log of another datacenter is applied.
+    42 Lookup Applied { origin: DatacenterId } -> Cursor = queries::cursor(kv, *origin);
+    /// How far the logs of all other datacenters are applied.
+    43 Lookup AllApplied {} -> Vec<(DatacenterId, Cursor)> =
+        queries::state(kv)?.cursors.iter().map(|(origin, _)| Ok((origin, queries::cursor(kv, origin)?))).collect();
+    /// Whether an origin's log is applied up to `stamp`. This is the case if an entry with this stamp or a later one is
+    /// applied, or if the origin has promised that no further entry has a stamp at or below it (stamps-only-rise).
+    44 Lookup HasReached { origin: DatacenterId, stamp: Timestamp } -> bool = {
+        let cursor = queries::cursor(kv, *origin)?;
+        let last = || queries::entry_stamp_at(kv, *origin, OriginCursor::from(cursor.position));
+        Ok(cursor.applied_through >= *stamp || last()?.is_some_and(|last| last.timestamp >= *stamp))
+    };
+    /// How far an origin's log is applied, and the last of those entries that is stamped at or below `watermark`.
+    45 Lookup WholeThrough { origin: DatacenterId, watermark: Timestamp } -> (LogPosition, Sequence) = {
+        let applied = queries::cursor(kv, *origin)?.position;
+        Ok((applied, queries::whole_through(kv, &applied, *watermark)?))
+    };
+    /// Like `log_entries`, but begins no earlier than the oldest entry that is kept.
+    46 Range Entries { origin: DatacenterId, from: OriginCursor, entries_max: usize, bytes_max: usize }
+        -> Vec<Bytes> = {
+        let sequence = from.sequence.max(queries::oldest_kept(kv, *origin)?);
+        queries::log_entries(kv, *origin, from.incarnation, sequence, *entries_max, *bytes_max)
+    };
+    47 Lookup FullCopy {} -> Option<CopyRow> = queries::copy_row(kv);
+    /// The progress of a webhook, and the matching events that wait for it. A webhook without progress gets the events
+    /// after `begins`.
+    48 Range Backlog {
+        own: DatacenterId, target: EventTarget, begins: Timestamp, prefix: String, suffix: String, kinds: Vec<EventKind>
+    } -> (DeliveryProgress, EventBacklog) = {
+        let progress = match queries::read(kv, &keys::event_progress(target.bucket, &target.id))? {
+            Some(progress) => progress,
+            None => DeliveryProgress::starting(crate::events_since(kv, *own, *begins)?),
+        };
+        let has_key = |key: &str| key.starts_with(prefix) && key.ends_with(suffix);
+        let wanted = |it: &ObjectEvent| {
+            it.bucket == target.bucket && has_key(it.key.as_str()) && kinds.contains(&it.kind)
+        };
+        Ok((progress, crate::event_backlog(kv, *own, progress.through, &wanted)?))
+    };
+
+    60 Lookup Bucket { name: BucketName } -> Option<BucketRow> = queries::bucket(kv, name);
+    61 Lookup BucketById { id: BucketId } -> Option<BucketRow> = queries::bucket_by_id(kv, *id);
+    62 Range Buckets {} -> Vec<BucketRow> = queries::buckets(kv);
+    63 Lookup FreezeOutcome { bucket: BucketId, attempt: WriteFreezeAttempt } -> WriteFreezeOutcome =
+        queries::write_freeze_outcome(kv, *bucket, *attempt);
+    64 Lookup Datacenters {} -> Vec<DatacenterRow> = queries::datacenters(kv);
+    65 Lookup KmsKey { id: String } -> Option<KmsKeyRow> = crate::kms_key_row(kv, id);
+    66 Range KmsKeys {} -> Vec<KmsKeyRow> = crate::kms_key_rows(kv, usize::MAX);
+    67 Lookup User { name: String } -> Option<UserRow> = queries::user(kv, name);
+    68 Range Users {} -> Vec<UserRow> = queries::users(kv);
+    69 Range AllMembers {} -> Vec<UserRow> = queries::all_members(kv);
+    70 Range Groups {} -> Vec<GroupRow> = queries::groups(kv);
+    71 Lookup UserChanges {} -> u64 = queries::user_changes(kv);
+    /// A user or a role, with the rows that give it rights.
+    72 Lookup RightsOf { name: String } -> Option<Rights> =
+        queries::user(kv, name)?.map(|user| rights(kv, user)).transpose();
+    /// Like `RightsOf`, for the holder of an access key. `None` also if the holder's account was deleted.
+    73 Lookup KeyHolder { access_key: String, administrator: String } -> Option<Rights> = {
+        let Some(user) = queries::user_by_access_key(kv, access_key)? else { return Ok(None) };
+        let account = user.account();
+        let has_account = account == user.profile.id
+            || account == administrator
+            || !user.profile.is_member()
+            || queries::users(kv)?.iter().any(|other| other.profile.id == account);
+        has_account.then(|| rights(kv, user)).transpose()
+    };
+}
+
+/// Names a version of a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Which {
+    Current,
+    Version(VersionId),
+    /// By the id that the version had at the source of an import.
+    Imported(String),
+    /// Like `Imported`, but faster, because the time of the last modification is known, in milliseconds since 1970.
+    ImportedAt(String, u64),
+}
+
+impl Which {
+    fn row(&self, kv: &dyn KvRead, bucket: BucketId, key: &ObjectKey) -> Result<Option<ObjectVersion>, IndexError> {
+        match self {
+            Self::Current => queries::object_row(kv, bucket, key),
+            Self::Version(version) => queries::version_row(kv, bucket, key, *version),
+            Self::Imported(id) => queries::imported_row(kv, bucket, key, id),
+            Self::ImportedAt(id, modified_ms) => {
+                let named =
+                    |row: &ObjectVersion| row.original.as_ref().is_some_and(|it| it.version_id.as_ref() == Some(id));
+                Ok(queries::imported_at(kv, bucket, key, *modified_ms)?.into_iter().find(named))
+            }
+        }
+    }
+}
+
+/// A log that can't be read is left out, because recording a stamp never fails a request.
+///
+/// These are the stamps of entries, not closed timestamps. A closed timestamp is not a write, so a client can't have
+/// seen it. It may also have reached only this datacenter: if its origin then went down, requests with a causal token
+/// that names it would block in all other datacenters.
+fn last_stamps(kv: &dyn KvRead, own: DatacenterId) -> Vec<Stamp> {
+    let Ok(state) = queries::state(kv) else { return Vec::new() };
+    let head = OriginCursor { incarnation: state.head_incarnation, sequence: Sequence(state.next.0 - 1) };
+    let logs = state.cursors.iter().chain([(own, head)]);
+    logs.filter_map(|(origin, last)| queries::entry_stamp_at(kv, origin, last).ok()?).collect()
+}
+
+/// The needles that a partition refers to, and the state in which they were read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsedNeedles {
+    pub horizon: Timestamp,
+    pub closed: Timestamp,
+    pub incarnation: Incarnation,
+    /// Rows are missing, because the partition is being copied.
+    pub is_incomplete: bool,
+    /// Empty if the partition is incomplete or has no horizon.
+    pub needles: BTreeMap<VolumeId, Vec<NeedleKey>>,
+}
+
+fn used_in(kv: &dyn KvRead, volumes: &[VolumeId]) -> Result<UsedNeedles, IndexError> {
+    let (horizon, state) = (queries::horizon(kv)?, queries::state(kv)?);
+    let is_incomplete = queries::copy_row(kv)?.is_some_and(|copy| copy.is_incomplete());
+    let mut needles = BTreeMap::new();
+    if horizon > Timestamp::ZERO && !is_incomplete {
+        needles.extend(volumes.iter().map(|volume| (*volume, Vec::new())));
+        queries::visit_chunks(kv, &mut |chunk| {
+            if let Some(keys) = needles.get_mut(&chunk.fid.volume) {
+                keys.extend(chunk.fids().map(|fid| fid.key));
+            }
+        })?;
+    }
+    Ok(UsedNeedles { horizon, closed: state.closed, incarnation: state.incarnation, is_incomplete, needles })
+}
+
+/// The rows from which the policies of a user or a role follow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rights {
+    pub user: UserRow,
+    /// Its groups, in the order of their names.
+    pub groups: Vec<Group>,
+    /// All managed policies of the catalog, if the user or one of its groups has attached one that is not built in.
+    pub policies: Vec<UserRow>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Group {
+    /// A group of an account, which was made through IAM.
+    Member(Box<UserRow>),
+    /// A group of the administrator, with its name.
+    Plain(String, Box<GroupRow>),
+}
+
+fn rights(kv: &dyn KvRead, user: UserRow) -> Result<Rights, IndexError> {
+    let has_own_policy = |row: &UserRow| present(&row.attached).any(|(arn, ())| !arn.starts_with("arn:aws:iam::aws:"));
+    let (mut groups, mut needs_policies) = (Vec::new(), has_own_policy(&user));
+    for (name, ()) in present(&user.groups) {
+        if let Some(group) = queries::user(kv, name)? {
+            needs_policies |= has_own_policy(&group);
+            groups.push(Group::Member(Box::new(group)));
+        } else {
+            groups.extend(queries::group(kv, name)?.map(|group| Group::Plain(name.to_owned(), Box::new(group))));
+        }
+    }
+    let mut policies = if needs_policies { queries::all_members(kv)? } else { Vec::new() };
+    policies.retain(|row| row.profile.kind == MemberKind::Policy);
+    Ok(Rights { user, groups, policies })
+}
