@@ -2,10 +2,13 @@
 //!
 //! Invariants: a stored document is returned unchanged.
 
-use s3s::xml::{DeResult, Deserialize, Deserializer, Serialize, Serializer};
+use s3s::xml::{DeError, DeResult, Deserialize, Deserializer, Serialize, Serializer};
 use s3s::{S3Result, dto};
 
 use crate::protocol::errors::{internal_error, malformed_xml};
+
+/// How deeply the content of a skipped element may be nested.
+const SKIPPED_DEPTH_MAX: usize = 32;
 
 /// # Errors
 /// `InternalError` if the value can't be serialised as XML, which indicates a bug.
@@ -42,8 +45,15 @@ pub(crate) fn tags_in(root: &str, document: &[u8]) -> S3Result<Option<Vec<dto::T
 }
 
 /// Skips the content of an element.
+///
+/// # Errors
+/// If it is malformed, or nested so deeply that the recursion could overflow the stack (`client-chooses-no-size`).
 pub(crate) fn skip(xml: &mut Deserializer<'_>) -> DeResult {
-    xml.for_each_element(|xml, _| skip(xml))
+    skip_levels(xml, SKIPPED_DEPTH_MAX)
+}
+
+fn skip_levels(xml: &mut Deserializer<'_>, levels: usize) -> DeResult {
+    xml.for_each_element(|xml, _| skip_levels(xml, levels.checked_sub(1).ok_or(DeError::UnexpectedStart)?))
 }
 
 #[cfg(test)]
@@ -57,6 +67,15 @@ mod tests {
         assert_eq!(tags_in("A", document.as_bytes()).unwrap().unwrap()[0].key.as_deref(), Some("k"));
         assert_eq!(tags_in("A", b"<A><B/></A>").unwrap(), None);
         assert!(tags_in("A", b"<B/>").is_err() && tags_in("A", b"<A><Tags>").is_err());
+    }
+
+    #[test]
+    fn deeply_nested_elements_are_refused_before_the_stack_overflows() {
+        let nested = |depth: usize| format!("<A><B>{}{}</B></A>", "<C>".repeat(depth), "</C>".repeat(depth));
+        assert_eq!(tags_in("A", nested(SKIPPED_DEPTH_MAX).as_bytes()).unwrap(), None);
+        for depth in [SKIPPED_DEPTH_MAX + 1, 1_000_000] {
+            assert_eq!(tags_in("A", nested(depth).as_bytes()).unwrap_err().code().as_str(), "MalformedXML");
+        }
     }
 
     #[test]
