@@ -107,9 +107,6 @@ pub struct VolumeStatus {
     pub space: VolumeSpace,
     /// Damaged ranges that were found at startup, by a scan or by a read.
     pub damaged: Vec<DamagedRange>,
-    /// The number of damaged entries in the delete journal, the file that records which needles are deleted. The
-    /// needles that these entries deleted may be readable again. The metadata rows of the deleted objects stay deleted.
-    pub deletes_damaged: u64,
     /// Why the volume is read-only, if it failed.
     pub failed: Option<String>,
 }

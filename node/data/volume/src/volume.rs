@@ -147,9 +147,7 @@ pub(crate) struct Volume {
     pub(crate) role: ReplicaRole,
     pub(crate) files: Files,
     pub(crate) disk: Arc<dyn Disk>,
-    /// The volume file. `data` refers to the same file, and is used by code that needs only plain reads and writes.
-    pub(crate) file: Arc<VolumeFile>,
-    pub(crate) data: Arc<dyn DiskFile>,
+    pub(crate) data: Arc<VolumeFile>,
     pub(crate) ahead: Ahead,
     pub(crate) index: RwLock<Index>,
     pub(crate) deletes: DeleteJournal,
@@ -175,7 +173,6 @@ pub(crate) struct Locks {
 }
 
 pub(crate) struct Counters {
-    pub(crate) deletes_damaged: AtomicU64,
     /// The committed length at the last call of `wants_sorting`. It shows whether the volume has grown since then.
     pub(crate) committed_before: AtomicU64,
     /// Bytes of the file that are holes, as last measured.
@@ -222,7 +219,6 @@ impl Volume {
             bytes: live.bytes,
             space: self.space_of(live.span, tail.committed),
             damaged: tail.damaged.clone(),
-            deletes_damaged: self.counters.deletes_damaged.load(Ordering::Relaxed),
             failed: tail.failed.clone(),
         }
     }

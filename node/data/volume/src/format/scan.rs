@@ -75,20 +75,20 @@ enum Seen {
 }
 
 /// Examines the bytes `from..to`; a needle starts at `from`.
-pub(crate) fn scan(file: &Arc<dyn DiskFile>, identity: FileIdentity, from: u64, to: u64) -> Result<Scan, DiskError> {
+pub(crate) fn scan(file: Arc<dyn DiskFile>, identity: FileIdentity, from: u64, to: u64) -> Result<Scan, DiskError> {
     Ok(scan_part(file, identity, from..to, u64::MAX)?.0)
 }
 
 /// Examines about `size_max` bytes at the start of a range. Returns what was found, and the offset at which to
 /// continue.
 pub(crate) fn scan_part(
-    file: &Arc<dyn DiskFile>,
+    file: Arc<dyn DiskFile>,
     identity: FileIdentity,
     range: Range<u64>,
     size_max: u64,
 ) -> Result<(Scan, u64), DiskError> {
     let Range { start: from, end: to } = range;
-    let mut window = Window::new(file.clone(), to);
+    let mut window = Window::new(file, to);
     let mut scan = Scan::default();
     let mut offset = from;
     let mut shown = from;

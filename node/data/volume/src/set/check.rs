@@ -11,8 +11,8 @@
 use std::collections::{HashSet, VecDeque};
 use std::io::IoSlice;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
+use meridian_env::DiskFile;
 use meridian_types::{NeedleKey, VolumeId};
 
 use crate::format::deletes::{Delete, DeleteJournal, DeletesPoint};
@@ -328,7 +328,6 @@ fn recover_deletes(volume: &Volume) -> Result<u64, VolumeError> {
     let _positions = volume.forget_positions()?;
     let lost = volume.deletes.restore(lost)?;
     volume.delete(lost)?;
-    volume.counters.deletes_damaged.store(0, Ordering::Relaxed);
     Ok(1)
 }
 

@@ -9,7 +9,7 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use meridian_env::DiskError;
+use meridian_env::{DiskError, DiskFile};
 use meridian_types::VolumeId;
 
 use crate::format::state::Phase;
@@ -48,7 +48,7 @@ impl VolumeSet {
                 }
                 // The volume is packed: its remaining blobs were moved to another file to save space. Reopening the
                 // volume recreates the data file.
-                Err(error) if error.is_not_found() && volume.file.packed_through() > 0 => {
+                Err(error) if error.is_not_found() && volume.data.packed_through() > 0 => {
                     set.reopen(&volume)?;
                     Ok(true)
                 }

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use meridian_env::DiskFile;
 use meridian_types::{NeedleKey, Timestamp, VolumeId};
 
 use crate::format::index::NeedleLocation;

@@ -30,7 +30,7 @@ impl VolumeSet {
 
     /// Bytes of memory that the indexes of all volumes take.
     pub fn index_memory(&self) -> u64 {
-        self.all_opened().iter().map(|volume| volume.index.read().memory() + volume.file.memory()).sum()
+        self.all_opened().iter().map(|volume| volume.index.read().memory() + volume.data.memory()).sum()
     }
 
     /// Whether the volume should be packed: packing would free much more space than punching holes did.

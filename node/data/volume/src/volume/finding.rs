@@ -153,7 +153,7 @@ impl Volume {
         let (through, mut damaged) = IndexJournal::visit(&*self.disk, &self.files.index, &header, visit)?;
         if through < committed {
             tracing::warn!(volume = %self.id(), through, committed, "the index journal ends early: reading the data");
-            let found = scan(&self.data, self.identity, through, committed)?;
+            let found = scan(self.data.clone(), self.identity, through, committed)?;
             found.entries().into_iter().for_each(visit);
             damaged.extend(found.damaged);
         }

@@ -21,8 +21,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meridian_env::DiskError;
 use meridian_env::disk::HOLE_ALIGNMENT;
+use meridian_env::{DiskError, DiskFile};
 
 use crate::format::file_header::VOLUME_HEADER_SIZE;
 use crate::format::gap;
@@ -65,7 +65,7 @@ impl HolePunch {
         check_takes_holes(&volume)?;
         // Skip the part of the volume that was moved to a packed file (see `packing`). The space of deleted needles
         // in that part is freed when the volume is packed again.
-        let packed = volume.file.packed_through();
+        let packed = volume.data.packed_through();
         let runs = deleted_runs(&volume)?.into_iter().filter(|run| run.start >= packed);
         let holes = runs.flat_map(holes_of).collect();
         Ok(Self { volume, holes, has_synced: false })

@@ -63,7 +63,7 @@ impl Rebuild<'_> {
                 return Err(VolumeError::ShuttingDown);
             }
             let range = self.journal.through()..end;
-            let (scan, reached) = scan_part(&volume.data, volume.identity, range, PART_SIZE)?;
+            let (scan, reached) = scan_part(volume.data.clone(), volume.identity, range, PART_SIZE)?;
             self.last = self.last.max(last_stamp(&scan));
             {
                 let index = volume.index.read();

@@ -197,8 +197,7 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
         role: state.role,
         files: files.clone(),
         disk: disk.clone(),
-        file,
-        data,
+        data: file,
         ahead: Ahead::default(),
         index: RwLock::new(recovered.index),
         deletes: deletes.journal,
@@ -221,11 +220,7 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
         pending: Mutex::new(recovered.pending),
         changes: changes.clone(),
         locks: Locks::default(),
-        counters: Counters {
-            deletes_damaged: AtomicU64::new(deletes.damaged),
-            committed_before: AtomicU64::new(recovered.committed),
-            holes: AtomicU64::new(0),
-        },
+        counters: Counters { committed_before: AtomicU64::new(recovered.committed), holes: AtomicU64::new(0) },
     };
     volume.measure()?;
     Ok(volume)
@@ -348,7 +343,7 @@ impl Recovery<'_> {
             // seal-keeps-acknowledged: acknowledged bytes are missing. The volume is marked as failed, but still serves
             // the remaining bytes, so that they can be compared and copied.
             let failed = Some(format!("its file has {length} of {recorded} committed bytes"));
-            let scan = scan(self.data, self.header.identity, journal.through().min(length), length)?;
+            let scan = scan(self.data.clone(), self.header.identity, journal.through().min(length), length)?;
             let last = journal.stamp().max(last_stamp(&scan));
             insert(&mut index, &scan);
             let damaged = [loaded.damaged, scan.damaged].concat();
@@ -358,8 +353,8 @@ impl Recovery<'_> {
         }
 
         let journaled = journal.through().min(length);
-        let mut scanned = scan(self.data, self.header.identity, journaled, recorded.max(journaled))?;
-        let mut behind = scan(self.data, self.header.identity, recorded.max(journaled), length)?;
+        let mut scanned = scan(self.data.clone(), self.header.identity, journaled, recorded.max(journaled))?;
+        let mut behind = scan(self.data.clone(), self.header.identity, recorded.max(journaled), length)?;
         let mut end = length;
         let mut must_sync = length > journaled; // committed-bytes-only: only durable bytes are visible
         let evidence = match (loaded.intact, copied) {

@@ -66,7 +66,7 @@ impl Packing {
         if !volume.may_sort() {
             return Err(VolumeError::Unsealed(volume.id()));
         }
-        let (writes, through) = (volume.file.writes(), volume.committed());
+        let (writes, through) = (volume.data.writes(), volume.committed());
         volume.check_room(volume.space().live_bytes)?;
         let (mut live, mut end) = (VecDeque::new(), VOLUME_HEADER_SIZE);
         for deleted in deleted_runs(&volume)? {
@@ -76,7 +76,7 @@ impl Packing {
         live.push_back(end..through);
         live.retain(|run| !run.is_empty());
         let [first, second] = &volume.files.packed;
-        let names = if volume.file.packed_names().as_ref() == Some(first) { second.clone() } else { first.clone() };
+        let names = if volume.data.packed_names().as_ref() == Some(first) { second.clone() } else { first.clone() };
         names.remove(&*volume.disk)?; // a crash may have left files with these names
         // Sync the removal. Otherwise an old table could reappear after a power cut. The unfinished new file would then
         // have a table, and would count as complete.
@@ -144,7 +144,7 @@ impl Packing {
             // creation of the tables and the switch to the packed file. This lock blocks writes until the switch is
             // done or the tables are removed.
             let _appends = volume.journal.lock();
-            if volume.file.writes() != self.writes {
+            if volume.data.writes() != self.writes {
                 // Give up, because the volume was written during packing and the packed file is out of date.
                 return Ok(());
             }
@@ -182,7 +182,7 @@ impl Packing {
             return Ok(false); // the volume is being deleted, and the deletion may have missed the new files
         }
         self.is_done = true;
-        let before = volume.file.use_packed(packed).map_err(|error| volume.fail(&error))?;
+        let before = volume.data.use_packed(packed).map_err(|error| volume.fail(&error))?;
         before.map_or(Ok(()), |before| before.names().remove(disk))?;
         Ok(true)
     }

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_env::DiskError;
+use meridian_env::{DiskError, DiskFile};
 use meridian_types::Fid;
 
 use crate::format::file_header::VOLUME_HEADER_SIZE;

@@ -8,6 +8,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use meridian_env::DiskFile;
 use meridian_types::{Epoch, NeedleKey};
 
 use crate::format::file_header::VOLUME_HEADER_SIZE;

@@ -23,7 +23,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_env::{DiskError, HybridClock};
+use meridian_env::{DiskError, DiskFile, HybridClock};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Cookie, Epoch, NeedleKey, Timestamp};
 

@@ -162,7 +162,8 @@ async fn damaged_and_missing_journals_headers_and_states_are_written_again() {
         drop(set);
         let set = open(disk);
         let status = set.state(id()).unwrap();
-        assert_eq!((status.needles, status.sealed, status.deletes_damaged), (NEEDLES - 1, is_sealed, 0));
+        assert_eq!((status.needles, status.sealed), (NEEDLES - 1, is_sealed));
+        assert_eq!(check(&set).await, (0, 0), "no damage is left");
         assert_eq!((status.damaged, status.failed), (vec![], None));
         assert_reads(&set).await;
         if !is_sealed {
