@@ -35,12 +35,14 @@ enum Lane {
     Others,
 }
 
+type AddressAndClient = (String, Arc<PeerClient>);
+
 /// The connection pools and the recent failures of all peer nodes.
 pub(crate) struct Peers {
     pub(crate) local: LocalNode,
     identity: Option<Identity>,
     directory: OnceLock<Arc<dyn ReplicaDirectory>>,
-    clients: Mutex<HashMap<(NodeId, Lane), (String, Arc<PeerClient>)>>,
+    clients: Mutex<HashMap<(NodeId, Lane), AddressAndClient>>,
     /// Nodes that recently did not respond or failed an append, with the time of the failure. There is at most one
     /// entry for each node of the datacenter.
     suspects: Mutex<HashMap<NodeId, Instant>>,

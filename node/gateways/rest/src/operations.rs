@@ -1,7 +1,7 @@
 //! The operations of the file API and of the blob API.
 //!
 //! Invariant: these APIs serve a request only through one of these operations. So the test that runs every operation
-//! against every protection (`tests/tests/protections.rs`) does not compile until it knows a new one.
+//! against every protection (`tests/tests/s3/protections.rs`) does not compile until it knows a new one.
 
 macro_rules! operations {
     ($(#[$doc:meta])* $list:ident: $($name:ident)*) => {

@@ -5,7 +5,7 @@
 //! `versionId`. This is decided before any data is read or written.
 //!
 //! Invariants: the response is the one that s3s would write, with the same status, headers and bytes. For GETs, a test
-//! in `tests/tests/s3_objects.rs` compares the two paths.
+//! in `tests/tests/s3/s3_objects.rs` compares the two paths.
 
 use http::request::Parts;
 
