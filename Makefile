@@ -76,7 +76,7 @@ e2e: build ## run one file of tests/tests, against real processes: TEST=users or
 	. .ci/env.sh; use_rocksdb_archive
 	[ "$(TEST)" != upgrade ] || bash .ci/previous-release.sh
 	bash .ci/nextest.sh --test end_to_end --ignore-default-filter --status-level pass \
-	    -E 'test(/^$(if $(findstring ::,$(TEST)),$(TEST),$(TEST)::)/)' $(ARGS)
+	    -E 'test(/(^|::)$(if $(findstring ::,$(TEST)),$(TEST),$(TEST)::)/)' $(ARGS)
 
 reference: build ## generate docs/reference/commands.md from the help texts of the program
 	. .ci/env.sh

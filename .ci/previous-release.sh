@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the binary of the previous release once, for the test of rolling upgrades (tests/tests/upgrade.rs). The file
+# Builds the binary of the previous release once, for the test of rolling upgrades (tests/tests/cluster/upgrade.rs). The file
 # tests/previous-release names the commit of that release. The binary is kept in the cache folder.
 #
 # This build uses the same target folder as the current build, so only the crates of the workspace are compiled. In the

@@ -2,7 +2,7 @@
 
 The files that they write are read back through S3 and through a mount in another datacenter. A test is skipped if its
 program is not installed. All tests are skipped if FUSE is missing. Individual operations and failures are tested in
-tests/tests/mount.rs.
+tests/tests/gateways/mount.rs.
 
 With FULL=1, the tests also compare the speed of a mount with rclone, and measure how long it takes to list many files.
 """

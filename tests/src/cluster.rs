@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::links::{read_node_file, set_timing};
+use crate::faults::links::{read_node_file, set_timing};
 use crate::ports::PortRange;
 use crate::s3::S3;
 use crate::tls::{HttpClient, http_client};

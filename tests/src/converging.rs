@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::checks::reading::{Scope, read_back};
 use crate::cluster::{Cluster, wait_until};
-use crate::reading::{Scope, read_back};
 use crate::replication::{ReplicationScreen, command_at};
 use crate::traffic::{Journal, Traffic};
 

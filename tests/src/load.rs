@@ -15,8 +15,8 @@ use http::{Method, StatusCode};
 use tokio::task::JoinSet;
 
 use crate::body::{BODY_SIZE_MIN, describing_body, number_of_body};
+use crate::checks::ledger::{Ledger, Moment, Outcome, Reader, Ticket};
 use crate::cluster::wait_until;
-use crate::ledger::{Ledger, Moment, Outcome, Reader, Ticket};
 use crate::random::Random;
 use crate::s3::{HttpResponse, S3, object_path};
 

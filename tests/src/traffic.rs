@@ -24,8 +24,8 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use crate::body::{BODY_SIZE_MIN, describing_body};
+use crate::checks::ledger::{Ledger, Moment, Outcome, Reader};
 use crate::cluster::Cluster;
-use crate::ledger::{Ledger, Moment, Outcome, Reader};
 use crate::load::found_in;
 use crate::random::Random;
 use crate::s3::{HttpResponse, S3, object_path};

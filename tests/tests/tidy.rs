@@ -124,14 +124,15 @@ fn file_and_module_names_are_descriptive() {
 #[test]
 fn every_end_to_end_test_is_compiled() {
     let directory = root().join("tests/tests");
-    let listed = fs::read_to_string(directory.join("main.rs")).unwrap();
     let is_missing = |path: &Path| {
-        let name = path.file_stem().unwrap().to_str().unwrap();
+        let (name, folder) = (path.file_stem().unwrap().to_str().unwrap(), path.parent().unwrap());
+        let parent = if folder == directory { folder.join("main.rs") } else { folder.with_extension("rs") };
+        let listed = fs::read_to_string(parent).unwrap();
         !["main", "tidy", "fuzz_seeds"].contains(&name) && !listed.lines().any(|line| line == format!("mod {name};"))
     };
     let missing =
         rust_files(&directory).into_iter().filter(|path| !path.starts_with(directory.join("tidy")) && is_missing(path));
-    demand_none("modules missing in tests/tests/main.rs", &missing.map(|path| shown(&path)).collect::<Vec<_>>());
+    demand_none("files in tests/tests that no module declares", &missing.map(|path| shown(&path)).collect::<Vec<_>>());
 }
 
 #[test]

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use crate::linearizable::{Action, Operation, check_linearizable};
+use crate::checks::linearizable::{Action, Operation, check_linearizable};
 
 /// A point in time on the ledger's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

@@ -14,7 +14,7 @@ use http::Method;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::ledger::{Ledger, Moment, Reader};
+use crate::checks::ledger::{Ledger, Moment, Reader};
 use crate::load::found_in;
 use crate::s3::{HttpResponse, S3, object_path};
 

@@ -18,7 +18,7 @@ use meridian_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::protection_rows::{self as rows, Effect, Gateway, Row};
+use crate::s3::protection_rows::{self as rows, Effect, Gateway, Row};
 
 const BOTH: [&str; 2] = ["dc-a", "dc-b"];
 const SECRET_KEY: &str = "secret";

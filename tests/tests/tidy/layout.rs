@@ -38,13 +38,6 @@ const PLAIN_ENDINGS: [&str; 2] = ["Config", "Limits"];
 /// The pure cores that are not crates of their own.
 const PURE_MODULES: [&str; 2] = ["node/data/control/src/state", "node/data/replicas/src/protocol"];
 
-/// Like `demand_none`, but accepts the problems that begin with a line of `known.txt`.
-fn demand_no_new(what: &str, mut problems: Vec<String>) {
-    let known = fs::read_to_string(root().join("tests/tests/tidy/known.txt")).unwrap();
-    problems.retain(|problem| !known.lines().any(|line| !line.is_empty() && problem.starts_with(line)));
-    demand_none(what, &problems);
-}
-
 /// The folder and the manifest of each crate of the workspace.
 fn members() -> Vec<(String, toml::Table)> {
     let manifest = |folder: &str| -> toml::Table {
@@ -89,7 +82,7 @@ fn crates_depend_only_on_lower_layers() {
             }
         }
     }
-    demand_no_new("dependencies that violate the layers", problems);
+    demand_none("dependencies that violate the layers", &problems);
 }
 
 #[test]
@@ -100,7 +93,7 @@ fn no_folder_holds_too_many_source_files() {
     }
     let full = counts.iter().filter(|(_, count)| **count > FILES_MAX);
     let problems = full.map(|(folder, count)| format!("{} has too many files: {count}", shown(folder)));
-    demand_no_new(&format!("folders with more than {FILES_MAX} source files"), problems.collect());
+    demand_none(&format!("folders with more than {FILES_MAX} source files"), &problems.collect::<Vec<_>>());
 }
 
 /// The first segments of the path or the group of paths that begins at `place`.
@@ -181,7 +174,7 @@ fn no_imports_run_in_a_circle_between_the_parts_of_a_crate() {
             }
         }
     }
-    demand_no_new("import cycles", problems);
+    demand_none("import cycles", &problems);
 }
 
 /// The places of the names of the structs and enums that a file defines.
@@ -208,7 +201,7 @@ fn no_struct_has_too_many_fields() {
             }
         }
     }
-    demand_no_new(&format!("structs with more than {FIELDS_MAX} fields"), problems);
+    demand_none(&format!("structs with more than {FIELDS_MAX} fields"), &problems);
 }
 
 /// The names of the types to which a file adds inherent methods.
@@ -265,7 +258,7 @@ fn the_methods_of_a_struct_are_in_one_folder() {
             }
         }
     }
-    demand_no_new("structs that belong to more than one part", problems);
+    demand_none("structs that belong to more than one part", &problems);
 }
 
 #[test]

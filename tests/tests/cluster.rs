@@ -1,0 +1,17 @@
+//! Nodes and datacenters that join, fail, return and leave.
+
+mod datacenters;
+mod forgotten_datacenter;
+mod leaving_datacenter;
+mod lost_datacenter;
+mod membership;
+mod missing_copies;
+mod rebuilt_datacenter;
+mod repair;
+mod replica_faults;
+mod replicated_volumes;
+mod restart_groups;
+mod restored_disk;
+mod several_nodes;
+mod slow_follower;
+mod upgrade;

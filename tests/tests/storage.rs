@@ -1,0 +1,10 @@
+//! Disks: durability, damage, lack of space, and the return of space.
+
+mod damaged_store;
+mod durability;
+mod full_disk;
+mod many_volumes;
+mod reclaim;
+mod space;
+mod unused_needles;
+mod verification;
