@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the binary of the previous release once, for the test of rolling upgrades (tests/tests/cluster/upgrade.rs). The file
-# tests/previous-release names the commit of that release. The binary is kept in the cache folder.
+# Builds the binary of the previous release once, for the test of rolling upgrades (tests/tests/cluster/upgrade.rs).
+# The file tests/previous-release names the commit of that release. The binary is kept in the cache folder.
 #
 # This build uses the same target folder as the current build, so only the crates of the workspace are compiled. In the
 # previous release, this script gives these crates a different version number. Cargo derives the names of artifacts from
