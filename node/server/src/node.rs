@@ -30,6 +30,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use meridian_boxed::boxed;
 use meridian_replication::Replication;
 use meridian_rest::{NodeView, Readiness};
 use meridian_store::SharedMemory;
@@ -75,6 +76,7 @@ pub struct RunningNode {
 
 impl RunningNode {
     /// Starts a node. Leaders are elected and volumes are created in the background; `wait_ready` waits for that.
+    #[boxed]
     pub async fn start(config: NodeConfig, memory: ProcessMemory) -> Result<Self> {
         let node_name = config.member.name.clone();
         Self::start_subsystems(config, memory).await.with_context(|| format!("start node {node_name}"))
@@ -148,6 +150,7 @@ impl RunningNode {
     }
 
     /// Waits for requests in flight to finish, then stops every subsystem.
+    #[boxed]
     pub async fn stop(self) {
         // Transfer leadership while this node still serves, so that writes continue elsewhere without an election
         // delay.

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use meridian_boxed::boxed;
 use meridian_env::HybridClock;
 use meridian_index::query::{self, Query};
 use meridian_index::{
@@ -113,6 +114,7 @@ impl Meta {
     ///
     /// # Errors
     /// `Unavailable` when a group does not start, `Damaged` when its state cannot be read.
+    #[boxed]
     pub async fn start(config: MetaConfig, host: Arc<RaftHost>, clock: Arc<HybridClock>) -> Result<Meta, MetaError> {
         assert!(config.partitions > 0, "a cluster has at least one partition");
         let workers = host.workers().group();
@@ -563,6 +565,7 @@ impl Meta {
     }
 
     /// Ends the background tasks. Waiting proposals fail with `Stopped`, and proposals in flight fail with `Unknown`.
+    #[boxed]
     pub async fn shutdown(&self) {
         self.inner.workers.shutdown().await;
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
+use meridian_boxed::boxed;
 use meridian_env::Room;
 use meridian_index::{BucketHome, Command, CopyReason, CopyRow, Operation, Outcome, Response, WriteFreezeAttempt};
 use meridian_raft::{
@@ -157,6 +158,7 @@ impl Slot {
         self.await_reply(result).await
     }
 
+    #[boxed]
     pub(crate) async fn propose_entry(&self, command: EntryCommand) -> Result<Response, MetaError> {
         self.check_disk()?;
         self.check_room(false)?;
@@ -165,6 +167,7 @@ impl Slot {
         self.await_reply(result).await
     }
 
+    #[boxed]
     pub(crate) async fn close(&self, at: Timestamp) -> Result<Timestamp, MetaError> {
         if self.is_led_elsewhere() {
             return match self.forward(&Request::Close(at)).await? {
@@ -194,6 +197,7 @@ impl Slot {
         }
     }
 
+    #[boxed]
     pub(crate) async fn write_freeze(
         &self,
         bucket: BucketId,
@@ -209,6 +213,7 @@ impl Slot {
         self.freeze_here(bucket, attempt, raised).await
     }
 
+    #[boxed]
     pub(crate) async fn settle(
         &self,
         bucket: BucketId,
@@ -238,6 +243,7 @@ impl Slot {
 
     /// Starts a new incarnation of the replication log, as is needed after disks were lost or restored. The request is
     /// forwarded if the leader is on another node.
+    #[boxed]
     pub(crate) async fn raise_incarnation(&self, to: Incarnation) -> Result<(), MetaError> {
         if self.is_led_elsewhere() {
             return match self.forward(&Request::RaiseIncarnation { to }).await? {
@@ -255,6 +261,7 @@ impl Slot {
         }
     }
 
+    #[boxed]
     pub(crate) async fn start_copy(
         &self,
         reason: CopyReason,

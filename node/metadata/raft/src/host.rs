@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use meridian_boxed::boxed;
 use meridian_index::Machine;
 use meridian_store::{Column, GroupId, Store};
 use meridian_types::NodeId;
@@ -278,6 +279,7 @@ impl RaftHost {
         self.start(group, machine, members.into(), Origin::Joined).await
     }
 
+    #[boxed]
     async fn start(
         self: &Arc<Self>,
         group: GroupId,
@@ -402,6 +404,7 @@ impl RaftHost {
     /// otherwise to another voter that is up to date. Returns once every group has another leader or has no other
     /// voter, at the latest after `HAND_OVER_MAX`. Call this function before the node stops, while the node still
     /// serves requests. Groups with a single member keep their leader.
+    #[boxed]
     pub async fn hand_over(&self) {
         let led: Vec<_> = {
             let groups = self.groups.lock();
@@ -437,6 +440,7 @@ impl RaftHost {
 
     /// Stops all groups, permanently. Proposals without a reply end as `Unknown`. After the call, the store is held
     /// only by the host itself, and by `Group`s and views that have not been dropped.
+    #[boxed]
     pub async fn shutdown(&self) {
         self.views.clear();
         let running = {

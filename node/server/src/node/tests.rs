@@ -36,7 +36,7 @@ async fn serve_and_stop() {
     let ready = plan.write().unwrap();
     let config = NodeConfig::load(&node_files(directory.path()).unwrap()[0]).unwrap();
     let memory = ProcessMemory::new(&config.limits);
-    let node = Box::pin(RunningNode::start(config, memory)).await.unwrap();
+    let node = RunningNode::start(config, memory).await.unwrap();
     node.wait_ready().await;
 
     let credentials = Credentials { access_key: ready.access_key, secret_key: SecretKey::new(ready.secret_key) };
@@ -55,7 +55,7 @@ async fn serve_and_stop() {
 
     let workers = node.workers().clone();
     assert!(workers.list().iter().any(|worker| worker.name == "S3 port"));
-    Box::pin(node.stop()).await;
+    node.stop().await;
     assert!(workers.is_stopped());
     workers.shutdown().await;
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use meridian_boxed::boxed;
 use meridian_index::kv::Step;
 use meridian_store::{Column, GroupId, Store, StoreError};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -42,6 +43,7 @@ impl RaftHost {
     ///
     /// # Errors
     /// `Running` while the group is being started, `Stopped`, `Store`.
+    #[boxed]
     pub async fn leave_group(&self, group: GroupId, members: &GroupMembers) -> Result<bool, RaftError> {
         let (running, _reservation) = {
             let mut groups = self.groups.lock();
