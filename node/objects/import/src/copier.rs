@@ -25,7 +25,7 @@ use meridian_types::ObjectKey;
 use crate::job::Done;
 use crate::object_head::{KMS_KEY_ID, ObjectHead, WRITTEN_BACK, encode_words};
 use crate::parts::{Certainty, parts_of};
-use crate::reconcile::{HereVersion, SourceVersion, Step, reconcile};
+use crate::reconcile::{HereVersion, SourceVersion, Step, is_current_marker, reconcile};
 use crate::source::{Source, SourceError};
 use crate::verified::{Expected, verified};
 
@@ -105,14 +105,14 @@ impl Copier {
             Some("null") => source.iter().find(|version| version.id.is_none()),
             Some(id) => source.iter().find(|version| version.id.as_deref() == Some(id)),
         };
-        // Import only the wanted version. The background scans of the source import the other versions. Removals are
-        // also left to these scans, because they enforce the limit on removals (`REMOVALS_MAX`).
+        // Import only the wanted version, and a delete marker that hides it. The background scans of the source import
+        // the others. Removals are also left to these scans, because they enforce the limit (`REMOVALS_MAX`).
         for step in reconcile(&source, &here, false) {
-            let Step::Import { source, slot } = step else { continue };
-            if Some(&source) != wanted {
+            let Step::Import { source: version, slot } = step else { continue };
+            if Some(&version) != wanted && !is_current_marker(&source, &version) {
                 continue;
             }
-            match self.import(key, &source, slot).await {
+            match self.import(key, &version, slot).await {
                 Ok(Done::Failed { reason } | Done::Skipped { reason }) => return Err(unavailable(reason)),
                 Ok(_) => {}
                 Err(CopyError::Here(ObjectError::BadDigest | ObjectError::ChecksumMismatch { .. })) => {

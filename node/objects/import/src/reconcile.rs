@@ -118,7 +118,8 @@ pub fn slots(versions: &[SourceVersion], here: &[HereVersion]) -> Vec<ImportedSl
 }
 
 /// The steps for one key. `source` and `here` are in the order of S3: the newest first. Steps are in the order in which
-/// they should begin: the oldest version first.
+/// they should begin: the oldest version first. Only a current delete marker comes before all others, so that a deleted
+/// key is not visible while its history is copied.
 pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: bool) -> Vec<Step> {
     let slots = slots(source, here);
     let written = here.first().filter(|current| !current.is_imported);
@@ -144,7 +145,10 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
             && version.etag.is_none()
             && first_written_ms.is_some_and(|first_written_ms| version.modified_ms >= first_written_ms);
         if !is_here && !is_own_marker {
-            steps.push(Step::Import { source: version.clone(), slot });
+            // A local version with the same time could occupy a slot, and push an older version above the marker.
+            let is_first =
+                is_current_marker(source, version) && here.iter().all(|there| there.modified_ms != version.modified_ms);
+            steps.insert(if is_first { 0 } else { steps.len() }, Step::Import { source: version.clone(), slot });
         }
     }
     let gone = here.iter().rev().filter(|version| version.is_imported && !known.contains(&version.version));
@@ -163,6 +167,11 @@ pub fn reconcile(source: &[SourceVersion], here: &[HereVersion], write_back: boo
         }
     }
     steps
+}
+
+/// Whether `version` is the newest of `versions`, and a delete marker.
+pub fn is_current_marker(versions: &[SourceVersion], version: &SourceVersion) -> bool {
+    version.etag.is_none() && versions.first() == Some(version)
 }
 
 /// Whether a version in the source's listing has the same content as a local version. If the listed version has a

@@ -77,6 +77,17 @@ fn a_new_version_sorts_first_even_if_an_older_version_with_the_same_time_was_rem
 }
 
 #[test]
+fn a_deleted_key_is_never_visible_while_its_versions_are_imported() {
+    let versions = [source("c", 5, None), source("b", 5, Some("2")), source("a", 4, Some("1"))];
+    let mut here = Vec::new();
+    for step in reconcile(&versions, &[], false) {
+        perform(&mut here, &[step]);
+        assert_eq!(here[0].etag, None);
+    }
+    assert_eq!(here.len(), versions.len());
+}
+
+#[test]
 fn an_unversioned_object_follows_its_source_until_it_is_written_here() {
     let (old, new) = ([source("null", 5, Some("a"))], [source("null", 6, Some("b"))]);
     let mut here = Vec::new();
