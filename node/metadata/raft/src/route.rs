@@ -21,6 +21,7 @@ use meridian_wire::raft::{ForwardRequest, GroupRefusal, GroupRequest, QueryReply
 use meridian_wire::{LocalNode, call, raft_client};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -94,28 +95,39 @@ pub enum ReadAt {
 /// A query whose reply is on its way.
 pub struct SentQuery {
     node: NodeId,
-    pieces: Box<Streaming<QueryReply>>,
+    /// One task, which receives the reply even while nobody waits for it. Unread bytes would fill the flow-control
+    /// window of the connection, and block all other requests to that node, including those of raft.
+    receiving: JoinSet<Result<Vec<u8>, Status>>,
 }
 
 /// Returns the encoded query. It is called only if the query has to be sent.
 type Encode<'q> = &'q (dyn Fn() -> Bytes + Sync);
 
 impl SentQuery {
+    fn new(node: NodeId, mut pieces: Box<Streaming<QueryReply>>) -> Self {
+        let mut receiving = JoinSet::new();
+        receiving.spawn(async move {
+            let mut reply = Vec::new();
+            while let Some(piece) = pieces.message().await? {
+                reply.extend_from_slice(&piece.body);
+            }
+            Ok(reply)
+        });
+        Self { node, receiving }
+    }
+
     /// The encoded reply of the group's `Machine`.
     ///
     /// # Errors
     /// `Unconfirmed` if the whole reply does not arrive within `deadline`.
     pub async fn reply(mut self, deadline: Duration) -> Result<Vec<u8>, ReadError> {
-        let receive = async {
-            let mut reply = Vec::new();
-            while let Some(piece) = self.pieces.message().await? {
-                reply.extend_from_slice(&piece.body);
-            }
-            Ok(reply)
+        let reply = match tokio::time::timeout(deadline, self.receiving.join_next()).await {
+            Ok(Some(Ok(reply))) => reply,
+            Ok(_) => Err(Status::cancelled("this node is stopping")),
+            Err(_) => Err(Status::deadline_exceeded("no reply in time")),
         };
-        let reply = tokio::time::timeout(deadline, receive).await;
-        reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no reply in time"))).map_err(|status| {
-            ReadError::Unconfirmed { reason: format!("read the state at node {}: {}", self.node, status.message()) }
+        reply.map_err(|status| ReadError::Unconfirmed {
+            reason: format!("read the state at node {}: {}", self.node, status.message()),
         })
     }
 }
@@ -393,7 +405,7 @@ impl Route {
             ReadError::Unconfirmed { reason: status.message().to_owned() }
         })?;
         check(reply.refusal(), reply.leader).inspect_err(|_| self.look_elsewhere(node, reply.leader))?;
-        Ok(SentQuery { node, pieces })
+        Ok(SentQuery::new(node, pieces))
     }
 
     fn request(&self, node: NodeId) -> GroupRequest {

@@ -26,6 +26,15 @@ async fn a_node_without_a_replica_reads_what_the_leader_has() {
     assert!(first.reply(TIMEOUT).await.unwrap() == expected);
     expected.extend(large.repeat(2));
     assert!(send().await.reply(TIMEOUT).await.unwrap() == expected);
+
+    // Replies that nobody waits for yet do not block the connection, even if they exceed its window.
+    let mut waiting = Vec::new();
+    for _ in 0..2 * meridian_wire::limits::CONNECTION_WINDOW_BYTES as usize / expected.len() {
+        waiting.push(send().await);
+    }
+    for sent in waiting.into_iter().rev() {
+        assert!(sent.reply(TIMEOUT).await.unwrap() == expected);
+    }
     assert!(route.read(Duration::from_millis(100)).await.is_err(), "there is no local state to read");
     drop(route);
     host.shutdown().await;
