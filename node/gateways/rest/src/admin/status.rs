@@ -12,7 +12,8 @@ use super::handlers::{AdminRoutes, Reply};
 use super::{AdminState, Readiness};
 use crate::openapi::QueryResult;
 
-/// A datacenter, as one of its nodes sees it. Field names are part of the API.
+/// A datacenter, as one of its nodes sees it. Field names are part of the API. A new field needs a default, because
+/// the command also reads the status of older nodes during an upgrade.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     pub cluster: String,
@@ -34,6 +35,7 @@ pub struct Status {
     pub verification: VerificationListing,
     pub rebuilds: Vec<RebuildListing>,
     pub unreachable_datacenters: Vec<String>,
+    #[serde(default)]
     pub failing_workers: Vec<FailingWorker>,
     pub stable: StableStatus,
     /// The feature level of this datacenter.
@@ -53,6 +55,7 @@ pub struct NodeSummary {
     /// `live` or `silent`.
     pub gossip: String,
     pub free_bytes: Option<u64>,
+    #[serde(default)]
     pub metadata_damaged: bool,
     /// In milliseconds since the Unix epoch.
     pub certificate_expires_ms: Option<u64>,
@@ -68,6 +71,7 @@ pub struct PartitionSummary {
     /// Whether the responding node serves it.
     pub serving: bool,
     /// Whether it can be written through the responding node.
+    #[serde(default)]
     pub writable: bool,
 }
 
