@@ -1,4 +1,5 @@
-//! Tests of the REST port that need no node. tests/tests/gateways/rest_api.rs compares the OpenAPI document with a running one.
+//! Tests of the REST port that need no node. tests/tests/gateways/rest_api.rs compares the OpenAPI document
+//! with a running one.
 
 use std::collections::BTreeSet;
 use std::path::Path;
