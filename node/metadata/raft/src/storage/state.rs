@@ -164,7 +164,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { view: self.store.view(self.group) }
+        SnapshotBuilder { view: self.store.view(self.group), _hold: self._hold.clone() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
@@ -198,6 +198,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 /// Makes a snapshot of the present state.
 pub(crate) struct SnapshotBuilder {
     view: GroupView,
+    /// The builder runs in a task of its own, and its view keeps the store open. So stopping the group waits for it.
+    _hold: mpsc::Sender<Infallible>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
