@@ -25,6 +25,7 @@ git archive "$commit" | tar -x --touch -C "$source"
 sed -i "/^\[workspace.package\]/,/^\[/s/^version = .*/version = \"$version\"/" "$source/Cargo.toml"
 sed -i "/^name = \"meridian/{n;s/^version = .*/version = \"$version\"/}" "$source/Cargo.lock"
 sed -i '/^\[\[bin\]\]/{n;s/.*/name = "meridian-previous"/}' "$source/node/Cargo.toml"
+export CARGO_PROFILE_DEV_DEBUG=false # as in the current build
 # Selects the whole workspace, as `make build` does, so that the features of dependencies are the same.
 (cd "$source" && CARGO_INCREMENTAL=0 cargo build --locked --workspace --bins --message-format=json-render-diagnostics) \
     >"$source/artifacts"
