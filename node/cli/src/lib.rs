@@ -144,6 +144,8 @@ fn init_logging(json: bool) {
         .add_directive(meridian_traces::FILTER_DIRECTIVE.parse().expect("a valid directive"));
     let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
+    // The library would report a failed write with `eprintln`, which then panics and ends the node.
+    let builder = builder.log_internal_errors(false);
     if json {
         builder.json().finish().with(meridian_traces::layer()).init();
     } else {

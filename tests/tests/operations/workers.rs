@@ -99,3 +99,13 @@ async fn a_worker_that_keeps_failing_appears_in_the_status_of_every_node_until_i
     std::fs::rename(data.join("elsewhere"), data.join("volumes"))?;
     wait_until("the recovery", DEADLINE, async || nodes.iter().all(|node| error_at(node) == Some(None))).await
 }
+
+#[tokio::test]
+async fn a_node_serves_although_its_log_cannot_be_written() -> Result<()> {
+    let cluster = Cluster::create(one_datacenter(1))?;
+    let mut process = node(&cluster).stdout(Stdio::null()).stderr(std::fs::File::create("/dev/full")?).spawn()?;
+    let is_ready = || cluster.cli(&["status"]).is_ok_and(|output| output.status.success());
+    wait_until("the start", DEADLINE, async || !matches!(process.try_wait(), Ok(None)) || is_ready()).await?;
+    ensure!(process.try_wait()?.is_none(), "the node has ended");
+    Ok(process.kill().await?)
+}
