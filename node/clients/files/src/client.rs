@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
-use meridian_env::Clock;
+use meridian_env::{Backoff, Clock};
 use meridian_s3_client::Signer;
 use meridian_s3_client::xml::{self, Element, escaped};
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash};
@@ -520,7 +520,7 @@ impl Client {
     ) -> (Result<Response<Bytes>, FileError>, bool) {
         let hash = PayloadHash::of(&body);
         let deadline = Instant::now() + self.retry_for;
-        let (mut delay, mut is_repeated) = (RETRY_DELAY_MIN, false);
+        let (mut backoff, mut is_repeated) = (Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX), false);
         loop {
             let reason = match self.attempt(&method, path, headers, &hash, body.clone()).await {
                 Ok(response) => match self.noted(&response) {
@@ -529,6 +529,7 @@ impl Client {
                 },
                 Err(reason) => reason,
             };
+            let delay = backoff.next_pause();
             if Instant::now() + delay >= deadline {
                 tracing::warn!(%method, path, reason, "an S3 request failed; giving up");
                 return (Err(FileError::Failed(reason)), is_repeated);
@@ -536,7 +537,6 @@ impl Client {
             is_repeated = true;
             tracing::debug!(%method, path, reason, "an S3 request failed; retrying");
             tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(RETRY_DELAY_MAX);
         }
     }
 

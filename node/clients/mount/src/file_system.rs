@@ -15,6 +15,7 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs,
     ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
+use meridian_env::Backoff;
 use meridian_files::{FileAttributes, FileError, FileKind, LockKind, LockRange, Owner};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
@@ -586,7 +587,7 @@ impl Filesystem for FileSystem {
         let (range, kind) = (LockRange { start, end }, (typ != F_UNLCK).then(|| lock_kind(typ)));
         let (mounted, kernel) = (Arc::clone(&self.mounted), Arc::clone(&self.kernel));
         let task = async move {
-            let mut delay = LOCK_DELAY_MIN;
+            let mut backoff = Backoff::new(LOCK_DELAY_MIN, LOCK_DELAY_MAX);
             loop {
                 match mounted.set_lock(number.0, (owner.0, process), range, kind).await {
                     Ok(()) => break,
@@ -594,8 +595,7 @@ impl Filesystem for FileSystem {
                     Err(FileError::Locked) if sleep => {}
                     Err(error) => return reply.error(errno(&error)),
                 }
-                tokio::time::sleep(delay).await;
-                delay = (delay * 2).min(LOCK_DELAY_MAX);
+                backoff.pause().await;
             }
             if kind.is_none() {
                 return reply.ok();
