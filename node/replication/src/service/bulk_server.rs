@@ -51,6 +51,7 @@ use meridian_volume::{
 };
 use meridian_wire::tls::Identity;
 use meridian_wire::{Handshakes, Listener, Members};
+use meridian_workers::contain_panics;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
@@ -149,7 +150,7 @@ pub async fn serve_bulk(
                     } else if request.uri().path().starts_with(PATH_PREFIX) {
                         replicas(certificate, request).await.map(PortBody::Own)
                     } else if request.uri().path().starts_with(FORWARD_PREFIX) {
-                        respond_forwarded(&forwarded, slots, request).await
+                        contain_panics(respond_forwarded(&forwarded, slots, request)).await
                     } else {
                         reply(&volumes, &request, stopping).await.map(PortBody::Own)
                     })

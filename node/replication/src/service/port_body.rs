@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
+use meridian_workers::contain_blocking_panics;
 
 use crate::requests::{BoxError, ForwardBody};
 
@@ -25,7 +26,7 @@ impl Body for PortBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
             Self::Own(body) => Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
-            Self::Forwarded(body) => Pin::new(body).poll_frame(cx),
+            Self::Forwarded(body) => contain_blocking_panics(|| Pin::new(body).poll_frame(cx)),
         }
     }
 
