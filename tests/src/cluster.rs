@@ -543,6 +543,23 @@ impl Cluster {
         Ok(command.env("MERIDIAN_ACCESS_KEY", access_key).env("MERIDIAN_SECRET_KEY", secret_key).output()?)
     }
 
+    /// Waits until the lines `WORKER FAILS` in the status of `node` contain `text`. With `None`, waits until there are
+    /// no such lines.
+    pub async fn wait_for_failing_worker(&self, node: &str, text: Option<&str>) -> Result<()> {
+        let mut status = String::new();
+        let is_shown = async || {
+            let Ok(output) = self.cli(&["status", "--endpoint", &self.rest(node)]) else { return false };
+            status = String::from_utf8_lossy(&output.stdout).into_owned();
+            let mut lines = status.lines().filter(|line| line.contains("WORKER FAILS"));
+            match text {
+                Some(text) => lines.any(|line| line.contains(text)),
+                None => !status.is_empty() && lines.next().is_none(),
+            }
+        };
+        let waited = wait_until("the failing workers", Duration::from_secs(90), is_shown).await;
+        waited.with_context(|| format!("expected {text:?} in {status}"))
+    }
+
     /// Runs `replication wait --until now --in ...`, which must succeed.
     pub fn wait_replicated(&self, destinations: &str, more: &[&str]) -> Result<()> {
         let mut words = vec!["replication", "wait", "--until", "now", "--in", destinations, "--timeout", "60s"];

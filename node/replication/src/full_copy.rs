@@ -388,8 +388,8 @@ impl Worker for CopyStarter {
                 && (partition.is_catalog() || !waits_for_catalog);
             let row = if is_due { full_copy.local.copy_row(partition) } else { None };
             if let Some(row) = row.filter(|row| row.phase != CopyPhase::Done) {
-                let task = workers.run(format!("full copy of partition {partition}"), |_| {
-                    copy_partition(Arc::clone(full_copy), partition, row)
+                let task = workers.run(format!("full copy of partition {partition}"), |health| {
+                    copy_partition(Arc::clone(full_copy), partition, row, health)
                 });
                 running.insert(partition, task);
             }

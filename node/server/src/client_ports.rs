@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_http_listener::{AccessLog, ClientTls, IdentityFiles, KeyLimits, ListenerCounts, Places, REQUESTS_MAX};
 use meridian_rest::NodeMetrics;
+use meridian_workers::Health;
 use metrics::Label;
 
 use crate::config::{AccessLogSection, ClientTlsSection, ConfigError, NodeConfig, field};
@@ -65,10 +66,10 @@ impl ClientPorts {
 
     /// Reloads the certificate when its files change, and reopens the log when its file is renamed. Runs until the
     /// future is dropped.
-    pub async fn follow(self) {
+    pub async fn follow(self, health: Health) {
         let tls = async {
             match self.tls {
-                Some(tls) => tls.follow().await,
+                Some(tls) => tls.follow(health).await,
                 None => std::future::pending().await,
             }
         };

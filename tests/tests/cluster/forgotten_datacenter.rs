@@ -189,6 +189,7 @@ async fn objects_with_one_surviving_copy_are_copied_to_a_second_datacenter() -> 
         state.is_some_and(|state| state["bytes_on_one_disk"] == 0)
     };
     wait_until("a second copy of all objects", DEADLINE, is_copied).await?;
+    cluster.wait_for_failing_worker("dc-b", None).await?;
     cluster.kill("dc-b")?;
     let c = cluster.s3("dc-c");
     for number in keys {
@@ -236,6 +237,7 @@ async fn the_last_datacenter_loses_nothing_when_its_nodes_leave() -> Result<()> 
     }
     let forgotten = forget(&cluster, "dc-b-1", &["dc-a"]).await?;
     ensure!(forgotten["lost_writes"] == 0, "{forgotten}");
+    cluster.wait_for_failing_worker("dc-b-1", None).await?;
     for leaving in ["dc-b-3", "dc-b-2"] {
         let words = ["node", "remove", leaving];
         let remove = tokio::time::timeout(DEADLINE, command_at(&cluster, "dc-b-1", &words));

@@ -201,11 +201,13 @@ async fn new_certificates_are_loaded_without_a_restart_unless_invalid() -> Resul
     let failed = "meridian_tls_reloads_total{outcome=\"failed\"}";
     wait_until("the bad key being seen", DEADLINE, async || metric(&cluster, failed).await > Some(0.0)).await?;
     assert!(cluster.log("dc-a").contains("a changed certificate is unusable"));
+    cluster.wait_for_failing_worker("dc-a", Some("not a valid certificate/key pair")).await?;
     assert_eq!(shown_certificate(&at, &cluster_ca)?, first);
     let taken = "meridian_tls_reloads_total{outcome=\"ok\"}";
     let before = metric(&cluster, taken).await;
     write_identity(&directory, &old_certificate, &old_key)?;
     wait_until("the good key being seen", DEADLINE, async || metric(&cluster, taken).await > before).await?;
+    cluster.wait_for_failing_worker("dc-a", None).await?;
 
     // The client `s3` trusts only the old CA. After the certificate changes, this client therefore works only if its
     // connection stays open.

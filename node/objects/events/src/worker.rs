@@ -245,7 +245,8 @@ struct Deliveries {
 impl Deliveries {
     async fn run(mut self, health: Health) {
         loop {
-            self.round().await.map_or_else(|error| health.failed(error), |()| health.succeeded());
+            let round = self.round().await.map_err(|error| error.to_string());
+            health.note(&round.and_then(|()| self.inner.figures.any_problem().map_or(Ok(()), Err)));
             let looks = (ROUND_INTERVAL.as_millis() / LOOK_INTERVAL.as_millis()) as u32;
             for _ in 0..looks {
                 tokio::time::sleep(LOOK_INTERVAL).await;

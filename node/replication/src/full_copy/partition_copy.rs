@@ -12,6 +12,7 @@ use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{DatacenterId, NodeId, PartitionId, Timestamp};
 use meridian_wire::replication::{CopyPartitionReply, CopyPartitionRequest, PartitionCursor, PullLogsRequest, Refusal};
 use meridian_wire::{call, fields, unpack_entries};
+use meridian_workers::Health;
 
 use crate::error::reason_of;
 use crate::full_copy::FullCopy;
@@ -39,7 +40,7 @@ struct Copying {
     part_size: usize,
 }
 
-pub(super) async fn copy_partition(full_copy: Arc<FullCopy>, partition: PartitionId, row: CopyRow) {
+pub(super) async fn copy_partition(full_copy: Arc<FullCopy>, partition: PartitionId, row: CopyRow, health: Health) {
     let preferred = full_copy.outdated.lock().get(&partition).copied();
     // A datacenter that seems new may in fact have lost its disks, and only the other datacenters can detect that. So
     // treat a new datacenter like one that has lost its disks.
@@ -50,6 +51,11 @@ pub(super) async fn copy_partition(full_copy: Arc<FullCopy>, partition: Partitio
         Copying { full_copy, partition, reason: row.reason, began: row.began, holder: None, part_size: PART_SIZE_MIN };
     let mut events = VecDeque::from([CopyEvent::Started { stage: stage_of(&row) }]);
     while let Some(event) = events.pop_front() {
+        match &event {
+            CopyEvent::Failed { reason } => health.failed(reason),
+            CopyEvent::Tick => {}
+            _ => health.succeeded(),
+        }
         let mut effects = Vec::new();
         copy.step(event, &mut effects);
         copying.show_problem(copy.problem());

@@ -83,6 +83,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
             Way::Direct => Arc::clone(&source),
             Way::Relay(relay) => relay,
             Way::Nowhere => {
+                health.succeeded(); // the source is forgotten, so nothing is left that could fail
                 backoff.pause().await;
                 continue;
             }

@@ -81,7 +81,12 @@ struct Holder {
 
 /// Keeps fetching the deletes of a source datacenter's volumes until it is stopped.
 pub(crate) async fn follow_source(lanes: Arc<Lanes>, source: Arc<Source>, health: Health) {
-    let links = || source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect();
+    let links = || {
+        if source.choice.lock().is_forgotten() {
+            return Vec::new();
+        }
+        source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect()
+    };
     follow(&lanes, source.id(), links, health).await;
 }
 

@@ -27,7 +27,7 @@ use futures::{FutureExt, StreamExt};
 use meridian_control::{PeerRecord, RememberedBoot};
 use meridian_index::RemoteOutcome;
 use meridian_partitions::MetaError;
-use meridian_replicator::{Batch, Cursor, Effect, Event, Stream, StreamState};
+use meridian_replicator::{Batch, Cursor, Effect, Event, HoldReason, Stream, StreamState};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
 use meridian_types::{NodeId, PartitionId, Timestamp};
 use meridian_wire::replication::{HelloReply, HelloRequest, PartitionBatch, PullLogsReply, PullLogsRequest, Refusal};
@@ -57,6 +57,9 @@ const PULLS_MAX: usize = 4;
 /// partitions. So the lane buffers at most this many bytes for one source, plus the responses of the calls in flight
 /// (see `PULLS_MAX`).
 const PROPOSED_BYTES_MAX: usize = 16 << 20;
+
+/// After this many failures in a row, a stream makes its worker fail. An election causes fewer.
+const ATTEMPTS_TOLERATED: u32 = 10;
 
 /// The result of a task.
 enum Completion {
@@ -233,6 +236,23 @@ impl MetadataLane {
                 self.step(partition, Event::LeadershipLost);
             }
         }
+        let leads_nothing = self.streams.values().all(|stream| *stream.state() == StreamState::Stopped);
+        if !self.needs_greeting() && (leads_nothing || self.via().is_none()) {
+            self.health.succeeded(); // no further call would end a series of failures
+        }
+    }
+
+    /// Fails if a stream can't continue although the source responds.
+    fn check_streams(&self) -> Result<(), String> {
+        self.streams.iter().try_for_each(|(partition, stream)| match stream.state() {
+            StreamState::Held { reason, .. } if *reason != HoldReason::NeedsFullSync => {
+                Err(format!("partition {partition}: {reason}"))
+            }
+            StreamState::Backoff { attempts: ATTEMPTS_TOLERATED.., reason, .. } => {
+                Err(format!("partition {partition}: {reason}"))
+            }
+            _ => Ok(()),
+        })
     }
 
     fn step(&mut self, partition: PartitionId, event: Event) {
@@ -378,7 +398,7 @@ impl MetadataLane {
     }
 
     fn take_reply(&mut self, via: &Source, requested: Vec<PartitionId>, reply: PullLogsReply) {
-        self.health.succeeded();
+        self.health.note(&self.check_streams());
         let through = self.is_relay(via).then(|| via.id());
         self.bytes_max = (self.bytes_max * 2).min(LOG_BATCH_SIZE_MAX);
         let now_ms = self.lanes.local.monotonic_ms();

@@ -46,7 +46,7 @@ pub(super) fn serve(
     let (rules, control) = (lifecycle::config(config.lifecycle), consensus.control.clone());
     Lifecycle::new(objects.rows().clone(), control, rules, Arc::clone(&lifecycle)).start(serving);
     objects.start_workers(serving);
-    serving.run("reload the files of client ports", |_| ports.clone().follow());
+    serving.run("reload the files of client ports", |health| ports.clone().follow(health));
     let events = events(&config, consensus)?;
     events.start_worker(serving);
 

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_workers::Health;
 use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
 use rustls::client::verify_server_name;
@@ -85,6 +86,8 @@ pub struct ClientTls {
     current: RwLock<Arc<ServerConfig>>,
     /// The metadata of the files at the last load, whether it succeeded or not.
     seen: Mutex<Vec<[Option<Stamp>; 2]>>,
+    /// The outcome of the last load.
+    loaded: Mutex<Result<(), String>>,
     pub counts: TlsCounts,
 }
 
@@ -100,7 +103,7 @@ impl ClientTls {
         }
         let seen = files.iter().map(IdentityFiles::stamps).collect();
         let (current, seen) = (RwLock::new(Arc::new(load(&files)?)), Mutex::new(seen));
-        Ok(Self { files, current, seen, counts: TlsCounts::default() })
+        Ok(Self { files, current, seen, loaded: Mutex::new(Ok(())), counts: TlsCounts::default() })
     }
 
     /// The configuration for the next connection.
@@ -118,7 +121,9 @@ impl ClientTls {
             return false;
         }
         *seen = now;
-        match load(&self.files) {
+        let loaded = load(&self.files);
+        *self.loaded.lock() = loaded.as_ref().map(drop).map_err(ToString::to_string);
+        match loaded {
             Ok(config) => {
                 *self.current.write() = Arc::new(config);
                 add_one(&self.counts.reloaded);
@@ -135,7 +140,7 @@ impl ClientTls {
 
     /// Checks the files every `LOOK_INTERVAL`, and reloads them if they have changed. At SIGHUP, reloads them even if
     /// they look unchanged. Runs until the future is dropped.
-    pub async fn follow(self: Arc<Self>) {
+    pub async fn follow(self: Arc<Self>, health: Health) {
         let mut hangups = match signal(SignalKind::hangup()) {
             Ok(hangups) => Some(hangups),
             Err(failure) => {
@@ -161,6 +166,7 @@ impl ClientTls {
             };
             let tls = Arc::clone(&self);
             let _ = tokio::task::spawn_blocking(move || tls.look(anyway)).await;
+            health.note(&self.loaded.lock());
         }
     }
 }

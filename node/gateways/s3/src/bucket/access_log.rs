@@ -115,7 +115,7 @@ impl BucketLogs {
         if dropped > 0 {
             tracing::warn!(dropped, "bucket access log lines were dropped: the buffer was full");
         }
-        let mut retried = None;
+        let mut outcome = Ok(());
         for (bucket, lines) in lines {
             match self.write(objects, &bucket, &lines).await {
                 Ok(()) => {}
@@ -124,17 +124,15 @@ impl BucketLogs {
                 ) => {
                     tracing::debug!(%failure, %bucket, "writing a bucket's access log will be retried");
                     self.put_back(bucket, lines);
-                    retried = Some(failure);
+                    outcome = Err(failure);
                 }
                 Err(failure) => {
-                    tracing::warn!(%failure, %bucket, "a bucket's access log can't be written, and is lost")
+                    tracing::warn!(%failure, %bucket, "a bucket's access log can't be written, and is lost");
+                    outcome = Err(failure);
                 }
             }
         }
-        match retried {
-            Some(failure) => health.failed(failure),
-            None => health.succeeded(),
-        }
+        health.note(&outcome);
     }
 
     fn put_back(&self, bucket: BucketName, mut lines: String) {
