@@ -4,11 +4,16 @@
 //! and Garage.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use meridian_tests::{Cluster, ClusterOptions, HttpResponse, S3, Shape, object_path, wait_until};
 use serde_json::Value;
 
@@ -314,4 +319,46 @@ async fn another_datacenter_continues_the_import_of_a_forgotten_one() -> Result<
         assert_eq!(new.s3("dc-b").get("moved", key).await?, Some(Bytes::from(bytes)));
     }
     Ok(())
+}
+
+/// The response of a store whose only bucket lists objects of `size` bytes, 2^64 bytes in all. With 0, it is empty.
+fn absurd_response(uri: &http::Uri, size: u64) -> http::Result<http::Response<String>> {
+    let entry = |key| {
+        let date = "<LastModified>2020-01-01T00:00:00Z</LastModified>";
+        format!("<Contents><Key>{key:05}</Key><Size>{size}</Size><ETag>0</ETag>{date}</Contents>")
+    };
+    let (status, body) = match uri.query().unwrap_or_default() {
+        _ if uri.path() == "/" => (200, "<Buckets><Bucket><Name>absurd</Name></Bucket></Buckets>".to_owned()),
+        query if query.contains("list-type") => {
+            (200, u64::MAX.checked_div(size).into_iter().flat_map(|last| 0..=last).map(entry).collect())
+        }
+        query if query.is_empty() || query.starts_with("versioning") => (200, String::new()),
+        _ => (404, "<Code>NoSuchKey</Code>".to_owned()),
+    };
+    http::Response::builder().status(status).body(format!("<Result>{body}</Result>"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn absurd_listings_of_the_source_fail_the_import_and_end_no_node() -> Result<()> {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let (endpoint, size) = (format!("http://{}", listener.local_addr()?), Arc::new(AtomicU64::new(0)));
+    let listed = Arc::clone(&size);
+    let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+        std::future::ready(absurd_response(request.uri(), listed.load(Ordering::Relaxed)))
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
+        }
+    });
+    let cluster = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
+    wait_until_imports_are_known(&cluster).await?;
+    json(&cluster, &source_words(&["import", "start", NAME], &endpoint, ("key", "secret")))?;
+    size.store(1 << 63, Ordering::Relaxed);
+    cluster.wait_for_failing_worker("dc-a", Some("is not the size of an object")).await?;
+    // Each of these sizes is accepted. Their sum overflows, which is a panic in a build for tests.
+    size.store(1 << 50, Ordering::Relaxed);
+    cluster.wait_for_failing_worker("dc-a", Some("it panicked")).await?;
+    size.store(0, Ordering::Relaxed);
+    cluster.wait_for_failing_worker("dc-a", None).await
 }

@@ -169,6 +169,15 @@ pub struct ImportProgress {
 }
 
 impl ImportProgress {
+    /// Why the import does not advance: it is blocked, or a pass has just ended with nothing but failures.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        if !self.problem.is_empty() {
+            return Some(self.problem.clone());
+        }
+        let has_failed = self.began_ms == 0 && self.last_errors > 0 && self.last_changes == 0;
+        has_failed.then(|| format!("{} versions can't be copied: see `meridian import status`", self.last_errors))
+    }
+
     /// Records a failure, unless `ERRORS_KEPT_MAX` failures are already recorded.
     pub fn keep_failure(&mut self, key: &str, reason: String) {
         if self.failures.len() < ERRORS_KEPT_MAX {

@@ -58,7 +58,8 @@ pub async fn parts_of(
         for part in 2..=count {
             sizes.extend(size_of(part).await?);
         }
-        let is_whole = sizes.len() == usize::from(count) && sizes.iter().sum::<u64>() == size;
+        let sum = sizes.iter().copied().try_fold(0, u64::checked_add);
+        let is_whole = sizes.len() == usize::from(count) && sum == Some(size);
         return Ok(is_whole.then_some(Parts { sizes, certainty: Certainty::Said }));
     }
     let guessed = USUAL_PART_SIZES.iter().find_map(|usual| equal_parts(*usual, count, size));

@@ -34,6 +34,8 @@ use crate::link::ImportLink;
 use crate::object_head::{ObjectHead, unix_ms, unquoted};
 use crate::reconcile::SourceVersion;
 
+/// A listing with a larger object, in bytes, is damaged: no store allows a PiB.
+const LISTED_SIZE_MAX: u64 = 1 << 50;
 /// The timeout for the headers of a response, and for a body that is read into memory.
 const RESPONSE_WAIT: Duration = Duration::from_secs(30);
 /// The lowest expected upload rate to the source, in bytes per second. It determines the timeout of `Source::put`,
@@ -580,7 +582,11 @@ fn version_of(entry: &Element) -> Result<SourceVersion, SourceError> {
     let modified_ms = unix_ms(date).ok_or_else(|| SourceError::Invalid(format!("{date:?} is not a date")))?;
     let etag = (entry.name != "DeleteMarker").then(|| unquoted(entry.text_of("ETag")));
     let id = Some(entry.text_of("VersionId").to_owned()).filter(|id| !id.is_empty() && id != "null");
-    Ok(SourceVersion { id, modified_ms, etag, size: entry.text_of("Size").parse().unwrap_or_default() })
+    let size = entry.text_of("Size").parse().unwrap_or_default();
+    if size > LISTED_SIZE_MAX {
+        return Err(SourceError::Invalid(format!("{size} is not the size of an object")));
+    }
+    Ok(SourceVersion { id, modified_ms, etag, size })
 }
 
 fn decoded(text: &str, is_encoded: bool) -> Result<String, SourceError> {

@@ -6,15 +6,16 @@
 //! briefly copy the same version, because a version is stored only once.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use meridian_object::{
     BucketRow, DocumentKind, ListVersionsRequest, ObjectError, SettingChange, VersionName, Versioning,
 };
 use meridian_types::BucketName;
-use meridian_workers::{Health, Workers};
+use meridian_workers::{Health, Workers, contain_panics};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::copier::Copier;
@@ -58,30 +59,31 @@ impl Imports {
                 health.succeeded();
                 continue;
             }
-            let due = match self.due().await {
-                Ok(due) => due,
+            let (due, unreadable) = match self.due().await {
+                Ok(found) => found,
                 Err(error) => {
                     tracing::warn!(%error, "imports: the buckets can't be read");
                     health.failed(error);
                     continue;
                 }
             };
-            health.succeeded();
+            health.note(&unreadable.map_or(Ok(()), Err));
             running.retain(|_, task| !task.is_finished());
             for bucket in due {
                 running.entry(bucket).or_insert_with_key(|bucket| {
                     let (imports, bucket) = (Arc::clone(&self), bucket.clone());
                     let name = format!("import of bucket {bucket}");
-                    AbortOnDropHandle::new(workers.run(name, |_| async move { imports.import(bucket).await }))
+                    AbortOnDropHandle::new(workers.run(name, |health| imports.keep_importing(bucket, health)))
                 });
             }
         }
     }
 
-    /// The buckets that have an unfinished import in this datacenter.
-    async fn due(&self) -> Result<Vec<BucketName>, ObjectError> {
+    /// The buckets that have an unfinished import in this datacenter, and the error of a link that can't be read.
+    async fn due(&self) -> Result<(Vec<BucketName>, Option<ObjectError>), ObjectError> {
         let buckets = self.objects.buckets().list_buckets().await?;
-        let is_due = |bucket: &BucketRow| match self.linked(bucket) {
+        let mut unreadable = None;
+        let mut is_due = |bucket: &BucketRow| match self.linked(bucket) {
             Ok(Some(linked)) => self.objects.buckets().runs_job_of(linked.link.datacenter, bucket),
             // The bucket has no link (`ImportLink`), the setting that names its source. When an import ends, it removes
             // the link first, and cleans up afterwards. The saved progress shows whether the cleanup has finished.
@@ -91,67 +93,82 @@ impl Imports {
             }),
             Err(error) => {
                 tracing::warn!(%error, "imports: a bucket can't be imported");
+                unreadable = Some(error);
                 false
             }
         };
-        Ok(buckets.iter().filter(|bucket| is_due(bucket)).map(|bucket| bucket.name.clone()).collect())
+        let due = buckets.iter().filter(|bucket| is_due(bucket)).map(|bucket| bucket.name.clone()).collect();
+        Ok((due, unreadable))
     }
 
-    /// Imports one bucket until the import ends or the bucket is gone.
-    async fn import(&self, name: BucketName) {
-        let outcome = async {
-            let row = self.objects.buckets().head_bucket(&name).await?;
-            let progress = progress_of(&row).unwrap_or_default();
-            self.wait_until_known(&row, &progress).await?;
-            let row = self.objects.buckets().head_bucket(&name).await?;
-            let mut progress = progress_of(&row).unwrap_or(progress);
-            if progress.datacenter.is_some_and(|before| before != self.objects.datacenter()) {
-                // What the running pass has imported may have been lost with its datacenter, so begin a new pass.
-                progress.began_ms = 0;
+    /// Imports one bucket until the import ends or the bucket is gone. After a failure, continues from the saved
+    /// progress.
+    async fn keep_importing(self: Arc<Self>, name: BucketName, health: Health) {
+        loop {
+            // A response of the source that causes a panic would otherwise end one leader after the other.
+            let error = match AssertUnwindSafe(contain_panics(self.import(name.clone(), &health))).catch_unwind().await
+            {
+                Ok(Ok(())) => return tracing::info!(bucket = name.as_str(), "the import has ended"),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "it panicked, which is a bug in Meridian: see the log of the node".to_owned(),
+            };
+            tracing::warn!(error, bucket = name.as_str(), "the import is interrupted");
+            health.failed(error);
+            tokio::time::sleep(LOOK).await;
+            if !self.due().await.is_ok_and(|(due, _)| due.contains(&name)) {
+                return;
             }
-            let mut job = Job::new(progress);
-            let mut effects: VecDeque<Effect> = self.step(&mut job, &name, Event::Woke).await?.into();
-            while let Some(effect) = effects.pop_front() {
-                let event = match effect {
-                    Effect::End => return Ok(()),
-                    Effect::Wait { until_ms } => {
-                        let left_ms = until_ms.saturating_sub(self.objects.now_unix_ms());
-                        tokio::time::sleep(Duration::from_millis(left_ms)).await;
-                        Event::Woke
-                    }
-                    Effect::List { after, here_after } => Event::Listed(self.page(&name, after, here_after).await),
-                    Effect::Perform { key, steps } => {
-                        let mut keys = vec![(key, steps)];
-                        while let Some(Effect::Perform { .. }) = effects.front() {
-                            if let Some(Effect::Perform { key, steps }) = effects.pop_front() {
-                                keys.push((key, steps));
-                            }
-                        }
-                        effects.extend(self.perform(&mut job, &name, keys).await?);
-                        continue;
-                    }
-                    Effect::Save => {
-                        self.save(job.progress(), &name).await?;
-                        Event::Saved
-                    }
-                    Effect::Show(progress) => {
-                        self.save(&progress, &name).await?;
-                        continue;
-                    }
-                    Effect::Clean => {
-                        self.clean(job.progress(), &name).await?;
-                        Event::Cleaned
-                    }
-                };
-                effects.extend(self.step(&mut job, &name, event).await?);
-            }
-            Ok::<(), ObjectError>(())
-        };
-        match outcome.await {
-            Ok(()) => tracing::info!(bucket = name.as_str(), "the import has ended"),
-            // The next check restarts the import from the saved progress.
-            Err(error) => tracing::warn!(%error, bucket = name.as_str(), "the import is interrupted"),
         }
+    }
+
+    async fn import(&self, name: BucketName, health: &Health) -> Result<(), ObjectError> {
+        let row = self.objects.buckets().head_bucket(&name).await?;
+        let progress = progress_of(&row).unwrap_or_default();
+        self.wait_until_known(&row, &progress).await?;
+        let row = self.objects.buckets().head_bucket(&name).await?;
+        let mut progress = progress_of(&row).unwrap_or(progress);
+        if progress.datacenter.is_some_and(|before| before != self.objects.datacenter()) {
+            // What the running pass has imported may have been lost with its datacenter, so begin a new pass.
+            progress.began_ms = 0;
+        }
+        let mut job = Job::new(progress);
+        let mut effects: VecDeque<Effect> = self.step(&mut job, &name, Event::Woke).await?.into();
+        while let Some(effect) = effects.pop_front() {
+            let event = match effect {
+                Effect::End => return Ok(()),
+                Effect::Wait { until_ms } => {
+                    let left_ms = until_ms.saturating_sub(self.objects.now_unix_ms());
+                    tokio::time::sleep(Duration::from_millis(left_ms)).await;
+                    Event::Woke
+                }
+                Effect::List { after, here_after } => Event::Listed(self.page(&name, after, here_after).await),
+                Effect::Perform { key, steps } => {
+                    let mut keys = vec![(key, steps)];
+                    while let Some(Effect::Perform { .. }) = effects.front() {
+                        if let Some(Effect::Perform { key, steps }) = effects.pop_front() {
+                            keys.push((key, steps));
+                        }
+                    }
+                    effects.extend(self.perform(&mut job, &name, keys, health).await?);
+                    continue;
+                }
+                Effect::Save => {
+                    health.note(&job.progress().obstacle().map_or(Ok(()), Err));
+                    self.save(job.progress(), &name).await?;
+                    Event::Saved
+                }
+                Effect::Show(progress) => {
+                    self.save(&progress, &name).await?;
+                    continue;
+                }
+                Effect::Clean => {
+                    self.clean(job.progress(), &name).await?;
+                    Event::Cleaned
+                }
+            };
+            effects.extend(self.step(&mut job, &name, event).await?);
+        }
+        Ok(())
     }
 
     /// Waits until the gateways of all datacenters know that the import has begun or ended. During an import, a gateway
@@ -227,6 +244,7 @@ impl Imports {
         job: &mut Job,
         name: &BucketName,
         keys: Vec<(String, Vec<Step>)>,
+        health: &Health,
     ) -> Result<Vec<Effect>, ObjectError> {
         let copies = keys.into_iter().map(|(key, steps)| async move {
             let mut results = Vec::with_capacity(steps.len());
@@ -246,6 +264,9 @@ impl Imports {
         let mut effects = Vec::new();
         while let Some((key, results)) = copies.next().await {
             for done in results {
+                if matches!(done, Done::Imported { .. }) {
+                    health.succeeded(); // the end of the page may be hours away
+                }
                 for effect in self.step(job, name, Event::Ended { key: key.clone(), done }).await? {
                     match effect {
                         Effect::Show(progress) => self.save(&progress, name).await?,
