@@ -192,7 +192,7 @@ def test_objects_are_uploaded_found_shared_and_restored(console, cluster, client
     one.page.reload()
     one.press("Restore")
     one.press("Restore", one.dialog())
-    expect(one.page.get_by_role("button", name="Restore")).to_have_count(2)
+    expect(one.page.get_by_role("row").get_by_role("button", name="Restore")).to_have_count(2)
     assert s3.get_object(Bucket=bucket, Key=small.name)["Body"].read() == b"first"
     one.page.get_by_role("button", name="Delete").first.click()
     one.press("Delete", one.dialog())
