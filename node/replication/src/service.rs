@@ -1,10 +1,11 @@
 //! The gRPC service `Replication`, which the other datacenters call.
 //!
-//! Invariants: the caller is checked before anything else; every wait has an upper limit (`WAIT_MAX`, `AWAIT_MAX`),
+//! Invariants: the caller is checked before anything else; every wait has an upper limit (`LongPoll`, `AWAIT_MAX`),
 //! whatever the caller requests; a response never exceeds the size limits, such as `LOG_BATCH_SIZE_MAX`.
 
 mod bulk_server;
 mod logs;
+mod long_poll;
 mod port_body;
 mod volume_lists;
 
@@ -42,8 +43,6 @@ use crate::service::logs::LogServer;
 use crate::service::volume_lists::VolumeLists;
 use crate::status::ConflictQuery;
 
-/// The longest time that a request for log entries (a pull) or for a volume list waits for changes.
-const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The longest wait for a watermark.
 const AWAIT_MAX: Duration = Duration::from_secs(100);
 
@@ -410,10 +409,6 @@ impl ReplicationRpc for ReplicationService {
             datacenter_incarnation: incarnation.0,
         }))
     }
-}
-
-fn stopping() -> Status {
-    Status::unavailable("this node is stopping")
 }
 
 /// The response to a call that arrives before the part that serves it has started.

@@ -83,6 +83,22 @@ async fn a_stopping_node_reports_not_ready_and_still_serves() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_node_does_not_wait_for_the_long_polls_of_other_nodes() -> Result<()> {
+    let options = ClusterOptions { datacenters: 1, nodes: 3, ..ClusterOptions::new(Shape::Nodes) };
+    let mut cluster = Cluster::start(options).await?;
+    let s3 = cluster.s3("dc-a");
+    s3.create_bucket("open").await?;
+    s3.put("open", "key", vec![7; 100_000]).await?;
+    for node in cluster.nodes() {
+        cluster.stop(&node)?;
+        ensure!(!cluster.log(&node).contains("did not finish in time"), "{node} used up its grace time");
+        cluster.spawn(&node)?;
+        cluster.wait_ready().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn requests_are_in_the_access_log_by_id_and_without_secrets() -> Result<()> {
     let cluster = cluster("", "access_log.file = \"access.log\"").await?;
     let (access_key, secret_key) = cluster.keys();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{WAIT_MAX, stopping};
 use meridian_index::queries;
 use meridian_replicator::{LogHead, PullDecision, decide_pull, relayed_head};
 use meridian_types::limits::{LOG_BATCH_ENTRIES_MAX, LOG_BATCH_SIZE_MAX};
@@ -15,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::long_poll::LongPoll;
 use crate::local::Local;
 use crate::progress::{Lags, Progress};
 
@@ -43,24 +43,14 @@ impl LogServer {
             return Err(Status::invalid_argument(format!("at most {CURSORS_MAX} cursors in one pull")));
         }
         self.lags.receive_lag(peer.datacenter, request.durable_through);
-        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
+        let poll = LongPoll::new(&self.local, request.wait_ms);
         let mut advanced = self.local.meta.advanced();
         let mut seen = BTreeMap::new();
         advanced.borrow_and_update();
-        while !has_news(self, &request, &mut seen)? {
-            let woken = tokio::select! {
-                woken = tokio::time::timeout_at(until, advanced.changed()) => woken,
-                () = self.local.stopping() => return Err(stopping()),
-            };
-            match woken {
-                Ok(Ok(())) => {
-                    let responded = self.responded.lock().get(&peer.datacenter).copied();
-                    if let Some(responded) = responded {
-                        tokio::time::sleep_until(until.min(responded + PULL_INTERVAL_MIN)).await;
-                    }
-                }
-                Ok(Err(_)) => return Err(stopping()),
-                Err(_) => break,
+        while !has_news(self, &request, &mut seen)? && poll.changed(&mut advanced).await? {
+            let responded = self.responded.lock().get(&peer.datacenter).copied();
+            if let Some(responded) = responded {
+                poll.linger_until(responded + PULL_INTERVAL_MIN).await;
             }
             advanced.borrow_and_update();
         }

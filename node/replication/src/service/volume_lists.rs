@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{WAIT_MAX, stopping};
 use meridian_control::VolumeState;
 use meridian_types::{DatacenterId, Timestamp, VolumeId};
 use meridian_volume::{VolumeStates, VolumeStatus};
 use meridian_wire::replication::{NodeVolume, NodeVolumesReply, ToldLag, VolumeInfo, VolumesReply, VolumesRequest};
 use meridian_wire::{Peer, fields};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::long_poll::LongPoll;
 use crate::local::Local;
 use crate::peers::{Peers, Source};
 use crate::progress::{Lags, Progress, VolumeChanges};
@@ -48,28 +49,12 @@ impl VolumeLists {
                 .peers
                 .source_or_adopted(origin)
                 .ok_or_else(|| Status::failed_precondition(format!("datacenter {origin} is not a peer of this one")))?;
-            return Ok(self.relayed_volumes(&origin, peer.datacenter, &request).await);
+            return self.relayed_volumes(&origin, peer.datacenter, &request).await;
         }
         if let Some(reason) = self.local.unknown_volumes() {
             return Err(Status::unavailable(reason));
         }
-        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
-        let mut moved = self.changes.of_datacenter();
-        while *moved.borrow_and_update() == request.known_version {
-            let woken = tokio::select! {
-                woken = tokio::time::timeout_at(until, moved.changed()) => woken,
-                () = self.local.stopping() => return Err(stopping()),
-            };
-            match woken {
-                // Wait a little, so that one response covers several group commits.
-                Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
-                Ok(Err(_)) => return Err(stopping()),
-                Err(_) => break,
-            }
-        }
-        // Read the version before the volumes. A change between the two reads may be reported twice, but is never
-        // missed.
-        let version = *moved.borrow_and_update();
+        let version = self.await_version(self.changes.of_datacenter(), request.known_version, request.wait_ms).await?;
         let registry = self.local.control.registry();
         let (records, registry_closed) = (registry.volumes(), registry.closed());
         let sealed_token = sealed_token(records);
@@ -110,16 +95,7 @@ impl VolumeLists {
     }
 
     pub async fn of_node(&self, request: VolumesRequest) -> Result<NodeVolumesReply, Status> {
-        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
-        let mut moved = self.changes.of_node();
-        while *moved.borrow_and_update() == request.known_version {
-            match tokio::time::timeout_at(until, moved.changed()).await {
-                Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
-                Ok(Err(_)) => return Err(Status::unavailable("this node is stopping")),
-                Err(_) => break,
-            }
-        }
-        let version = *moved.borrow_and_update(); // read before the states, so that no change is missed
+        let version = self.await_version(self.changes.of_node(), request.known_version, request.wait_ms).await?;
         let report = self.lags.recent_lags().into_iter();
         let lags = report.map(|(id, durable_through)| ToldLag { datacenter: u32::from(id.get()), durable_through });
         let (volumes, sealed_token) = node_volumes(&self.local.volumes, request.sealed_known);
@@ -141,23 +117,27 @@ impl VolumeLists {
         Ok(NodeVolumesReply { version, volumes, lags, wall, sealed_token })
     }
 
+    /// Waits until the version differs from `known`, and returns it. The caller reads the volumes afterwards, so a
+    /// change in between may be reported twice, but is never missed.
+    async fn await_version(&self, mut version: watch::Receiver<u64>, known: u64, wait_ms: u32) -> Result<u64, Status> {
+        let poll = LongPoll::new(&self.local, wait_ms);
+        while *version.borrow_and_update() == known && poll.changed(&mut version).await? {
+            poll.linger_until(Instant::now() + LIST_LINGER).await;
+        }
+        Ok(*version.borrow())
+    }
+
     /// Returns the known volumes of `origin` to a `caller` that can't reach `origin`. Like the listing of this
     /// datacenter's own volumes, this call is a long poll that waits for a change.
-    async fn relayed_volumes(&self, origin: &Source, caller: DatacenterId, request: &VolumesRequest) -> VolumesReply {
-        let until = Instant::now() + Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX);
-        let mut moved = origin.moved();
-        while *moved.borrow_and_update() + 1 == request.known_version {
-            let woken = tokio::select! {
-                woken = tokio::time::timeout_at(until, moved.changed()) => woken,
-                () = self.local.stopping() => break,
-            };
-            match woken {
-                Ok(Ok(())) => tokio::time::sleep_until(until.min(Instant::now() + LIST_LINGER)).await,
-                Ok(Err(_)) | Err(_) => break,
-            }
-        }
-        // Read the version before the volumes, so that no change is missed.
-        let version = *moved.borrow_and_update() + 1;
+    async fn relayed_volumes(
+        &self,
+        origin: &Source,
+        caller: DatacenterId,
+        request: &VolumesRequest,
+    ) -> Result<VolumesReply, Status> {
+        // Relayed versions begin at 1, because a caller that knows none sends 0.
+        let known = request.known_version.wrapping_sub(1);
+        let version = self.await_version(origin.moved(), known, request.wait_ms).await? + 1;
         let (registry_closed, mut volumes) = match self.peers.adopted().contains(origin.id()) {
             true => (0, BTreeMap::new()), // a forgotten origin: list only the local mirrors
             false => origin.known_volumes.lock().list(),
@@ -187,14 +167,14 @@ impl VolumeLists {
             listed.retain(|info| !is_settled(info));
         }
         let origin = u32::from(origin.id().get());
-        VolumesReply {
+        Ok(VolumesReply {
             version,
             registry_closed,
             volumes: listed,
             sealed_token,
             cluster_map: bytes::Bytes::new(),
             origin,
-        }
+        })
     }
 }
 
