@@ -2,10 +2,8 @@
 # Runs the fuzz targets of tests/fuzz, all at once, for FUZZ_SECONDS seconds each (default: 60).
 # Usage: .ci/fuzz.sh [build] [TARGET...]
 #   build   compiles the targets without running them
-# The targets run at the lowest priority, so that they can run in parallel with the tests. Useful inputs are kept in the
-# cache folder for the next run. cargo-fuzz is installed in that folder once. If the installation fails, the script
-# prints a message and exits with status 0. tests/tests/fuzz_seeds.rs checks the seeds (the inputs in tests/fuzz/seeds)
-# without cargo-fuzz.
+# The targets run at the lowest priority. Useful inputs are kept in the cache folder for the next run, and cargo-fuzz is
+# installed there once. tests/tests/fuzz_seeds.rs checks the seeds (the inputs in tests/fuzz/seeds) without cargo-fuzz.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . .ci/env.sh
@@ -28,7 +26,7 @@ fuzz() {
     local target=$1 learned="$MERIDIAN_CACHE/fuzz/$1" log status=0
     mkdir -p "$learned"
     log=$(mktemp)
-    # Each input may use 1 GiB of memory and run for 300 s. The time limit is high because tests run at the same time.
+    # Each input may use 1 GiB of memory and run for 300 s. The time limit is high because all targets run at once.
     "$CARGO_TARGET_DIR/$triple/release/$target" "$learned" "tests/fuzz/seeds/$target" -timeout=300 -rss_limit_mb=1024 \
         -max_total_time="${FUZZ_SECONDS:-60}" -artifact_prefix="$learned." >"$log" 2>&1 || status=$?
     if [ "$status" = 0 ]; then
