@@ -14,13 +14,34 @@ build_rocksdb_archive() {
     mkdir -p "$rocksdb_archive" && bash .ci/rocksdb.sh "$rocksdb_archive/librocksdb.a"
 }
 
-# Makes cargo compile the crates of the workspace again if another clone has used the build folder last. Cargo compares
-# only modification times, so it would otherwise run the code and the tests of that other clone.
+# Makes cargo compile what differs from the clone that has used the build folder last. Cargo compares only modification
+# times, so it would otherwise run the code of that other clone, or compile everything in a fresh clone.
 discard_builds_of_other_clones() {
-    local last="$CARGO_TARGET_DIR/last-clone"
-    [ "$(cat "$last" 2>/dev/null)" != "$PWD" ] || return 0
-    rm -rf "$CARGO_TARGET_DIR"/*/.fingerprint/meridian-*
-    mkdir -p "$CARGO_TARGET_DIR" && echo "$PWD" >"$last"
+    local record="$CARGO_TARGET_DIR/last-clone" last
+    last=$(cat "$record" 2>/dev/null || true)
+    [ "$last" != "$PWD" ] || return 0
+    copy_modification_times "$last"
+    # Cargo knows the inputs outside a crate's folder by absolute paths, which still lead to the other clone.
+    if [ -n "$last" ]; then
+        find "$CARGO_TARGET_DIR" -path '*/.fingerprint/meridian-*/dep-*' -exec grep -qF "$last/" {} \; -delete
+    fi
+    mkdir -p "$CARGO_TARGET_DIR" && echo "$PWD" >"$record"
+}
+
+# Gives each file and folder the modification time that it has in the clone $1 if it is equal there, and otherwise the
+# current time. A source file that compiles the path of its clone into a program counts as different.
+copy_modification_times() {
+    local path other
+    find . -name .git -prune -o -print0 | while IFS= read -r -d '' path; do
+        other="${1:-/nonexistent}/$path"
+        if [ -d "$path" ] && [ -d "$other" ] && [ "$(ls -A "$path")" = "$(ls -A "$other")" ]; then
+            touch -r "$other" "$path"
+        elif [ -f "$path" ] && cmp -s "$path" "$other" && ! grep -q CARGO_MANIFEST_DIR "$path"; then
+            touch -r "$other" "$path"
+        else
+            touch -c "$path"
+        fi
+    done
 }
 
 # Sets the commit that `meridian --version` prints. A new value causes a recompilation, so only release builds call this
