@@ -20,8 +20,11 @@ use meridian_types::Timestamp;
 use meridian_workers::contain_panics;
 use tokio::io::AsyncWriteExt;
 
-/// The bytes that can be in flight in each direction, and the size of the buffers at both ends.
-const CONNECTION_BYTES: usize = 128 << 10;
+/// The bytes that can be in flight in each direction. A slow client keeps the pipe and the buffers full, and no memory
+/// budget counts them, so they are small.
+const PIPE_BYTES: usize = 16 << 10;
+/// The size of the buffers at both ends. The largest head that a client port accepts must fit.
+const BUFFER_BYTES: usize = 32 << 10;
 /// The maximum size of a response that is read into memory, in bytes. The largest is a page of a listing.
 const WHOLE_BYTES_MAX: usize = 16 << 20;
 
@@ -58,7 +61,7 @@ impl Transport for InMemory {
 impl InMemory {
     /// Sends a request. The bodies of the request and of the response are streamed.
     pub async fn exchange(&self, request: Request<Body>) -> Result<Response<Incoming>, String> {
-        let (near, mut far) = tokio::io::duplex(CONNECTION_BYTES);
+        let (near, mut far) = tokio::io::duplex(PIPE_BYTES);
         let (s3, peer) = (S3Handler::clone(&self.s3), self.peer);
         let service = service_fn(move |request: Request<Incoming>| {
             let responding = s3(request.map(RequestBody::unmeasured), peer);
@@ -67,7 +70,7 @@ impl InMemory {
         tokio::spawn(contain_panics(async move {
             // An error can be ignored here, because the client side of the connection reports it too.
             let _ = hyper::server::conn::http1::Builder::new()
-                .max_buf_size(CONNECTION_BYTES)
+                .max_buf_size(BUFFER_BYTES)
                 .serve_connection(TokioIo::new(&mut far), service)
                 .await;
             // After an early refusal, the client side may still be writing. It must not fail before it has read the
@@ -76,7 +79,7 @@ impl InMemory {
             let _ = tokio::io::copy(&mut far, &mut tokio::io::sink()).await;
         }));
         let mut client = hyper::client::conn::http1::Builder::new();
-        let connecting = client.max_buf_size(CONNECTION_BYTES).handshake(TokioIo::new(near));
+        let connecting = client.max_buf_size(BUFFER_BYTES).handshake(TokioIo::new(near));
         let (mut sender, connection) = connecting.await.map_err(inside)?;
         tokio::spawn(contain_panics(connection)); // this task ends when `sender` and the response are dropped
         let (mut parts, body) = request.into_parts();
