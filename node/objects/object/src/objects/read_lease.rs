@@ -48,7 +48,7 @@ impl ReadLease for RowLease {
         let mut reason = "it was replaced or deleted meanwhile".to_owned();
         if !self.is_replaced {
             match self.is_there().await {
-                Ok(true) => self.found_at = now,
+                Ok(true) => (self.found_at, reason) = (now, "its metadata took too long to read".to_owned()),
                 Ok(false) => self.is_replaced = true,
                 Err(error) => reason = error.to_string(),
             }
