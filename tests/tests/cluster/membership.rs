@@ -218,6 +218,10 @@ fn prepare(datacenters: u16, size: &Size) -> Result<Cluster> {
     for node in cluster.nodes() {
         set_timing(&cluster, &node, "silent_after_ms", 3000)?;
         set_number(&cluster, &node, "limits", "volume_size_mib", size.volume_mib as i64)?;
+        if size.is_strict {
+            // The default. With the 2 s of other tests, a read fails if it has to wait that long for a new leader.
+            set_timing(&cluster, &node, "read_grace_ms", 60_000)?;
+        }
     }
     Ok(cluster)
 }
