@@ -61,7 +61,7 @@ impl ShellMistake {
 impl PlantedBug {
     /// Returns all bugs, beginning with the bugs in the production code.
     pub fn all() -> impl Iterator<Item = PlantedBug> {
-        let core = Planted::ALL.iter().copied().map(PlantedBug::Core);
+        let core = Planted::IN_CORES.iter().copied().map(PlantedBug::Core);
         core.chain(ShellMistake::ALL.into_iter().map(PlantedBug::Shell))
     }
 }

@@ -17,10 +17,10 @@ use std::time::Duration;
 use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
 };
+use meridian_env::net::UdpSocket;
 use meridian_types::{ClusterId, DatacenterId, NodeId, NodeName};
 use meridian_workers::{Health, StopOnDrop, Workers};
 use parking_lot::Mutex;
-use tokio::net::UdpSocket;
 use tokio::sync::{Notify, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{error, warn};

@@ -14,9 +14,9 @@ use anyhow::Context;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use meridian_env::net::UdpSocket;
 use meridian_types::Timestamp;
 use parking_lot::Mutex;
-use tokio::net::UdpSocket;
 use tracing::debug;
 
 use crate::counters::{DropReason, GossipCounters};

@@ -115,6 +115,9 @@ impl Survivors {
     /// The bytes that the survivors in `leaving` have, and that must still be copied before they may leave. Each byte
     /// needs two mirrors in the survivors that stay, or one if only one survivor stays.
     pub fn bytes_to_hand_over(&self, leaving: &BTreeSet<DatacenterId>) -> u64 {
+        if Planted::InheritedMirrorsIgnored.is_enabled() {
+            return 0;
+        }
         let (leaves, stays): (Vec<_>, Vec<_>) = self.0.iter().partition(|(survivor, _)| leaving.contains(*survivor));
         let left = |volume: VolumeId| {
             let length = |remains: &Option<Remains>| {
@@ -132,7 +135,7 @@ impl Survivors {
     /// survivors in `leaving`. From the same reports every survivor computes the same assignment. No volume is assigned
     /// until all survivors have reported.
     pub fn further_mirrors(&self, own: DatacenterId, leaving: &BTreeSet<DatacenterId>) -> Vec<VolumeId> {
-        if self.0.values().any(Option::is_none) {
+        if self.0.values().any(Option::is_none) || Planted::InheritedMirrorsIgnored.is_enabled() {
             return Vec::new();
         }
         let staying = || self.0.iter().filter(|(survivor, _)| !leaving.contains(*survivor));

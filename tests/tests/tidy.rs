@@ -283,29 +283,21 @@ fn modules_of_the_s3_gateway_use_only_lower_ones() {
     demand_none("imports from higher modules", &problems);
 }
 
-/// Planted bugs are deliberate bugs that the simulations must find. A type that implements `Plant` selects which bugs
-/// are enabled. All shipped code uses the type `Sound`, which enables no bugs. The only other `Plant`
-/// type is in `chaos`, and no shipped crate depends on `chaos`. So no build flag, feature or configuration can enable a
-/// planted bug in the binary.
+/// Planted bugs are deliberate bugs that the simulations must find. A bug is enabled by a type that implements `Plant`,
+/// or for a whole thread. Only the crates in `chaos` do either, and no shipped crate depends on them.
 #[test]
 fn no_planted_bug_can_be_enabled_in_the_binary() {
     let mut problems = Vec::new();
     let mut plants = BTreeSet::new();
     for path in rust_files(&root()).iter().filter(|path| !path.ends_with("tidy.rs")) {
         let (text, place) = (fs::read_to_string(path).unwrap(), shown(path));
-        let is_pure = PURE_CRATES.iter().any(|krate| place.starts_with(&format!("{krate}/")));
-        let is_simulation = place.starts_with("chaos/");
-        // `repair_rows.rs` counts as pure, because it is part of the control group's state machine.
-        let is_pure = is_pure || place == "node/data/control/src/state/repair_rows.rs";
-        let is_pure = is_pure || place.starts_with("node/data/replicas/src/protocol/");
+        let may_enable = place.starts_with("chaos/") || place == "proto/types/src/plant.rs";
         for (number, line) in text.lines().enumerate() {
             if line.contains("Plant for ") {
                 plants.insert(place.clone());
             }
-            let names_a_mistake =
-                line.contains("Planted::") || line.contains("::planted(") || line.contains("_planted(");
-            if names_a_mistake && !is_pure && !is_simulation {
-                problems.push(format!("{place}:{} names a planted bug", number + 1));
+            if line.contains("enable_on_this_thread") && !may_enable {
+                problems.push(format!("{place}:{} enables a planted bug", number + 1));
             }
         }
     }
@@ -315,7 +307,9 @@ fn no_planted_bug_can_be_enabled_in_the_binary() {
     for member in workspace["workspace"]["members"].as_array().unwrap().iter().filter_map(|member| member.as_str()) {
         let text = fs::read_to_string(root().join(member).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = toml::from_str(&text).unwrap();
-        if member != "tests" && manifest["dependencies"].as_table().unwrap().contains_key("meridian-chaos") {
+        let is_chaos = |name: &String| name.starts_with("meridian-chaos") || name == "meridian-simulator";
+        let is_shipped = member != "tests" && !member.starts_with("chaos");
+        if is_shipped && manifest["dependencies"].as_table().unwrap().keys().any(is_chaos) {
             problems.push(format!("{member} depends on the simulation"));
         }
     }

@@ -11,11 +11,14 @@ mod output;
 mod running;
 mod signals;
 
+pub use output::Printed;
+
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
+use futures::future::LocalBoxFuture;
 use meridian_server::{UsageError, config, identity, private_files};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing_subscriber::layer::SubscriberExt;
@@ -40,17 +43,22 @@ pub fn main(words: Vec<OsString>) -> ExitCode {
         .thread_name("meridian")
         .build()
         .expect("a tokio runtime");
-    let code = match runtime.block_on(run(cli)) {
-        Ok(code) => code,
-        Err(error) => {
-            output::remark(format!("error: {}", output::in_words(&error)));
-            exit_code_of(&error)
-        }
-    };
+    let code = runtime.block_on(run(cli)).unwrap_or_else(report);
     // A blocking thread that still uses a timer panics when the runtime shuts down. That must not change the exit code.
     drop(std::panic::take_hook());
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     code
+}
+
+/// Runs a command inside the caller's process and runtime, for the operators of the chaos suite. The first word is the
+/// name of the program. Dropping the future interrupts the command, like a kill.
+pub fn run_captured(words: Vec<String>) -> LocalBoxFuture<'static, (ExitCode, Printed)> {
+    Box::pin(output::capture(async move {
+        match Cli::try_parse_from(words) {
+            Ok(cli) => Box::pin(run(cli)).await.unwrap_or_else(report),
+            Err(error) => report(UsageError(error.to_string()).into()),
+        }
+    }))
 }
 
 /// Disables transparent huge pages. With huge pages, each allocator arena occupies megabytes, even if it needs only a
@@ -66,7 +74,9 @@ fn with_all_descriptors() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: allowed.maximum, ..allowed });
 }
 
-fn exit_code_of(error: &anyhow::Error) -> ExitCode {
+/// Prints the error of a command, and returns its exit code.
+fn report(error: anyhow::Error) -> ExitCode {
+    output::remark(format!("error: {}", output::in_words(&error)));
     let bad_input = error.chain().any(|cause| {
         cause.is::<config::ConfigError>() || cause.is::<identity::IdentityError>() || cause.is::<UsageError>()
     });

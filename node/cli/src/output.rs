@@ -3,11 +3,28 @@
 //! Invariants: if the reader closes the pipe early (`| head -1`), the command does not fail and its exit code does not
 //! change. Any other failure to write a result is an error, for example a full disk.
 
+use std::cell::RefCell;
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
+
+/// What a command has printed.
+#[derive(Debug, Default)]
+pub struct Printed {
+    pub results: String,
+    pub remarks: String,
+}
+
+tokio::task_local! {
+    static CAPTURED: RefCell<Printed>;
+}
+
+/// Runs `command`, and returns its output instead of printing it.
+pub async fn capture<T>(command: impl Future<Output = T>) -> (T, Printed) {
+    CAPTURED.scope(RefCell::default(), async { (command.await, CAPTURED.with(RefCell::take)) }).await
+}
 
 /// Writes one or several lines to standard output. Returns false if the reader has closed the pipe.
 ///
@@ -16,6 +33,9 @@ use serde::Serialize;
 pub fn say(text: impl Display) -> Result<bool> {
     // Build the line first and write it once, so that output of other threads can't get in between.
     let line = format!("{text}\n");
+    if CAPTURED.try_with(|printed| printed.borrow_mut().results.push_str(&line)).is_ok() {
+        return Ok(true);
+    }
     let mut output = std::io::stdout().lock();
     unless_closed(output.write_all(line.as_bytes()).and_then(|()| output.flush())).context("write to standard output")
 }
@@ -30,7 +50,10 @@ pub fn say_json(value: &impl Serialize) -> Result<bool> {
 
 /// Writes a remark to standard error. Write errors, such as a closed pipe, are ignored.
 pub fn remark(text: impl Display) {
-    let _ = std::io::stderr().lock().write_all(format!("{text}\n").as_bytes());
+    let line = format!("{text}\n");
+    if CAPTURED.try_with(|printed| printed.borrow_mut().remarks.push_str(&line)).is_err() {
+        let _ = std::io::stderr().lock().write_all(line.as_bytes());
+    }
 }
 
 /// Formats an error with its causes. A cause is omitted if the text already contains it.

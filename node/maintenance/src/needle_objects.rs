@@ -45,7 +45,7 @@ impl NeedleObjects {
             }
             owners
         };
-        let owners = tokio::task::spawn_blocking(search).await.unwrap_or_default().into_iter();
+        let owners = meridian_env::spawn_blocking(search).await.unwrap_or_default().into_iter();
         let found: BTreeMap<_, _> = owners
             .map(|owner| ((owner.volume, owner.needle), (self.local.bucket_name(owner.bucket), owner.key.to_string())))
             .collect();

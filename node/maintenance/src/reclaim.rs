@@ -447,7 +447,7 @@ impl Reclaim {
         read: impl FnOnce(&GroupView) -> Result<T, IndexError> + Send + 'static,
     ) -> Result<T, String> {
         let view = self.local.meta.local_view(partition).map_err(in_words)?;
-        tokio::task::spawn_blocking(move || read(&view)).await.map_err(in_words)?.map_err(in_words)
+        meridian_env::spawn_blocking(move || read(&view)).await.map_err(in_words)?.map_err(in_words)
     }
 
     /// Deletes needles on all replicas. Returns the volumes where that failed, with the reasons.

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use meridian_index::{CopyPhase, CopyReason, CopyRow, queries};
-use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Sequence, Timestamp};
+use meridian_types::{DatacenterId, FeatureLevel, PartitionId, Planted, Sequence, Timestamp};
 use meridian_wire::replication::{CopyStatus, CountAsEmptyRequest};
 use meridian_wire::{call, fields};
 use meridian_workers::{Next, WorkError, Worker, Workers};
@@ -308,7 +308,7 @@ impl FullCopy {
 /// before its copy has begun. It would apply old writes from the start of a log. The copied rows would not remove these
 /// writes again, because the other datacenters have dropped the tombstones of keys that were deleted long ago.
 fn may_pull_logs(due: Option<CopyReason>, copy: Option<&CopyRow>) -> bool {
-    copy.map_or(due.is_none(), |copy| !copy.delays_logs())
+    copy.map_or(due.is_none() || Planted::LogsPulledBeforeCopy.is_enabled(), |copy| !copy.delays_logs())
 }
 
 /// Adds `theirs` to `ours`. `theirs` is the copy progress reported by another node of this datacenter.

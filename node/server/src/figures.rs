@@ -58,7 +58,7 @@ impl Figures {
         if due.is_some_and(|due| begun < due) {
             return;
         }
-        tokio::task::block_in_place(|| usage::show(&self.metrics, meta, of_each_bucket));
+        meridian_env::block_in_place(|| usage::show(&self.metrics, meta, of_each_bucket));
         let pause = begun.elapsed().saturating_sub(USAGE_READ_SHORT) * USAGE_PAUSE_FACTOR;
         *due = Some(Instant::now() + pause);
     }

@@ -35,7 +35,7 @@ pub fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, directory: 
                 .map_err(|error| format!("read the free space of {}: {error}", directory.display()))
         };
         async move {
-            let free = tokio::task::spawn_blocking(read).await??;
+            let free = meridian_env::spawn_blocking(read).await??;
             Ok(gossip.set(KEY, &(free / STEP * STEP).to_string())?)
         }
     });
@@ -51,7 +51,7 @@ pub fn watch(workers: &Workers, room: &Arc<DiskRoom>) {
             room.look();
             room.keep_ballast();
         };
-        async move { Ok(tokio::task::spawn_blocking(look).await?) }
+        async move { Ok(meridian_env::spawn_blocking(look).await?) }
     });
 }
 

@@ -1,13 +1,17 @@
 //! Switches that plant deliberate bugs in the production code, to test that the simulation's checkers find them
 //! (docs/design/testing.md). The code that enforces a rule calls its [`Plant`] to decide whether to break that rule.
 //!
-//! Shipped binaries use [`Sound`], an empty type that always returns false: the compiler drops the other branch. The
-//! only other implementation is in `chaos`, and no binary depends on `chaos`. A test in tests/tests/tidy.rs checks both
-//! facts.
+//! A node uses [`Sound`]. In an optimised build it always returns false, and the compiler drops the other branch. In a
+//! development build, the simulation can enable one bug on its own thread.
 //!
-//! Invariants: only the `Plant` that is passed to the code determines which bugs are active. Configuration, the
-//! environment and build flags have no influence. Only `chaos` and the pure crates, which perform no I/O, refer to
-//! planted bugs.
+//! Invariant: only the crates in `chaos` enable bugs, and the binary does not depend on them. No configuration and no
+//! environment variable enables one. A test in tests/tests/tidy.rs checks this.
+
+use std::cell::Cell;
+
+thread_local! {
+    static ENABLED: Cell<Option<Planted>> = const { Cell::new(None) };
+}
 
 /// One bug, at one line of the shipped code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -124,10 +128,25 @@ pub enum Planted {
     /// The old name of a renamed object is not restored when the new name is lost with its datacenter
     /// (one-owner-after-a-move).
     OldNameNotRestored,
+    /// An expiry gets a new stamp, and so wins against a write that it has not seen (derived-follows-read).
+    ExpiryIsOrdinaryDelete,
+    /// An object whose bytes must be copied is renamed by a write and a delete (derived-follows-read).
+    RenameIsCopyAndDelete,
+    /// A rebuilt datacenter pulls logs before its full copy is committed (rebuild-is-forget-then-join).
+    LogsPulledBeforeCopy,
+    /// A rebuild leaves the keys whose newest bytes are lost as they are (rebuild-is-forget-then-join).
+    LostWritesNotReverted,
+    /// The removal of a datacenter ignores its mirrors of forgotten datacenters (rebuild-is-forget-then-join).
+    InheritedMirrorsIgnored,
+    /// The status still counts a copy that was made and has been lost (count-what-exists).
+    LostCopyCounted,
+    /// A removal wins against a lock that it has not seen (locks-outlive-unseen-removals).
+    UnseenLockIgnored,
 }
 
 impl Planted {
-    pub const ALL: &[Planted] = &[
+    /// The bugs in the pure cores.
+    pub const IN_CORES: &[Planted] = &[
         Planted::WallClockWins,
         Planted::WallClockStamped,
         Planted::RemoteStampNotMerged,
@@ -172,6 +191,28 @@ impl Planted {
         Planted::EarlierNamesForgotten,
         Planted::OldNameNotRestored,
     ];
+
+    /// The bugs that only a simulation of whole nodes can find.
+    pub const IN_NODES: &[Planted] = &[
+        Planted::ExpiryIsOrdinaryDelete,
+        Planted::RenameIsCopyAndDelete,
+        Planted::LogsPulledBeforeCopy,
+        Planted::LostWritesNotReverted,
+        Planted::InheritedMirrorsIgnored,
+        Planted::LostCopyCounted,
+        Planted::UnseenLockIgnored,
+    ];
+
+    /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.
+    pub fn enable_on_this_thread(self) {
+        ENABLED.set(Some(self));
+    }
+
+    /// Whether a simulation has enabled this bug. Always false in an optimised build.
+    #[inline(always)]
+    pub fn is_enabled(self) -> bool {
+        cfg!(debug_assertions) && ENABLED.get() == Some(self)
+    }
 }
 
 /// Decides which bugs are active.
@@ -179,14 +220,14 @@ pub trait Plant: Copy + std::fmt::Debug + Send + Sync + 'static {
     fn has(self, planted: Planted) -> bool;
 }
 
-/// No bug: used by every binary.
+/// Adds no bug of its own. A node passes it to the pure cores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sound;
 
 impl Plant for Sound {
     #[inline(always)]
-    fn has(self, _: Planted) -> bool {
-        false
+    fn has(self, planted: Planted) -> bool {
+        planted.is_enabled()
     }
 }
 
@@ -196,7 +237,7 @@ mod tests {
 
     #[test]
     fn production_code_has_no_planted_bug_and_no_overhead() {
-        assert!(Planted::ALL.iter().all(|planted| !Sound.has(*planted)));
+        assert!(Planted::IN_CORES.iter().chain(Planted::IN_NODES).all(|planted| !Sound.has(*planted)));
         assert_eq!(std::mem::size_of::<Sound>(), 0);
     }
 }

@@ -10,7 +10,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
+use meridian_env::net::TcpStream;
 
 use crate::link_gate::LinkGate;
 use crate::pipe::BoxedPipe;
@@ -38,9 +38,7 @@ impl Dialer {
         if let Some(connect) = &self.0 {
             return connect(address.to_owned()).await;
         }
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(Box::new(stream))
+        Ok(Box::new(TcpStream::connect(address).await?))
     }
 
     /// Returns a dialer for connections to other datacenters. Its connections use the same network as `self`, but fail

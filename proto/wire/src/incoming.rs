@@ -1,18 +1,18 @@
-//! Accepts the connections of the gRPC port, at most `CONNECTIONS_MAX` at once. This module sets TCP_NODELAY on each
-//! connection, because tonic does so only for listeners that it binds itself.
+//! Accepts the connections of the gRPC port, at most `CONNECTIONS_MAX` at once.
 //!
 //! Invariants: a connection above the limit is closed before any byte is read, even before the TLS handshake. If
 //! `accept` fails, for example because no file descriptor is free, the listener pauses but never closes the port.
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use meridian_env::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 use tonic::codegen::tokio_stream::Stream;
@@ -24,13 +24,13 @@ use crate::limits::CONNECTIONS_MAX;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The connections of a bound listener.
-pub fn incoming(listener: TcpListener) -> Incoming {
+pub fn incoming(listener: impl Into<TcpListener>) -> Incoming {
     incoming_limited(listener, CONNECTIONS_MAX)
 }
 
 /// `incoming` with another limit.
-pub fn incoming_limited(listener: TcpListener, connections_max: usize) -> Incoming {
-    Incoming { listener, places: Arc::new(Semaphore::new(connections_max)), pause: None }
+pub fn incoming_limited(listener: impl Into<TcpListener>, connections_max: usize) -> Incoming {
+    Incoming { listener: listener.into(), places: Arc::new(Semaphore::new(connections_max)), pause: None }
 }
 
 /// An endless stream of accepted connections, with a limit on how many are open at once.
@@ -51,11 +51,9 @@ impl Stream for Incoming {
                 self.pause = None;
             }
             match std::task::ready!(self.listener.poll_accept(context)) {
-                Ok((stream, _)) => {
+                Ok((stream, from)) => {
                     if let Ok(place) = Arc::clone(&self.places).try_acquire_owned() {
-                        // Ignore a failure, because the connection also works without TCP_NODELAY.
-                        let _ = stream.set_nodelay(true);
-                        return Poll::Ready(Some(Ok(Connection { stream, _place: place })));
+                        return Poll::Ready(Some(Ok(Connection { stream, from, _place: place })));
                     }
                     // The limit is reached, so close the connection. The peer retries later.
                     drop(stream);
@@ -70,6 +68,7 @@ impl Stream for Incoming {
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
+    from: SocketAddr,
     _place: OwnedSemaphorePermit,
 }
 
@@ -77,7 +76,7 @@ impl Connected for Connection {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
-        self.stream.connect_info()
+        TcpConnectInfo { local_addr: None, remote_addr: Some(self.from) }
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::io;
 
+use meridian_env::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 
 /// The byte stream of a connection.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -25,9 +25,6 @@ impl Listener for TcpListener {
     type Stream = TcpStream;
 
     async fn accept(&self) -> io::Result<TcpStream> {
-        let (stream, _) = TcpListener::accept(self).await?;
-        // Ignore a failure, because the connection also works without TCP_NODELAY, only slower.
-        let _ = stream.set_nodelay(true);
-        Ok(stream)
+        Ok(TcpListener::accept(self).await?.0)
     }
 }

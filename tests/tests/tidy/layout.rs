@@ -11,9 +11,9 @@ use crate::{PURE_CRATES, demand_none, root, rust_files, shown};
 /// The folders of the workspace, the lowest layer first. A crate may depend on the crates of its own and of lower
 /// layers. Cargo itself refuses a cycle inside a layer.
 const LAYERS: [&[&str]; 15] = [
-    &["proto"],
+    &["proto/types"],
     &["topology", "replicator"],
-    &["node/base", "gossip"],
+    &["node/base", "gossip", "proto/wire"],
     &["node/clients"],
     &["node/metadata"],
     &["node/data"],
@@ -51,7 +51,7 @@ fn members() -> Vec<(String, toml::Table)> {
 /// The folder and the files of each crate that is a part of the binary.
 fn shipped_crates() -> impl Iterator<Item = (String, Vec<SourceFile>)> {
     let folders = members().into_iter().map(|(folder, _)| folder);
-    folders.filter(|folder| folder != "chaos" && folder != "tests").map(|folder| {
+    folders.filter(|folder| !folder.starts_with("chaos") && folder != "tests").map(|folder| {
         let files = shipped_files(&root().join(&folder).join("src"));
         (folder, files)
     })
@@ -83,6 +83,48 @@ fn crates_depend_only_on_lower_layers() {
         }
     }
     demand_none("dependencies that violate the layers", &problems);
+}
+
+/// Code that the simulation can't run would never be tested there, or would make seeds unrepeatable. Clippy can't check
+/// this rule, because it does not distinguish shipped code from its tests.
+#[test]
+fn nodes_reach_threads_sockets_and_files_only_through_env() {
+    const THREADS: &[&str] = &[
+        "task :: spawn_blocking",
+        ". spawn_blocking",
+        "task :: block_in_place",
+        "thread :: spawn",
+        "thread :: Builder",
+        "thread :: sleep",
+    ];
+    const SOCKETS: &[&str] = &["tokio :: net", "std :: net :: Tcp", "std :: net :: Udp"];
+    const FILES: &[&str] = &["std :: fs", "tokio :: fs", " RealDisk"];
+    // These don't run inside a node, or they are the way to the machine.
+    const OUTSIDE: [&str; 3] = ["node/base/env", "node/cli", "node/clients/mount"];
+    let exceptions = [
+        (THREADS, "node/base/traces"),                          // the exporter
+        (THREADS, "node/base/workers"),                         // only on request
+        (THREADS, "node/data/chunks/src/md5_lanes.rs"),         // not used in a simulation
+        (THREADS, "node/gateways/http/listener/src/access.rs"), // the access log
+        (THREADS, "node/metadata/raft/src/salvage.rs"),         // RocksDB's tables
+        (SOCKETS, "node/server/src/config/address.rs"),         // DNS
+        (FILES, "node/base/authorities"),                       // certificates
+        (FILES, "node/gateways/http/listener"),                 // certificates and the access log
+        (FILES, "node/metadata/store"),                         // RocksDB's files
+        (FILES, "node/server"),                                 // configuration, identity and secrets
+        (FILES, "proto/wire/src/tls.rs"),                       // certificates
+    ];
+    let mut problems = Vec::new();
+    for file in shipped_crates().filter(|(folder, _)| !OUTSIDE.contains(&folder.as_str())).flat_map(|(_, files)| files)
+    {
+        let (place, code) = (shown(&file.path), file.tokens.join(" "));
+        let is_banned =
+            |kind: &&[&str]| !exceptions.iter().any(|(allowed, at)| allowed == kind && place.starts_with(at));
+        let used =
+            [THREADS, SOCKETS, FILES].into_iter().filter(is_banned).flatten().filter(|path| code.contains(**path));
+        problems.extend(used.map(|path| format!("{place} uses {}", path.replace(' ', ""))));
+    }
+    demand_none("uses of the machine that must go through meridian_env", &problems);
 }
 
 #[test]

@@ -7,6 +7,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use meridian_types::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::simulation;
+
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {
     /// The wall clock, in milliseconds, as a timestamp with a logical part of zero.
@@ -47,6 +49,9 @@ impl Clock for SystemClock {
     }
 
     fn monotonic_ms(&self) -> u64 {
+        if let Some(machine) = simulation::current() {
+            return machine.monotonic_ms();
+        }
         let now = clock_gettime(ClockId::Boottime);
         now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
     }

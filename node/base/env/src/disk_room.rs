@@ -26,6 +26,7 @@ use parking_lot::{Condvar, Mutex};
 use rustix::fs::FallocateFlags;
 
 use crate::free_bytes;
+use crate::simulation::is_simulated;
 
 /// The file that is deleted to make room.
 const BALLAST_NAME: &str = "ballast";
@@ -97,7 +98,7 @@ impl DiskRoom {
             ballast_free_min: reserve + 2 * BALLAST_BYTES,
             free,
             room: AtomicU8::new(Room::Metadata as u8),
-            has_no_ballast: AtomicBool::new(false),
+            has_no_ballast: AtomicBool::new(is_simulated()),
             closed: Mutex::new(false),
             changed: Condvar::new(),
         }

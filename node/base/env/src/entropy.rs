@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use meridian_types::{Cookie, RequestId};
 
-use crate::Random;
+use crate::simulation;
 
 /// The number of bytes that a thread generates in advance. One large call is much cheaper than many small ones.
 const AHEAD: usize = 512;
@@ -15,16 +15,17 @@ const AHEAD: usize = 512;
 struct Ahead {
     bytes: [u8; AHEAD],
     used: usize,
-    /// Replaces the operating system in a simulation.
-    seeded: Option<Random>,
 }
 
 thread_local! {
-    static DRAWN: RefCell<Ahead> = const { RefCell::new(Ahead { bytes: [0; AHEAD], used: AHEAD, seeded: None }) };
+    static DRAWN: RefCell<Ahead> = const { RefCell::new(Ahead { bytes: [0; AHEAD], used: AHEAD }) };
 }
 
 /// Fills `bytes` with random bytes suitable for cryptographic keys.
 pub fn fill(bytes: &mut [u8]) {
+    if let Some(machine) = simulation::current() {
+        return machine.fill_random(bytes);
+    }
     // Without entropy a node can create neither keys nor ids, so it must not continue.
     aws_lc_rs::rand::fill(bytes).expect("the operating system gives entropy");
 }
@@ -36,19 +37,10 @@ pub fn secret<const LENGTH: usize>() -> [u8; LENGTH] {
     bytes
 }
 
-/// Makes the ids and the jitter of the calling thread depend only on `seed`, for a simulation. It does not affect
-/// `fill` and `secret`.
-pub fn seed_thread(seed: u64) {
-    DRAWN.set(Ahead { bytes: [0; AHEAD], used: AHEAD, seeded: Some(Random::new(seed)) });
-}
-
 fn array<const LENGTH: usize>() -> [u8; LENGTH] {
     DRAWN.with_borrow_mut(|ahead| {
         if ahead.used + LENGTH > AHEAD {
-            match &mut ahead.seeded {
-                Some(random) => ahead.bytes = random.bytes(),
-                None => fill(&mut ahead.bytes),
-            }
+            fill(&mut ahead.bytes);
             ahead.used = 0;
         }
         let mut bytes = [0; LENGTH];
@@ -90,17 +82,5 @@ mod tests {
         ids.dedup();
         assert_eq!(ids.len(), 1000);
         assert!((0..100).all(|_| below(7) < 7));
-    }
-
-    #[test]
-    fn a_seed_repeats_ids_but_not_secrets() {
-        let draw = |seed| {
-            seed_thread(seed);
-            ((0..100).map(|_| request_id()).collect::<Vec<_>>(), secret::<16>())
-        };
-        let (first, again, other) = (draw(1), draw(1), draw(2));
-        assert_eq!(first.0, again.0);
-        assert_ne!(first.0, other.0);
-        assert_ne!(first.1, again.1);
     }
 }

@@ -5,13 +5,15 @@
 use std::io;
 use std::path::Path;
 
+use crate::{RealDisk, simulation};
+
 /// Bytes that may still be written below `path`.
 ///
 /// # Errors
 /// The system's error for the path.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let stat = rustix::fs::statvfs(path)?;
-    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    let simulated = simulation::current().and_then(|machine| machine.disk().free_bytes(path));
+    simulated.map_or_else(|| RealDisk::available_bytes(path), Ok)
 }
 
 /// Size of the file system that `path` is on, in bytes.

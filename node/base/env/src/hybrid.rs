@@ -14,16 +14,15 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use meridian_replicator::{ClockConfig, ClockError, ClockGuard};
 use meridian_types::Timestamp;
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::bound::{BoundError, BoundFile};
-use crate::{Clock, Disk, RealDisk};
+use crate::{Clock, Disk, Thread, local_disk};
 
 /// The longest time that a waiter sleeps before it tries again. The waiter wakes earlier when the bound advances.
 const RETRY_MS: u64 = 20;
@@ -38,14 +37,14 @@ const RESTART_WAIT_SKEWS_MAX: u64 = 2;
 pub struct HybridClock {
     shared: Arc<Shared>,
     config: ClockConfig,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<Thread>,
 }
 
 struct Shared {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
     /// Wakes the thread to persist a bound or to stop.
-    wanted: Condvar,
+    wanted: Notify,
     /// Wakes blocked threads when the bound has advanced or can no longer advance.
     moved: Condvar,
     /// Wakes async tasks on the same events as `moved`. The value has no meaning.
@@ -69,13 +68,13 @@ struct State {
 
 impl HybridClock {
     /// Opens the clock. Its bound is stored in the file `path`, which is created if it is missing. The file gets its
-    /// own `RealDisk`, so an I/O error on another file does not stop the clock.
+    /// own `Disk`, so an I/O error on another file does not stop the clock.
     ///
     /// # Errors
     /// `BoundError::Damaged` when the previous process's bound cannot be read. Without that bound, this node could
     /// issue a stamp twice.
     pub fn open(path: &Path, clock: Arc<dyn Clock>, config: ClockConfig) -> Result<Arc<Self>, BoundError> {
-        Self::open_on(&*RealDisk::new(), path, clock, config)
+        Self::open_on(&*local_disk(), path, clock, config)
     }
 
     /// `open` on the given disk.
@@ -90,7 +89,7 @@ impl HybridClock {
         let shared = Arc::new(Shared {
             clock,
             state: Mutex::new(State { guard, wanted: None, notes_given_up: false, stopping: false }),
-            wanted: Condvar::new(),
+            wanted: Notify::new(),
             moved: Condvar::new(),
             progress: watch::Sender::new(0),
             failed: OnceLock::new(),
@@ -98,8 +97,7 @@ impl HybridClock {
             given_up: AtomicBool::new(is_given_up),
             step_wait_until_ms: AtomicU64::new(0),
         });
-        let persister = shared.clone();
-        let thread = std::thread::Builder::new().name("clock-bound".to_owned()).spawn(move || persister.persist(file));
+        let thread = Thread::spawn("clock-bound".to_owned(), Arc::clone(&shared).persist(file));
         let thread = thread.map_err(|error| crate::DiskError::io("start the thread of", path, error))?;
         Ok(Arc::new(Self { shared, config, thread: Some(thread) }))
     }
@@ -144,7 +142,8 @@ impl HybridClock {
                 Ok(stamp) => return Ok(stamp),
                 Err(error) => {
                     let wait = self.retry_after(&error).ok_or(error)?;
-                    self.shared.moved.wait_for(&mut state, wait);
+                    let thread = self.thread.as_ref().expect("it is taken only when the clock is dropped");
+                    thread.wait(&self.shared.moved, &mut state, wait);
                 }
             }
         }
@@ -274,8 +273,7 @@ impl Drop for HybridClock {
         self.shared.state.lock().stopping = true;
         self.shared.wanted.notify_one();
         if let Some(thread) = self.thread.take() {
-            // If the thread panicked, the panic hook has already printed it.
-            let _ = thread.join();
+            thread.join();
         }
     }
 }
@@ -311,27 +309,20 @@ impl Shared {
     }
 
     /// The thread: persists each requested bound, one at a time.
-    fn persist(&self, mut file: BoundFile) {
+    async fn persist(self: Arc<Self>, mut file: BoundFile) {
         loop {
-            let bound = {
+            let (notes_given_up, stopping, wanted) = {
                 let mut state = self.state.lock();
-                loop {
-                    if std::mem::take(&mut state.notes_given_up) {
-                        break None;
-                    }
-                    if state.stopping {
-                        return;
-                    }
-                    if let Some(bound) = state.wanted {
-                        break Some(bound);
-                    }
-                    self.wanted.wait(&mut state);
-                }
+                (std::mem::take(&mut state.notes_given_up), state.stopping, state.wanted)
             };
-            let Some(bound) = bound else {
-                if let Err(error) = file.write_given_up() {
-                    tracing::error!(%error, "could not durably record that the datacenter was given up");
-                }
+            if notes_given_up && let Err(error) = file.write_given_up() {
+                tracing::error!(%error, "could not durably record that the datacenter was given up");
+            }
+            if stopping {
+                return;
+            }
+            let Some(bound) = wanted else {
+                self.wanted.notified().await;
                 continue;
             };
             let written = file.write(bound);

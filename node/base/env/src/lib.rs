@@ -1,5 +1,5 @@
-//! This crate provides all access to the clock, entropy and the disk. Other code in `node/` uses these resources
-//! through a trait or a handle, so that tests and simulations can replace them.
+//! This crate provides all access to the clock, entropy, the disk, threads and sockets, so that tests and the
+//! simulation can replace them (module `simulation`).
 //!
 //! This crate makes no decisions about data: `ClockGuard` decides which stamps (the timestamps of changes) may be
 //! issued, and the code that owns a file defines the file's contents.
@@ -15,9 +15,12 @@ mod clock;
 pub mod disk;
 mod disk_room;
 pub mod entropy;
+mod executor;
 mod free_space;
 mod hybrid;
+pub mod net;
 mod random;
+pub mod simulation;
 mod stop_point;
 
 pub use backoff::Backoff;
@@ -25,8 +28,10 @@ pub use bound::BoundError;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use disk::{Disk, DiskError, DiskFile, OnDemandDisk, RealDisk};
 pub use disk_room::{BALLAST_BYTES, DiskRoom, Room};
+pub use executor::{Thread, block_in_place, spawn_blocking};
 pub use free_space::{free_bytes, says_no_space, size_bytes};
 pub use hybrid::HybridClock;
 pub use meridian_replicator::{ClockConfig, ClockError};
 pub use random::Random;
+pub use simulation::local_disk;
 pub use stop_point::stop_point;

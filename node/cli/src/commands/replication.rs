@@ -81,7 +81,9 @@ pub async fn replication_wait(connection: &ConnectionArgs, args: &WaitArgs) -> R
     };
     let spinner = ProgressBar::new_spinner().with_message(format!("waiting for {}", args.destinations.join(", ")));
     spinner.set_style(ProgressStyle::with_template("{spinner} {msg} ({elapsed})")?);
-    spinner.enable_steady_tick(Duration::from_millis(100));
+    if !spinner.is_hidden() {
+        spinner.enable_steady_tick(Duration::from_millis(100));
+    }
     let report: Result<WaitReport> =
         client.post("/admin/v1/replication/wait", &request, args.timeout + CALL_DEADLINE).await;
     spinner.finish_and_clear();

@@ -6,6 +6,7 @@
 //! Invariants: the server is not trusted. Every wait has a timeout, a body that is read into memory has a size limit,
 //! and redirects are not followed.
 
+mod connector;
 mod signer;
 mod transport;
 pub mod xml;

@@ -10,10 +10,11 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use rustls::ClientConfig;
 use tokio::time::timeout;
+
+use crate::connector::Connector;
 
 /// The largest response that `HttpClient::call` reads, in bytes.
 const RESPONSE_SIZE_MAX: usize = 16 << 20;
@@ -31,19 +32,13 @@ pub enum SendError {
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub struct HttpClient(Client<HttpsConnector<HttpConnector>, RequestBody>);
+pub struct HttpClient(Client<HttpsConnector<Connector>, RequestBody>);
 
 impl HttpClient {
     /// Without `connect_timeout`, connecting may take as long as the whole request.
     pub fn new(tls: ClientConfig, connect_timeout: Option<Duration>) -> Self {
-        let mut tcp = HttpConnector::new();
-        // Accept `https` URLs too, because the TLS connector wraps this TCP connector.
-        tcp.enforce_http(false);
-        // Headers and body are written separately, so Nagle's algorithm would delay the body.
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(connect_timeout);
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
-        Self(Client::builder(TokioExecutor::new()).build(connector.wrap_connector(tcp)))
+        Self(Client::builder(TokioExecutor::new()).build(connector.wrap_connector(Connector::new(connect_timeout))))
     }
 
     /// Sends a request, and waits for the head of the response.

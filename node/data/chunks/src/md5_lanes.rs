@@ -15,6 +15,7 @@ use std::sync::OnceLock;
 
 use bytes::{Buf, Bytes};
 use md5_many::{Md5Many, Md5State};
+use meridian_env::simulation::is_simulated;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 
@@ -131,7 +132,13 @@ impl BodyMd5 {
 
     /// Passes all waiting bytes to the thread, once it has finished the previous piece.
     async fn hand_over(&mut self) -> Result<(), ChunkError> {
-        let state = self.here().await?;
+        let mut state = self.here().await?;
+        if is_simulated() {
+            // The thread belongs to the whole process, and a simulation has many nodes in one process.
+            state.update(&std::mem::take(&mut self.waiting));
+            self.state = Hashed::Here(state);
+            return Ok(());
+        }
         let (result, hashed) = oneshot::channel();
         let data = std::mem::replace(&mut self.waiting, Vec::with_capacity(WAITING_SIZE_MAX)).into();
         let piece = Piece { state, data, result };

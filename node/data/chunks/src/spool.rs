@@ -158,7 +158,7 @@ impl SpooledChunk {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, DiskError> + Send + 'static,
 ) -> Result<T, ChunkError> {
-    match tokio::task::spawn_blocking(work).await {
+    match meridian_env::spawn_blocking(work).await {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(error)) => {
             tracing::error!(%error, "bytes of a slow upload could not be kept on disk");

@@ -81,7 +81,7 @@ impl Inner {
     async fn copy(&self, placement: &Placement, length: u64) -> Result<(), ReplicaError> {
         let Placement { volume, epoch, generation, .. } = *placement;
         let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
-        let begun = tokio::task::spawn_blocking(move || volumes.begin_filling(header)).await;
+        let begun = meridian_env::spawn_blocking(move || volumes.begin_filling(header)).await;
         let mut offset = begun.map_err(|_| VolumeError::ShuttingDown)??;
         self.fenced(volume, epoch);
         if offset < length {

@@ -163,7 +163,7 @@ impl PrimaryReplica {
     fn put(self: &Arc<Self>, item: Item) {
         if self.inbox.put(item) {
             let replica = Arc::clone(self);
-            tokio::task::spawn_blocking(move || replica.work());
+            meridian_env::spawn_blocking(move || replica.work());
         }
     }
 

@@ -277,7 +277,7 @@ impl Inner {
         // The call may be a repetition, and then the volume may already have data.
         let is_new = volumes.role(placement.volume).is_none();
         let create = move || if primary { volumes.create(header) } else { volumes.create_secondary(header) };
-        tokio::task::spawn_blocking(create).await.map_err(|_| VolumeError::ShuttingDown)??;
+        meridian_env::spawn_blocking(create).await.map_err(|_| VolumeError::ShuttingDown)??;
         if primary && is_new {
             self.known_writes.created(placement.volume);
         }

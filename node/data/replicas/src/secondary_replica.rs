@@ -69,7 +69,8 @@ impl SecondaryReplica {
     fn put(self: &Arc<Self>, item: Item) {
         if self.inbox.put(item) {
             let replica = Arc::clone(self);
-            self.runtime.spawn_blocking(move || replica.work());
+            let _runtime = self.runtime.enter();
+            meridian_env::spawn_blocking(move || replica.work());
         }
     }
 

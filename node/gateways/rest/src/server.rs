@@ -12,6 +12,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
+use meridian_env::net::TcpListener;
 use meridian_http_api::{Caller, S3Handler, refuse};
 use meridian_http_listener::{
     AccessLog, ClientTls, KeyLimits, Listener, ListenerCounts, ListenerLimits, Peer, Places, RequestBody, RequestIds,
@@ -23,7 +24,6 @@ use meridian_replication::Replication;
 use meridian_sigv4::Verifier;
 use meridian_workers::Workers;
 use serde_json::Value;
-use tokio::net::TcpListener;
 use tower::ServiceExt;
 
 use crate::admin::history::History;

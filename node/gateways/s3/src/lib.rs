@@ -33,7 +33,7 @@ pub use protocol::principal::{Principal, SessionLimits};
 pub use server::config::{GatewayLimits, S3Config};
 pub use server::forward::{Forward, ForwardBody, ForwardedRequests};
 pub use server::observe::{RequestObserver, RequestReport};
-pub use server::{ServeError, serve};
+pub use server::serve;
 
 /// The tracing target of s3s. Its events contain whole requests with their signatures, so every log filter must drop
 /// these events.

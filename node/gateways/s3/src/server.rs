@@ -16,18 +16,17 @@ mod respond;
 mod unauthenticated;
 
 use std::future::Future;
-use std::io;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use futures::FutureExt;
 use http::Request;
+use meridian_env::net::TcpListener;
 use meridian_http_listener::{Connection, Listener, ListenerLimits, RequestBody, RequestIds};
 use meridian_object::Objects;
 use meridian_sigv4::Verifier;
 use meridian_workers::Workers;
 use s3s::S3;
-use tokio::net::TcpListener;
 
 use crate::auth::access::Access;
 use crate::auth::authentication::{Authentication, Clock};
@@ -51,30 +50,21 @@ const REFUSAL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: appli
     Connection: close\r\nContent-Length: 101\r\n\r\n\
     <?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>SlowDown</Code><Message>Too busy</Message></Error>";
 
-#[derive(Debug, thiserror::Error)]
-pub enum ServeError {
-    #[error("serve S3: the listener has no address")]
-    Listener(#[source] io::Error),
-}
-
 /// Serves S3 on `listener` until `shutdown` resolves, then gives running requests up to `shutdown_timeout` to finish.
 /// The writer of the access logs of buckets runs in `workers`, and ends after the last request.
-///
-/// # Errors
-/// If the listener is unusable. The failure of a single connection is not an error.
 pub async fn serve(
     config: S3Config,
     objects: Objects,
     workers: &Workers,
     listener: TcpListener,
     shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), ServeError> {
+) {
     let guard = Guard::new(objects.clone());
     let store = store(&config, objects.clone(), guard.clone());
     let operations = Operations { object: store.gateway.clone(), bucket: BucketGateway::new(objects.clone()) };
     let (logs, interval) = (Arc::clone(&store.logs), config.bucket_logs_interval);
     let serving = serve_with(config, operations, Access::Guarded(guard), Some(store), listener, shutdown);
-    logs.follow(serving, &objects, (interval, workers)).await
+    logs.follow(serving, &objects, (interval, workers)).await;
 }
 
 /// Like `serve`, but with any implementation of the S3 operations. For test implementations, `store` is `None`.
@@ -85,9 +75,7 @@ pub(crate) async fn serve_with(
     store: Option<Store>,
     listener: TcpListener,
     shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), ServeError> {
-    let address = listener.local_addr().map_err(ServeError::Listener)?;
-    tracing::info!(%address, tls = config.tls.is_some(), "S3 is served");
+) {
     let port = Listener {
         name: "S3",
         limits: listener_limits(&config),
@@ -112,7 +100,6 @@ pub(crate) async fn serve_with(
         async move { responder.respond(request, Some(peer), connection).await }.boxed()
     };
     port.serve(listener, respond, shutdown).await;
-    Ok(())
 }
 
 fn listener_limits(config: &S3Config) -> ListenerLimits {

@@ -77,7 +77,7 @@ impl ComparisonRpc for ComparisonService {
             }
             respond_to_comparison(&machine, &view, &question).map(Some)
         };
-        let reply = tokio::task::spawn_blocking(respond).await.map_err(|error| Status::internal(error.to_string()))?;
+        let reply = meridian_env::spawn_blocking(respond).await.map_err(|error| Status::internal(error.to_string()))?;
         let reply = reply.map_err(|error| Status::internal(error.to_string()))?;
         let reply = reply.ok_or_else(|| Status::unavailable("this datacenter is still copying the partition"))?;
         Ok(Response::new(CompareRowsReply { response: reply.encode() }))

@@ -57,7 +57,7 @@ impl Comparisons {
                     .retain(|version| !version.chunks.iter().all(|chunk| is_intact(&known, &volumes, &needles, chunk)));
                 Ok::<_, String>((versions, next))
             };
-            let (doubtful, rest) = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())??;
+            let (doubtful, rest) = meridian_env::spawn_blocking(read).await.map_err(|error| error.to_string())??;
             next = rest;
             tokio::time::sleep(began.elapsed()).await;
             if !doubtful.is_empty() {

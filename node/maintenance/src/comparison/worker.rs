@@ -12,8 +12,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_env::RealDisk;
 use meridian_env::disk::{read_file, replace_file};
+use meridian_env::local_disk;
 use meridian_index::{Comparison, ComparisonReply, CopyPhase, Correction, Difference, IndexMachine, queries};
 use meridian_replication::{Source, reason_of};
 use meridian_store::GroupView;
@@ -152,7 +152,7 @@ impl ComparisonWorker {
     async fn stored_cycle(&self) -> Cycle {
         let now_ms = self.comparisons.local.clock.wall().unix_ms();
         let file = self.config.file.clone();
-        let stored = tokio::task::spawn_blocking(move || read_file(&*RealDisk::new(), &file)).await;
+        let stored = meridian_env::spawn_blocking(move || read_file(&*local_disk(), &file)).await;
         match stored.map(|bytes| bytes.map(|bytes| Cycle::decode(&bytes))) {
             Ok(Ok(Ok(cycle))) if cycle.began_ms <= now_ms => cycle,
             Ok(Err(error)) if error.is_not_found() => Cycle::new(now_ms),
@@ -224,7 +224,7 @@ impl ComparisonWorker {
 
     async fn store(&self) {
         let (file, bytes) = (self.config.file.clone(), self.cycle.encode());
-        let stored = tokio::task::spawn_blocking(move || replace_file(&*RealDisk::new(), &file, &bytes)).await;
+        let stored = meridian_env::spawn_blocking(move || replace_file(&*local_disk(), &file, &bytes)).await;
         if let Ok(Err(error)) = stored {
             tracing::warn!(%error, "can't save the progress of the comparison");
         }
@@ -442,7 +442,7 @@ fn take(mut comparison: Comparison<Sound>, view: &GroupView, reply: &ComparisonR
 
 /// Runs a read of the store on a blocking thread.
 async fn blocking<R: Send + 'static>(read: impl FnOnce() -> Result<R, String> + Send + 'static) -> Result<R, String> {
-    tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
+    meridian_env::spawn_blocking(read).await.map_err(|error| error.to_string())?
 }
 
 fn name_of(subject: Subject) -> String {

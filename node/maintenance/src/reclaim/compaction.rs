@@ -67,7 +67,7 @@ async fn compact_due(reclaim: &Arc<Reclaim>, compactions: &mut BTreeMap<Partitio
         }
         *last = Compaction { at: Instant::now(), trimmed };
         let meta = reclaim.local.meta.clone();
-        let compacted = tokio::task::spawn_blocking(move || meta.compact_removed(partition)).await;
+        let compacted = meridian_env::spawn_blocking(move || meta.compact_removed(partition)).await;
         if !matches!(compacted, Ok(Ok(()))) {
             tracing::debug!(%partition, ?compacted, "the space of removed rows is not returned yet");
         }

@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meridian_env::RealDisk;
 use meridian_env::disk::{read_file, replace_file};
+use meridian_env::local_disk;
 use meridian_replicas::Replicas;
 use meridian_topology::{FileToVerify, VerifyRound, VerifyStep};
 use meridian_types::{RecordError, RecordKind, VolumeId, decode_record, encode_record};
@@ -114,7 +114,7 @@ impl ScrubWorker {
     async fn stored_round(&self) -> VerifyRound {
         let now_ms = self.scrub.local.clock.wall().unix_ms();
         let file = self.config.file.clone();
-        let stored = tokio::task::spawn_blocking(move || read_file(&*RealDisk::new(), &file)).await;
+        let stored = meridian_env::spawn_blocking(move || read_file(&*local_disk(), &file)).await;
         match stored.map(|bytes| bytes.map(|bytes| decode_round(&bytes))) {
             Ok(Ok(Ok(round))) if round.began_ms <= now_ms => round,
             Ok(Err(error)) if error.is_not_found() => VerifyRound::new(now_ms),
@@ -170,7 +170,7 @@ impl ScrubWorker {
         self.show(&self.scrub.files_to_verify());
         self.stored_at = Some(Instant::now());
         let (file, bytes) = (self.config.file.clone(), encode_round(&self.round));
-        let stored = tokio::task::spawn_blocking(move || replace_file(&*RealDisk::new(), &file, &bytes)).await;
+        let stored = meridian_env::spawn_blocking(move || replace_file(&*local_disk(), &file, &bytes)).await;
         if let Ok(Err(error)) = stored {
             tracing::warn!(%error, "can't store the position of verification");
         }

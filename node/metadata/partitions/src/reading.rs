@@ -92,7 +92,7 @@ async fn on_blocking_thread<T: Send + 'static>(
     partition: PartitionId,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, MetaError> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| match error.is_panic() {
+    meridian_env::spawn_blocking(work).await.map_err(|error| match error.is_panic() {
         true => MetaError::Damaged { partition, reason: error.to_string() },
         false => MetaError::Stopped,
     })

@@ -1,4 +1,4 @@
-//! The open RocksDB database, the key prefix of each raft group, and whether the store has failed.
+//! The open database, the key prefix of each raft group, and whether the store has failed.
 //!
 //! Each group has two key ranges, called slots. The *slot row* says which slot holds the group's state. A snapshot from
 //! a peer is written to the unused slot, and becomes the state when the slot row is switched (flipped) to that slot.
@@ -18,15 +18,14 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use meridian_env::DiskRoom;
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{ColumnFamily, DB, Range, WriteOptions};
+use rocksdb::{DB, Range};
 
 use crate::StoreError;
+use crate::database::{Database, Family, Seek};
 use crate::empty_ranges::Known;
 use crate::engine::batch::{Column, Writes};
 use crate::engine::damage::Damage;
 use crate::group::{GroupId, SLOT_BIT};
-use crate::options::{self, LOG_COLUMN, STATE_COLUMN};
-use crate::wal::SyncMark;
 
 /// Called before each sync; an `Err` counts as a sync that failed. For tests that inject disk faults.
 pub type SyncHook = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
@@ -80,20 +79,21 @@ pub(crate) fn key(prefix: [u8; 4], row: &[u8]) -> Vec<u8> {
 pub(crate) fn prefix_end(prefix: [u8; 4]) -> Vec<u8> {
     match u32::from_be_bytes(prefix).checked_add(1) {
         Some(next) => next.to_be_bytes().to_vec(),
-        None => vec![0xff; 5],
+        None => KEYS_END.to_vec(),
     }
 }
 
+/// Sorts after every key.
+const KEYS_END: &[u8] = &[0xff; 5];
 const SLOT_ROW: &[u8] = b"slot/";
 const SLOT_ROW_VERSION: u8 = 1;
 
 pub(crate) struct Engine {
-    pub(crate) database: DB,
+    pub(crate) database: Database,
     slots: RwLock<HashMap<GroupId, Slot>>,
     pub(crate) empty: Known,
     failure: OnceLock<String>,
     pub(crate) damage: Damage,
-    mark: SyncMark,
     /// The last sequence number that a finished sync covers.
     synced: Mutex<u64>,
     hook: Option<SyncHook>,
@@ -103,12 +103,12 @@ pub(crate) struct Engine {
 
 impl Engine {
     pub(crate) fn new(
-        database: DB,
-        (mark, damage): (SyncMark, Damage),
+        database: Database,
+        damage: Damage,
         (hook, room): (Option<SyncHook>, Option<Arc<DiskRoom>>),
     ) -> Result<Self, StoreError> {
         let (slots, empty, failure, synced) = (RwLock::default(), Known::default(), OnceLock::new(), Mutex::new(0));
-        let engine = Self { database, slots, empty, failure, damage, mark, synced, hook, room };
+        let engine = Self { database, slots, empty, failure, damage, synced, hook, room };
         engine.load_slots()?;
         engine.drop_unfinished_installs()?;
         Ok(engine)
@@ -117,14 +117,6 @@ impl Engine {
     /// Converts an error of RocksDB, and records it if it reports damage.
     pub(crate) fn failed(&self, action: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
         move |source| StoreError::Rocks { action, source: self.damage.note(source) }
-    }
-
-    pub(crate) fn handle(&self, column: Column) -> &ColumnFamily {
-        let name = match column {
-            Column::State => STATE_COLUMN,
-            Column::Log => LOG_COLUMN,
-        };
-        self.database.cf_handle(name).expect("opened with this column")
     }
 
     pub(crate) fn prefix(&self, column: Column, group: GroupId) -> [u8; 4] {
@@ -153,8 +145,7 @@ impl Engine {
     }
 
     pub(crate) fn get(&self, column: Column, group: GroupId, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let found = self.database.get_pinned_cf(self.handle(column), self.key(column, group, row));
-        Ok(found.map_err(self.failed("read a row"))?.map(|value| Bytes::copy_from_slice(&value)))
+        self.database.latest().get(column.into(), &self.key(column, group, row)).map_err(self.failed("read a row"))
     }
 
     /// Writes without a sync. An error puts the store into the failed state, because the contents of the WAL are then
@@ -163,10 +154,7 @@ impl Engine {
         self.check()?;
         let Writes { batch, changes } = writes;
         let _writing = self.empty.writing(&changes);
-        self.database.write_opt(batch, &WriteOptions::default()).map_err(|source| {
-            self.fail(format!("write a batch: {source}"));
-            self.failed("write a batch")(source)
-        })?;
+        self.database.write(batch).inspect_err(|error| drop(self.fail_with(error)))?;
         self.empty.written(&changes);
         Ok(())
     }
@@ -177,31 +165,23 @@ impl Engine {
         if let Some(room) = &self.room {
             room.wait_for_log().map_err(|reason| self.fail(reason))?;
         }
-        self.write_mark()?;
-        let through = self.database.latest_sequence_number();
-        let synced = match &self.hook {
-            Some(hook) => hook(),
-            None => Ok(()),
-        };
-        let synced = synced.and_then(|()| self.database.flush_wal(true).map_err(|it| self.damage.note(it).to_string()));
-        match synced {
-            Ok(()) => *self.synced.lock() = through,
-            // failed-sync-is-final: the kernel may have dropped the dirty pages; a retry would report success for lost
-            // bytes.
-            Err(reason) => return Err(self.fail(format!("sync the write-ahead log: {reason}"))),
+        let through = self.database.mark_synced(*self.synced.lock()).map_err(|error| self.fail_with(&error))?;
+        if let Some(hook) = &self.hook {
+            hook().map_err(|reason| self.fail(format!("sync the write-ahead log: {reason}")))?;
         }
+        // failed-sync-is-final: the kernel may have dropped the dirty pages; a retry would report success for lost
+        // bytes.
+        self.database.sync().map_err(|error| self.fail_with(&error))?;
+        *self.synced.lock() = through;
         Ok(())
     }
 
-    /// Records how far the WAL has been synced. A later recovery reads this mark (see `wal`).
-    fn write_mark(&self) -> Result<(), StoreError> {
-        let synced = *self.synced.lock();
-        if synced == 0 {
-            return Ok(());
+    /// Fails the store after an error of a write or a sync, and records the error if it reports damage.
+    fn fail_with(&self, error: &StoreError) -> StoreError {
+        if let StoreError::Rocks { source, .. } = error {
+            self.damage.note(source.clone());
         }
-        let mut writes = Writes::default();
-        writes.batch.put_log_data(self.mark.encode(synced));
-        self.write(writes)
+        self.fail(error.to_string())
     }
 
     pub(crate) fn check(&self) -> Result<(), StoreError> {
@@ -220,7 +200,7 @@ impl Engine {
     /// In one atomic batch, makes `slot` the group's state, deletes the rows of the other slot, and applies `writes`.
     pub(crate) fn flip(&self, group: GroupId, slot: Slot, mut writes: Writes) -> Result<(), StoreError> {
         let mut slots = self.slots.write();
-        writes.batch.put(slot_row(group), [SLOT_ROW_VERSION, slot as u8]);
+        self.database.put(&mut writes.batch, Family::Own, &slot_row(group), &[SLOT_ROW_VERSION, slot as u8]);
         self.delete_slot(group, slot.other(), &mut writes);
         self.write(writes)?;
         slots.insert(group, slot);
@@ -231,19 +211,19 @@ impl Engine {
     /// Nothing scans the slot until it is filled again.
     pub(crate) fn delete_slot(&self, group: GroupId, slot: Slot, writes: &mut Writes) {
         let prefix = slot.prefix(group);
-        writes.batch.delete_range_cf(self.handle(Column::State), prefix.to_vec(), prefix_end(prefix));
+        self.database.delete_range(&mut writes.batch, Family::State, &prefix, &prefix_end(prefix));
     }
 
     fn load_slots(&self) -> Result<(), StoreError> {
-        let mut slots = self.slots.write();
-        let mut rows = self.database.raw_iterator();
-        rows.seek(SLOT_ROW);
+        let (mut slots, reader) = (self.slots.write(), self.database.latest());
+        let mut rows = reader.cursor(Family::Own, SLOT_ROW, KEYS_END);
+        rows.seek(Seek::First);
         while let Some((row, value)) = rows.item() {
             let Some(group) = row.strip_prefix(SLOT_ROW) else { break };
             let group =
                 GroupId(u32::from_be_bytes(group.try_into().map_err(|_| StoreError::Slot { group: GroupId(0) })?));
             slots.insert(group, Slot::decode(group, value)?);
-            rows.next();
+            rows.seek(Seek::Next);
         }
         rows.status().map_err(self.failed("read the slot rows"))
     }
@@ -251,9 +231,10 @@ impl Engine {
     /// A crash during the installation of a snapshot leaves rows in the unused slot. This function deletes those rows.
     fn drop_unfinished_installs(&self) -> Result<(), StoreError> {
         let mut writes = Writes::default();
-        let mut rows = self.database.raw_iterator_cf(self.handle(Column::State));
-        rows.seek_to_first();
-        while let Some(found) = rows.key() {
+        let reader = self.database.latest();
+        let mut rows = reader.cursor(Family::State, &[], KEYS_END);
+        rows.seek(Seek::First);
+        while let Some((found, _)) = rows.item() {
             let prefix: [u8; 4] = found.get(..4).and_then(|prefix| prefix.try_into().ok()).unwrap_or_default();
             let raw = u32::from_be_bytes(prefix);
             let group = GroupId(raw & !SLOT_BIT);
@@ -261,7 +242,7 @@ impl Engine {
                 tracing::warn!(%group, "dropping a snapshot whose installation was cut short");
                 self.delete_slot(group, self.slot(group).other(), &mut writes);
             }
-            rows.seek(prefix_end(prefix));
+            rows.seek(Seek::AtOrAfter(&prefix_end(prefix)));
         }
         rows.status().map_err(self.failed("look for unfinished installations"))?;
         drop(rows);
@@ -274,25 +255,18 @@ impl Engine {
         let (start, end) = (prefix.to_vec(), prefix_end(prefix));
         let row = key(prefix, row);
         let ranges = [Range::new(&start, &row), Range::new(&start, &end)];
-        let sizes = self.database.get_approximate_sizes_cf(self.handle(Column::State), &ranges);
+        let (rocks, state) = self.database.rocks(Family::State)?;
+        let sizes = rocks.get_approximate_sizes_cf(state, &ranges);
         let (before, all) = (*sizes.first()?, *sizes.get(1)?);
         u8::try_from((before.min(all) * 100).checked_div(all)?).ok()
     }
 
     pub(crate) fn property(&self, column: Column, name: &str) -> u64 {
-        self.database.property_int_value_cf(self.handle(column), name).ok().flatten().unwrap_or(0)
+        let Some((rocks, family)) = self.database.rocks(column.into()) else { return 0 };
+        rocks.property_int_value_cf(family, name).ok().flatten().unwrap_or(0)
     }
 }
 
 fn slot_row(group: GroupId) -> Vec<u8> {
     [SLOT_ROW, &group.0.to_be_bytes()].concat()
-}
-
-/// The columns that the database is opened with.
-pub(crate) fn columns(memory: &crate::SharedMemory) -> Vec<rocksdb::ColumnFamilyDescriptor> {
-    vec![
-        rocksdb::ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options::own_column(memory)),
-        rocksdb::ColumnFamilyDescriptor::new(STATE_COLUMN, options::state_column(memory)),
-        rocksdb::ColumnFamilyDescriptor::new(LOG_COLUMN, options::log_column(memory)),
-    ]
 }

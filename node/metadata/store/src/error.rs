@@ -4,6 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use meridian_env::DiskError;
+
 use crate::GroupId;
 
 /// An error of the store. Cheap to clone: one failed sync is reported to many waiters.
@@ -13,6 +15,8 @@ pub enum StoreError {
     Rocks { action: &'static str, source: rocksdb::Error },
     #[error("{action} {}: {source}", .path.display())]
     File { action: &'static str, path: PathBuf, source: Arc<io::Error> },
+    #[error(transparent)]
+    Disk(Arc<DiskError>),
     /// Bytes that had been synced are now missing or corrupt (cut-torn-tail-only). With only the remaining data, the
     /// node must not vote in raft elections.
     #[error("write-ahead log {} is damaged at byte {offset}: {reason}", .path.display())]
@@ -34,6 +38,10 @@ pub enum StoreError {
 impl StoreError {
     pub(crate) fn rocks(action: &'static str) -> impl FnOnce(rocksdb::Error) -> Self {
         move |source| Self::Rocks { action, source }
+    }
+
+    pub(crate) fn disk(error: DiskError) -> Self {
+        Self::Disk(Arc::new(error))
     }
 
     pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {

@@ -10,9 +10,10 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
 
-use parking_lot::{Condvar, Mutex};
+use meridian_env::Thread;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::StoreError;
 use crate::engine::Engine;
@@ -30,21 +31,18 @@ struct Waiting {
 #[derive(Default)]
 struct Queue {
     waiting: Mutex<Waiting>,
-    changed: Condvar,
+    changed: Notify,
 }
 
 pub(crate) struct Flusher {
     queue: Arc<Queue>,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<Thread>,
 }
 
 impl Flusher {
     pub(crate) fn start(engine: Arc<Engine>) -> Result<Self, std::io::Error> {
         let queue = Arc::new(Queue::default());
-        let thread = thread::Builder::new().name("store-sync".to_owned()).spawn({
-            let queue = queue.clone();
-            move || run(&engine, &queue)
-        })?;
+        let thread = Thread::spawn("store-sync".to_owned(), run(engine, Arc::clone(&queue)))?;
         Ok(Self { queue, thread: Some(thread) })
     }
 
@@ -55,6 +53,7 @@ impl Flusher {
             return done(Err(StoreError::Closed));
         }
         waiting.callbacks.push(done);
+        drop(waiting);
         // Wake the sync thread if it sleeps. If it is busy, it checks the queue again after its current sync.
         self.queue.changed.notify_one();
     }
@@ -64,26 +63,25 @@ impl Drop for Flusher {
     fn drop(&mut self) {
         self.queue.waiting.lock().stopping = true;
         self.queue.changed.notify_one();
-        let Some(thread) = self.thread.take() else { return };
-        // A callback may drop the last handle of the store, and then this code runs on the sync thread. Skip the join
-        // in that case: a thread can't join itself, and the sync thread is about to end anyway.
-        if thread.thread().id() != thread::current().id() && thread.join().is_err() {
-            tracing::error!("the sync thread panicked");
+        // A callback may drop the last handle of the store, and then this code runs on the sync thread itself.
+        if let Some(thread) = self.thread.take() {
+            thread.join();
         }
     }
 }
 
-fn run(engine: &Engine, queue: &Queue) {
+async fn run(engine: Arc<Engine>, queue: Arc<Queue>) {
     loop {
-        let callbacks = {
+        let (callbacks, stopping) = {
             let mut waiting = queue.waiting.lock();
-            while waiting.callbacks.is_empty() && !waiting.stopping {
-                queue.changed.wait(&mut waiting);
-            }
-            mem::take(&mut waiting.callbacks)
+            (mem::take(&mut waiting.callbacks), waiting.stopping)
         };
         if callbacks.is_empty() {
-            break;
+            if stopping {
+                break;
+            }
+            queue.changed.notified().await;
+            continue;
         }
         let synced = engine.sync();
         for done in callbacks {

@@ -6,6 +6,7 @@
 //! This crate knows nothing of raft or of rows: it keeps bytes in order, reports when they are durable, and refuses to
 //! open a store whose write-ahead log is damaged (cut-torn-tail-only). The layout is in docs/formats/store.md.
 
+mod database;
 mod empty_ranges;
 mod engine;
 mod error;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use meridian_index::kv::{Step, Visit};
 use rocksdb::perf::{PerfContext, PerfMetric};
-use rocksdb::{DB, DBRawIteratorWithThreadMode, ReadOptions, Snapshot};
 
+use crate::database::{Reader, Seek};
 use crate::empty_ranges::{EmptyRange, EmptyRanges};
 use crate::engine::batch::Column;
 use crate::engine::{Engine, key};
@@ -27,7 +27,7 @@ pub(crate) struct Rows<'s> {
     pub(crate) column: Column,
     pub(crate) prefix: [u8; 4],
     /// `None` reads the rows as they are now.
-    pub(crate) snapshot: Option<&'s Snapshot<'s>>,
+    pub(crate) snapshot: Option<&'s Reader<'s>>,
     /// The ranges that have no rows in this snapshot.
     pub(crate) empty: Arc<EmptyRanges>,
     /// Whether the scan records the empty ranges that it finds.
@@ -42,17 +42,6 @@ impl<'s> Rows<'s> {
         Self { engine, column: Column::State, prefix, snapshot: None, empty, learns: true }
     }
 
-    fn iterator(&self, start: &[u8], end: &[u8]) -> DBRawIteratorWithThreadMode<'_, DB> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(start);
-        options.set_iterate_upper_bound(end);
-        let column = self.engine.handle(self.column);
-        match self.snapshot {
-            Some(snapshot) => snapshot.raw_iterator_cf_opt(column, options),
-            None => self.engine.database.raw_iterator_cf_opt(column, options),
-        }
-    }
-
     /// Visits the rows in `[start, end)`. An empty or inverted range visits nothing.
     pub(crate) fn forward(&self, start: &[u8], end: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
         self.forward_keys(key(self.prefix, start), &key(self.prefix, end), visit)
@@ -61,7 +50,7 @@ impl<'s> Rows<'s> {
     /// Like `forward`, but `start` and `end` already include the group's prefix.
     pub(crate) fn forward_keys(&self, start: Vec<u8>, end: &[u8], visit: &mut Visit<'_>) -> Result<(), rocksdb::Error> {
         let mut passed = Passed::since(&start);
-        let mut position = start;
+        let (mut position, latest) = (start, self.engine.database.latest());
         while position.as_slice() < end {
             let next = self.empty.next(&position);
             if let Some(range) = next.filter(|range| *range.start <= *position) {
@@ -70,8 +59,8 @@ impl<'s> Rows<'s> {
                 continue;
             }
             let until = next.map_or(end, |range| end.min(&range.start));
-            let mut rows = self.iterator(&position, until);
-            passed.count(|| rows.seek_to_first());
+            let mut rows = self.snapshot.unwrap_or(&latest).cursor(self.column.into(), &position, until);
+            passed.count(|| rows.seek(Seek::First));
             position = until.to_vec();
             while let Some((found, value)) = rows.item() {
                 passed.reach(self, found);
@@ -84,9 +73,9 @@ impl<'s> Rows<'s> {
                             position = target;
                             break;
                         }
-                        passed.count(|| rows.seek(target));
+                        passed.count(|| rows.seek(Seek::AtOrAfter(&target)));
                     }
-                    Step::Next | Step::Seek(_) => passed.count(|| rows.next()),
+                    Step::Next | Step::Seek(_) => passed.count(|| rows.seek(Seek::Next)),
                     Step::Stop => return Ok(()),
                 }
             }
@@ -102,13 +91,16 @@ impl<'s> Rows<'s> {
         if start >= end {
             return Ok(());
         }
-        let mut rows = self.iterator(&key(self.prefix, start), &key(self.prefix, end));
-        rows.seek_to_last();
+        let (start, end, latest) = (key(self.prefix, start), key(self.prefix, end), self.engine.database.latest());
+        let mut rows = self.snapshot.unwrap_or(&latest).cursor(self.column.into(), &start, &end);
+        rows.seek(Seek::Last);
         while let Some((found, value)) = rows.item() {
             let row = &found[PREFIX_LENGTH..];
             match visit(row, value) {
-                Step::Seek(target) if target.as_slice() < row => rows.seek_for_prev(key(self.prefix, &target)),
-                Step::Next | Step::Seek(_) => rows.prev(),
+                Step::Seek(target) if target.as_slice() < row => {
+                    rows.seek(Seek::AtOrBefore(&key(self.prefix, &target)))
+                }
+                Step::Next | Step::Seek(_) => rows.seek(Seek::Previous),
                 Step::Stop => return Ok(()),
             }
         }

@@ -12,18 +12,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_env::{DiskRoom, Room};
+use meridian_env::simulation::is_simulated;
+use meridian_env::{DiskRoom, Room, local_disk};
 use meridian_index::kv::{Visit, WriteSet};
 use parking_lot::Mutex;
-use rocksdb::DB;
 
+use crate::database::{Database, Family, Reader, WriteBatch};
 use crate::engine::batch::{Batch, Column};
 use crate::engine::damage::Damage;
-use crate::engine::{self, Engine, SyncHook};
+use crate::engine::{Engine, SyncHook};
 use crate::flusher::Flusher;
 use crate::scan::Rows;
-use crate::wal::{self, SyncMark};
-use crate::{GroupId, GroupView, Installation, LiveView, SharedMemory, StoreError, options};
+use crate::{GroupId, GroupView, Installation, LiveView, SharedMemory, StoreError};
 
 const FORMAT_ROW: &[u8] = b"format";
 const FORMAT: &str = "meridian store 1";
@@ -110,11 +110,20 @@ impl Store {
     ) -> Result<Self, StoreError> {
         std::fs::create_dir_all(path).map_err(StoreError::file("create", path))?;
         salvage::adopt(path)?;
-        wal::check_and_cut(path)?;
-        let database = DB::open_cf_descriptors(&options::database(memory), path, engine::columns(memory))
-            .map_err(StoreError::rocks("open the store"))?;
+        let database = match is_simulated() {
+            true => Database::open_in_memory(&*local_disk(), path)?,
+            false => Database::open_rocks(path, memory)?,
+        };
+        Self::on(database, path, before_sync)
+    }
+
+    fn on(
+        database: Database,
+        path: &Path,
+        before_sync: (Option<SyncHook>, Option<Arc<DiskRoom>>),
+    ) -> Result<Self, StoreError> {
         check_format(&database)?;
-        let engine = Arc::new(Engine::new(database, (SyncMark::load(path)?, Damage::new(path)), before_sync)?);
+        let engine = Arc::new(Engine::new(database, Damage::new(path), before_sync)?);
         let flusher = Flusher::start(engine.clone()).map_err(StoreError::file("start the sync thread of", path))?;
         Ok(Self { inner: Arc::new(Inner { flusher, engine, installing: Arc::default() }) })
     }
@@ -208,7 +217,9 @@ impl Store {
     pub fn compact(&self, group: GroupId, start: &[u8], end: &[u8]) {
         let engine = &self.inner.engine;
         let (start, end) = (engine.key(Column::State, group, start), engine.key(Column::State, group, end));
-        engine.database.compact_range_cf(engine.handle(Column::State), Some(start), Some(end));
+        if let Some((rocks, state)) = engine.database.rocks(Family::State) {
+            rocks.compact_range_cf(state, Some(start), Some(end));
+        }
     }
 
     /// Takes a snapshot of a group's state. Later writes do not change it.
@@ -281,16 +292,19 @@ impl Store {
 
 /// Refuses a database whose format row has another value, for example one of a later release. Writes the format row if
 /// it is missing.
-fn check_format(database: &DB) -> Result<(), StoreError> {
-    match check_format_row(database)? {
-        true => Ok(()),
-        false => database.put(FORMAT_ROW, FORMAT).map_err(StoreError::rocks("write the format row")),
-    }
+fn check_format(database: &Database) -> Result<(), StoreError> {
+    if check_format_row(&database.latest())? { Ok(()) } else { write_format_row(database, FORMAT) }
+}
+
+fn write_format_row(database: &Database, format: &str) -> Result<(), StoreError> {
+    let mut batch = WriteBatch::default();
+    database.put(&mut batch, Family::Own, FORMAT_ROW, format.as_bytes());
+    database.write(batch)
 }
 
 /// Refuses a database whose format row has another value. Returns whether the row exists.
-pub(crate) fn check_format_row(database: &DB) -> Result<bool, StoreError> {
-    match database.get(FORMAT_ROW).map_err(StoreError::rocks("read the format row"))? {
+pub(crate) fn check_format_row(reader: &Reader<'_>) -> Result<bool, StoreError> {
+    match reader.get(Family::Own, FORMAT_ROW).map_err(StoreError::rocks("read the format row"))? {
         Some(found) if found == FORMAT.as_bytes() => Ok(true),
         Some(found) => Err(StoreError::Format { found: String::from_utf8_lossy(&found).into_owned(), known: FORMAT }),
         None => Ok(false),

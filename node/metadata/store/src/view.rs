@@ -10,22 +10,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_index::kv::{KvError, KvRead, Visit};
-use rocksdb::Snapshot;
 use self_cell::self_cell;
 
 use crate::GroupId;
+use crate::database::Reader;
 use crate::empty_ranges::EmptyRanges;
 use crate::engine::batch::Column;
 use crate::engine::{Engine, key, prefix_end};
 use crate::scan::Rows;
 
-type Pin<'a> = Snapshot<'a>;
-
 self_cell! {
     struct Pinned {
         owner: Arc<Engine>,
         #[covariant]
-        dependent: Pin,
+        dependent: Reader,
     }
 }
 
@@ -98,9 +96,8 @@ impl GroupView {
 
     fn read(&self, column: Column, key: Vec<u8>) -> Result<Option<Bytes>, KvError> {
         let engine = self.inner.pinned.borrow_owner();
-        let found = self.inner.pinned.borrow_dependent().get_pinned_cf(engine.handle(column), key);
-        let found = found.map_err(|error| failed(engine.damage.note(error)))?;
-        Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+        let found = self.inner.pinned.borrow_dependent().get(column.into(), &key);
+        found.map_err(|error| failed(engine.damage.note(error)))
     }
 }
 

@@ -40,7 +40,7 @@ const IDENTITY_LENGTH: usize = 16;
 const MARK_PREFIX_LENGTH: usize = MARK_MAGIC.len() + IDENTITY_LENGTH;
 const MARK_LENGTH: usize = MARK_PREFIX_LENGTH + 12;
 
-fn crc32c(bytes: &[u8]) -> u32 {
+pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 

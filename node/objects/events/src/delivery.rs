@@ -149,7 +149,7 @@ impl Delivery {
     async fn read(&self, after: OriginCursor, events_max: usize) -> Result<EventPage, DeliveryError> {
         let (view, own) = (self.meta.local_view(self.partition)?, self.own);
         let (bucket, rule) = (self.bucket.id, self.rule.clone());
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = meridian_env::spawn_blocking(move || {
             let wanted = |event: &ObjectEvent| event.bucket == bucket && rule.wants(event);
             meridian_index::events_behind(&view, own, after, events_max, &wanted)
         });

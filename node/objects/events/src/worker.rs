@@ -201,7 +201,7 @@ impl Events {
 /// Reads the rules of all buckets from the catalog's leader.
 async fn read_rules(meta: &Meta) -> Result<Rules, EventsError> {
     let buckets = meta.query(PartitionId::CATALOG, query::Buckets {}).await?;
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = meridian_env::spawn_blocking(move || {
         let mut rules = Rules::new();
         for bucket in buckets {
             let of_bucket = event_rules(&bucket);

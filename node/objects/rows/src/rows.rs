@@ -271,7 +271,7 @@ impl Rows {
 pub async fn on_blocking_thread<T: Send + 'static>(
     scan: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
 ) -> Result<T, ObjectError> {
-    match tokio::task::spawn_blocking(scan).await {
+    match meridian_env::spawn_blocking(scan).await {
         Ok(result) => result,
         Err(error) => Err(ObjectError::Storage(format!("a scan ended early: {error}"))),
     }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use meridian_control::{KeptVolume, RebuildStage, kept_by_all};
 use meridian_index::CopyRow;
-use meridian_types::PartitionId;
+use meridian_types::{PartitionId, Planted};
 use meridian_wire::call;
 use meridian_wire::replication::MirrorsRequest;
 use meridian_workers::Health;
@@ -95,7 +95,7 @@ impl Datacenters {
         if !self.local.copy_row(PartitionId::CATALOG).as_ref().is_some_and(CopyRow::is_done) {
             return Ok(());
         }
-        if !*is_reverted {
+        if !*is_reverted && !Planted::LostWritesNotReverted.is_enabled() {
             self.revert_own_writes().await.map_err(|error| format!("can't revert the lost writes yet: {error}"))?;
             *is_reverted = true;
         }

@@ -128,7 +128,7 @@ impl FullCopy {
         };
         let (own, size_max) = (self.local.own(), (request.size_max as usize).min(LOG_BATCH_SIZE_MAX));
         let after = request.after;
-        let read = tokio::task::spawn_blocking(move || {
+        let read = meridian_env::spawn_blocking(move || {
             let (rows, through) = queries::copied_rows(&view, &after, size_max)?;
             Ok::<_, IndexError>(Part { rows, through, logs: queries::copied_logs(&view, own)? })
         });

@@ -399,7 +399,7 @@ async fn create_mirror(lanes: &Arc<Lanes>, volume: &RemoteVolume) -> Result<(), 
     let header =
         VolumeHeader { volume: volume.id, generation: volume.generation, epoch: volume.epoch, code: volume.code };
     let files = lanes.files.clone();
-    tokio::task::spawn_blocking(move || files.create_mirror(header))
+    meridian_env::spawn_blocking(move || files.create_mirror(header))
         .await
         .map_err(|error| error.to_string())?
         .map_err(|error| error.to_string())

@@ -78,7 +78,7 @@ impl Lanes {
         if self.local.volumes.state(volume).is_none() {
             let code = file.code.ok_or("its replica code is not known")?;
             let (files, header) = (self.files.clone(), VolumeHeader { volume, generation, epoch: file.epoch, code });
-            let created = tokio::task::spawn_blocking(move || files.create_mirror(header)).await;
+            let created = meridian_env::spawn_blocking(move || files.create_mirror(header)).await;
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         }
         // Fetch the deletes before the bytes. A deleted needle may read as zeros, and would otherwise look damaged

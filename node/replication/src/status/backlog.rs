@@ -104,7 +104,7 @@ impl Inspection {
             }
             Ok::<_, String>((found, complete_through))
         };
-        let read = tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?;
+        let read = meridian_env::spawn_blocking(read).await.map_err(|error| error.to_string())?;
         let (found, complete_through) = read?;
         // Writes with the same timestamp as the first omitted write belong to the next page.
         let listed = found.into_iter().filter(|(write, _)| write.stamp.timestamp < complete_through);

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use meridian_replicator::{Exposed, HeldCopies, HoldingReport, RebuildReport, Sequences};
 use meridian_topology::FileCensus;
-use meridian_types::{DatacenterId, PartitionId};
+use meridian_types::{DatacenterId, PartitionId, Planted};
 use meridian_wire::replication::{DatacenterBytes, PartitionSequence, RebuildStatus, SourceStatus, StatusReply};
 
 /// Counts the entries and bytes of `source` that `destination` is missing. The counts are computed from the reports of
@@ -56,8 +56,11 @@ pub(crate) fn sole_copies(
 ) -> SoleCopies {
     let mut sole = SoleCopies::default();
     for shortfall in census.only_on(|holder| holder.datacenter == id) {
-        sole.bytes = sole.bytes.saturating_add(shortfall.bytes);
         let owner = reports.get(&shortfall.volume.datacenter());
+        if Planted::LostCopyCounted.is_enabled() || (owner.is_none() && Planted::InheritedMirrorsIgnored.is_enabled()) {
+            continue;
+        }
+        sole.bytes = sole.bytes.saturating_add(shortfall.bytes);
         if owner.is_some_and(|owner| owner.rebuild.is_some()) {
             continue; // counted as returning
         }

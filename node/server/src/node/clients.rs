@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use anyhow::Result;
-use meridian_env::RealDisk;
+use meridian_env::local_disk;
 use meridian_events::{Events, EventsConfig};
 use meridian_import::Imports;
 use meridian_lifecycle::{Lifecycle, LifecycleCounts};
@@ -62,13 +62,10 @@ pub(super) fn serve(
         tracer: tracer.clone(),
         ..s3_config(&config, Arc::clone(&users), &metrics, &ports)
     };
+    tracing::info!(address = %config.member.s3.bind(), tls = s3.tls.is_some(), "S3 is served");
     serving.run_to_end("S3 port", |_| {
         let (objects, serving) = (objects.clone(), serving.clone());
-        async move {
-            if let Err(error) = meridian_s3::serve(s3, objects, &serving, listeners.s3, serving.stopped()).await {
-                tracing::error!(%error, "the S3 port failed");
-            }
-        }
+        async move { meridian_s3::serve(s3, objects, &serving, listeners.s3, serving.stopped()).await }
     });
     let view = Arc::new(View {
         config,
@@ -135,7 +132,7 @@ fn objects(
         default_code: config.code,
         chunk_budget_bytes: config.limits.chunk_budget_mib << 20,
         read_grace: Duration::from_millis(config.timing.read_grace_ms),
-        spool: Spool::open(RealDisk::new(), config.data.join("spool"))?,
+        spool: Spool::open(local_disk(), config.data.join("spool"))?,
         cluster_keys: consensus.secrets.keeper().cluster_keys(),
         kms: Arc::new(KeyFile::open(config.encryption.keys.clone(), config.encryption.make_keys)?),
         webhooks: config.webhooks.iter().map(|webhook| webhook.name.clone()).collect(),

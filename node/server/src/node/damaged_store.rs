@@ -101,7 +101,7 @@ impl Worker for Verifier {
             return Ok(Next::After(VERIFY_INTERVAL));
         };
         let store = self.store.clone();
-        let next = tokio::task::spawn_blocking(move || store.verify(column, &from, VERIFY_STEP_BYTES)).await??;
+        let next = meridian_env::spawn_blocking(move || store.verify(column, &from, VERIFY_STEP_BYTES)).await??;
         self.left.extend(next.map(|from| (column, from)));
         Ok(Next::After(VERIFY_PAUSE))
     }

@@ -4,8 +4,8 @@
 use std::net::SocketAddr;
 
 use anyhow::Result;
+use meridian_env::net::TcpListener;
 use meridian_wire::tls::IdentityError;
-use tokio::net::TcpListener;
 
 use crate::UsageError;
 use crate::config::address::Address;

@@ -130,7 +130,7 @@ impl MapChanges {
         if self.map.is_committed() {
             let identity = Arc::clone(&self.identity);
             let nodes: BTreeMap<_, _> = own.nodes.iter().map(|node| (node.id, node.rack.clone())).collect();
-            tokio::task::spawn_blocking(move || identity.lock().follow_map(&nodes)).await??;
+            meridian_env::spawn_blocking(move || identity.lock().follow_map(&nodes)).await??;
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ impl ReplicationParts {
 /// called a new incarnation (rollback-detected).
 async fn mark_rollback(replication: Replication, identity: Arc<Mutex<Identity>>) {
     let remembered = replication.lanes.disk_went_back().await;
-    let marked = tokio::task::spawn_blocking(move || identity.lock().went_back(remembered)).await;
+    let marked = meridian_env::spawn_blocking(move || identity.lock().went_back(remembered)).await;
     if let Ok(Err(error)) = marked {
         tracing::error!(%error, "could not record that this disk went back in time; the next start will not know");
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use meridian_env::{DiskRoom, HybridClock, OnDemandDisk, RealDisk, SystemClock, says_no_space};
+use meridian_env::{DiskRoom, HybridClock, OnDemandDisk, SystemClock, local_disk, says_no_space};
 use meridian_replicator::ClockConfig;
 use meridian_store::Store;
 use meridian_volume::{DISK_RESERVE_BYTES, VolumeOptions, VolumeSet};
@@ -34,7 +34,7 @@ impl Storage {
         let metadata = config.data.join(METADATA);
         let room = Arc::new(DiskRoom::new(metadata.clone(), DISK_RESERVE_BYTES));
         let (in_room, own, runtime) = (Arc::clone(&room), config.clone(), tokio::runtime::Handle::current());
-        let store = tokio::task::spawn_blocking(move || {
+        let store = meridian_env::spawn_blocking(move || {
             // Check the free space first, because opening the store already writes to the disk.
             in_room.look();
             let failure = damaged_store::repair(&own, &memory.store, &runtime).err().map(|error| format!("{error:#}"));
@@ -80,7 +80,7 @@ async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Ar
     let options = VolumeOptions { size_max: config.limits.volume_size_mib << 20 };
     // Volumes get a quarter of the file descriptors. The rest is for connections and the metadata store.
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let disk = OnDemandDisk::new(RealDisk::new(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
+    let disk = OnDemandDisk::new(local_disk(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
     let open = move || VolumeSet::open_with(&directory, disk, clock, options);
-    Ok(tokio::task::spawn_blocking(open).await??)
+    Ok(meridian_env::spawn_blocking(open).await??)
 }

@@ -304,14 +304,14 @@ impl SecretExchange {
     /// Merges the versions that another node knows.
     async fn merge(&self, versions: Versions) -> Result<Versions> {
         let keeper = self.0.keeper.clone();
-        let merged = tokio::task::spawn_blocking(move || keeper.merge(versions)).await??;
+        let merged = meridian_env::spawn_blocking(move || keeper.merge(versions)).await??;
         self.0.keeper.cluster_keys().set_may_be_outdated(false);
         Ok(merged)
     }
 
     async fn install_here(&self, authorities_pem: String, certificate_pem: String) -> Result<()> {
         let inner = Arc::clone(&self.0);
-        tokio::task::spawn_blocking(move || inner.certificate.install(&authorities_pem, &certificate_pem)).await??;
+        meridian_env::spawn_blocking(move || inner.certificate.install(&authorities_pem, &certificate_pem)).await??;
         tracing::info!("installed a new node certificate or new CA certificates");
         Ok(())
     }

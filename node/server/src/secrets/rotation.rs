@@ -300,7 +300,7 @@ fn new_version() -> u32 {
 
 async fn store(exchange: &SecretExchange, change: impl FnOnce(&mut Versions) + Send + 'static) -> Result<()> {
     let keeper = exchange.keeper().clone();
-    tokio::task::spawn_blocking(move || keeper.change(change)).await?.map(drop)
+    meridian_env::spawn_blocking(move || keeper.change(change)).await?.map(drop)
 }
 
 #[cfg(test)]

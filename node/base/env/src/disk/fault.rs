@@ -65,11 +65,11 @@ struct Planned {
 
 #[derive(Debug, Default)]
 struct Plan {
-    planned: Mutex<Vec<Planned>>,
+    planned: Arc<Mutex<Vec<Planned>>>,
     poison: Poison,
     stall: Mutex<Stall>,
     moved: Condvar,
-    free_bytes: Mutex<Option<u64>>,
+    free_bytes: Arc<Mutex<Option<u64>>>,
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +118,13 @@ pub struct FaultDisk {
 impl FaultDisk {
     pub fn new(inner: Arc<dyn Disk>) -> Arc<Self> {
         Arc::new(Self { inner, plan: Arc::default() })
+    }
+
+    /// Another handle with the same planned faults and free space, but with a failure state of its own.
+    pub fn new_handle(&self) -> Arc<Self> {
+        let (planned, free_bytes) = (Arc::clone(&self.plan.planned), Arc::clone(&self.plan.free_bytes));
+        let plan = Arc::new(Plan { planned, free_bytes, ..Plan::default() });
+        Arc::new(Self { inner: Arc::clone(&self.inner), plan })
     }
 
     /// Plans `fault` for files whose path ends in `suffix`. The first `passes` matching operations succeed, and the

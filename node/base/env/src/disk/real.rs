@@ -32,6 +32,12 @@ impl RealDisk {
         Arc::new(Self::default())
     }
 
+    /// Space that is reserved for the superuser does not count.
+    pub(crate) fn available_bytes(path: &Path) -> io::Result<u64> {
+        let stat = rustix::fs::statvfs(path)?;
+        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+    }
+
     fn file(&self, file: File, path: &Path) -> Arc<dyn DiskFile> {
         Arc::new(RealFile { file, path: path.to_owned(), poison: self.poison.clone() })
     }
@@ -87,7 +93,7 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self, path: &Path) -> Option<u64> {
-        crate::free_bytes(path).ok()
+        Self::available_bytes(path).ok()
     }
 
     fn failed(&self) -> Option<String> {

@@ -45,7 +45,7 @@ enum NameChange {
     Rename(PathBuf, PathBuf),
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct Device {
     life: u64,
     powered: bool,
@@ -73,6 +73,23 @@ impl SimulatedDisk {
     /// operation returns an error. If it is a sync, its data stays unsynced.
     pub fn cut_power_after(&self, operations: u64) {
         self.device.lock().operations_left = Some(operations);
+    }
+
+    /// Makes every operation fail until `restore` or `reconnect`.
+    pub fn cut_power(&self) {
+        self.device.lock().powered = false;
+    }
+
+    /// Ends a cut without losing anything, as if only the process had been killed. Unsynced data stays unsynced.
+    pub fn reconnect(&self) {
+        let mut device = self.device.lock();
+        device.life += 1;
+        (device.powered, device.operations_left) = (true, None);
+    }
+
+    /// A second device with the same content, like a snapshot of a virtual machine's disk.
+    pub fn duplicate(&self) -> Arc<Self> {
+        Arc::new(Self { device: Arc::new(Mutex::new(self.device.lock().clone())) })
     }
 
     pub fn is_powered(&self) -> bool {
@@ -142,10 +159,10 @@ fn apply_name(names: &mut BTreeMap<PathBuf, Inode>, change: NameChange) {
 }
 
 fn write_into(image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
-    if image.len() < offset + bytes.len() {
-        image.resize(offset + bytes.len(), 0);
-    }
-    image[offset..offset + bytes.len()].copy_from_slice(bytes);
+    image.resize(image.len().max(offset), 0);
+    let (inside, beyond) = bytes.split_at(bytes.len().min(image.len() - offset));
+    image[offset..offset + inside.len()].copy_from_slice(inside);
+    image.extend_from_slice(beyond);
 }
 
 impl Content {
@@ -346,7 +363,7 @@ impl DiskFile for SimulatedFile {
 
     fn occupied(&self) -> Result<u64, DiskError> {
         self.with("measure", false, |content| {
-            let is_empty = |block: &[u8]| block.iter().all(|byte| *byte == 0);
+            let is_empty = |block: &[u8]| *block == [0; HOLE_ALIGNMENT as usize][..block.len()];
             content.seen.chunks(HOLE_ALIGNMENT as usize).filter(|block| !is_empty(block)).count() as u64
                 * HOLE_ALIGNMENT
         })

@@ -14,10 +14,9 @@
 //!   gets a stamp greater than `t` (closed-before-watermark).
 
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use meridian_env::HybridClock;
+use meridian_env::{HybridClock, Thread};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
 use meridian_types::{Cookie, NeedleKey};
 use parking_lot::Mutex;
@@ -57,7 +56,7 @@ enum Command {
 /// The handle of the thread. Dropping it waits until the thread has finished its batch.
 pub(crate) struct Appender {
     queue: Mutex<Option<mpsc::Sender<Command>>>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<Thread>>,
     budget: Arc<Semaphore>,
 }
 
@@ -66,9 +65,7 @@ impl Appender {
     pub(crate) fn start(volume: Arc<Volume>, clock: Arc<HybridClock>, size_max: u64) -> std::io::Result<Self> {
         let (sender, queue) = mpsc::channel(QUEUE_NEEDLES_MAX);
         let name = format!("append-{}", volume.id());
-        let thread = std::thread::Builder::new()
-            .name(name)
-            .spawn(move || run(&ReplicaFile::new(volume, clock, size_max), queue))?;
+        let thread = Thread::spawn(name, async move { run(&ReplicaFile::new(volume, clock, size_max), queue).await })?;
         Ok(Self {
             queue: Mutex::new(Some(sender)),
             thread: Mutex::new(Some(thread)),
@@ -110,8 +107,7 @@ impl Appender {
 
     fn join(&self) {
         if let Some(thread) = self.thread.lock().take() {
-            // Ignore a panic of the thread: it has been printed, and the waiting appends were refused.
-            let _ = thread.join();
+            thread.join();
         }
     }
 }
@@ -123,10 +119,10 @@ impl Drop for Appender {
     }
 }
 
-fn run(file: &ReplicaFile, mut queue: mpsc::Receiver<Command>) {
+async fn run(file: &ReplicaFile, mut queue: mpsc::Receiver<Command>) {
     let mut stopping = false;
     while !stopping {
-        let Some(first) = queue.blocking_recv() else { return };
+        let Some(first) = queue.recv().await else { return };
         let (mut batch, mut bytes, mut next) = (Vec::new(), 0, Some(first));
         while let Some(command) = next.take() {
             match command {
@@ -149,7 +145,7 @@ fn run(file: &ReplicaFile, mut queue: mpsc::Receiver<Command>) {
     queue.close();
     // Drain the closed queue. Otherwise a send that races with the close would leave its caller waiting. When a command
     // is dropped here, its caller gets an error.
-    while queue.blocking_recv().is_some() {}
+    while queue.recv().await.is_some() {}
 }
 
 /// Performs one group commit. Returns false if the volume has failed.

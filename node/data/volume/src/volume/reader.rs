@@ -150,7 +150,7 @@ fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
-    match tokio::task::spawn_blocking(work).await {
+    match meridian_env::spawn_blocking(work).await {
         Ok(outcome) => outcome,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         Err(_) => Err(VolumeError::ShuttingDown), // the runtime is shutting down

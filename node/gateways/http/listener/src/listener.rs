@@ -22,12 +22,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use meridian_env::net::{TcpListener, TcpStream};
 use meridian_http_framing::HEAD_SIZE_MAX;
 use meridian_workers::contain_panics;
 use rustls::server::Acceptor;
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::LazyConfigAcceptor;
@@ -158,7 +157,7 @@ impl Listener {
                 () = &mut shutdown => break,
             };
             match accepted {
-                Ok((stream, address)) => match connections.enter() {
+                Ok((mut stream, address)) => match connections.enter() {
                     Some((place, eviction)) => {
                         let (shared, watcher) = (Arc::clone(&shared), graceful.watcher());
                         let open = Open::new(Arc::clone(&counts));
@@ -205,10 +204,7 @@ where
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
     async fn connection(self: Arc<Self>, stream: TcpStream, address: SocketAddr, place: Arc<Place>, watcher: Watcher) {
-        if let Err(failure) = stream.set_nodelay(true) {
-            tracing::debug!(%failure, "set TCP_NODELAY");
-        }
-        if let Err(failure) = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES) {
+        if let Err(failure) = stream.limit_unsent(UNSENT_BYTES) {
             tracing::debug!(%failure, "set TCP_NOTSENT_LOWAT");
         }
         let Some(tls) = self.listener.tls.clone() else {

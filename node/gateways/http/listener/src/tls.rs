@@ -165,7 +165,7 @@ impl ClientTls {
                 _ = hangup => true,
             };
             let tls = Arc::clone(&self);
-            let _ = tokio::task::spawn_blocking(move || tls.look(anyway)).await;
+            let _ = meridian_env::spawn_blocking(move || tls.look(anyway)).await;
             health.note(&self.loaded.lock());
         }
     }

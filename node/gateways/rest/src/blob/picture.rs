@@ -151,7 +151,7 @@ impl Pictures {
         let turn = tokio::time::timeout(TURN_WAIT, Arc::clone(&self.turns).acquire_owned()).await;
         let turn = turn.map_err(|_| PictureError::Busy)?.map_err(|_| PictureError::Busy)?;
         let bytes = source.await?;
-        let scaled = tokio::task::spawn_blocking(move || {
+        let scaled = meridian_env::spawn_blocking(move || {
             let _turn = turn;
             meridian_workers::contain_blocking_panics(|| scale(&bytes, wanted))
                 .map(|(scaled, media_type)| (scaled.unwrap_or(bytes), media_type))

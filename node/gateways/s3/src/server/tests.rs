@@ -13,7 +13,7 @@ use meridian_sigv4::{Credentials, PayloadHash, Scope, SecretKey, sign};
 use parking_lot::Mutex;
 use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, dto};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -120,7 +120,7 @@ impl CredentialsProvider for Users {
 struct Server {
     address: SocketAddr,
     stop: oneshot::Sender<()>,
-    task: JoinHandle<Result<(), ServeError>>,
+    task: JoinHandle<()>,
 }
 
 impl Server {
@@ -139,7 +139,7 @@ impl Server {
         Self {
             address,
             stop,
-            task: tokio::spawn(serve_with(config, Fake::default(), Access::Signed, None, listener, shutdown)),
+            task: tokio::spawn(serve_with(config, Fake::default(), Access::Signed, None, listener.into(), shutdown)),
         }
     }
 
@@ -154,7 +154,7 @@ impl Server {
 
     async fn stop(self) {
         self.stop.send(()).unwrap();
-        self.task.await.unwrap().unwrap();
+        self.task.await.unwrap();
     }
 }
 
@@ -593,7 +593,7 @@ async fn shutdown_waits_for_a_running_request() {
     assert!(idle.is_closed().await);
     client.0.write_all(&request[request.len() - 2..]).await.unwrap();
     assert_eq!(client.read_response(false).await.status, 200);
-    server.task.await.unwrap().unwrap();
+    server.task.await.unwrap();
 }
 
 #[test]

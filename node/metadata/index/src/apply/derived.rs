@@ -7,7 +7,7 @@
 
 use meridian_replicator::OriginCursor;
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
-use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
+use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -37,6 +37,9 @@ impl<P: Plant> Apply<'_, '_, P> {
             Ok(found) => found,
             Err(refusal) => return Ok(refusal),
         };
+        if Planted::ExpiryIsOrdinaryDelete.is_enabled() {
+            return self.delete(stamp, bucket, key, mode, &Condition::None);
+        }
         let row = self.removal(stamp, directly_after(&current), mode);
         let marker = row.kind == VersionKind::DeleteMarker;
         let outcome = Outcome::Deleted { stamp, existed: true, version: marker.then_some(row.version), marker };

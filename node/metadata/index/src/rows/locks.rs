@@ -9,7 +9,7 @@
 //! against a lock stays lost, whatever arrives later. A change of a lock replaces only the locks that it has seen.
 
 use meridian_replicator::{CursorVector, OriginCursor};
-use meridian_types::{FeatureLevel, Stamp, Timestamp};
+use meridian_types::{FeatureLevel, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::rows::attributes::{Annotations, Attributes, Change, Retention, RetentionMode};
@@ -227,7 +227,7 @@ impl ObjectVersion {
     /// Whether this version has a lock that `other`, a removal or an overwrite, had not seen, and that had not ended at
     /// the time of `other`.
     pub(crate) fn outlives(&self, other: &ObjectVersion) -> bool {
-        self.has_unseen_lock(other.stamp, other.origin, &other.cursors)
+        self.has_unseen_lock(other.stamp, other.origin, &other.cursors) && !Planted::UnseenLockIgnored.is_enabled()
     }
 
     /// Like `outlives`, for a write with this stamp, this log position and these cursors.

@@ -234,7 +234,7 @@ impl Connection {
             };
             after = reply.after;
             let (view, behind) = (checkpoint.view.clone(), after.clone());
-            let read = tokio::task::spawn_blocking(move || read_rows(&view, &behind, size_target)).await;
+            let read = meridian_env::spawn_blocking(move || read_rows(&view, &behind, size_target)).await;
             // A snapshot that can't be read indicates corruption on this node.
             rows = read.map_err(|error| read_error(io_error(error)))?.map_err(|error| read_error(io_error(error)))?;
         }

@@ -62,7 +62,7 @@ impl RaftHost {
         // before it stopped.
         let Some(committed) = self.committed_without_this_node(group, members).await else { return Ok(false) };
         let store = self.store.clone();
-        let deleted = tokio::task::spawn_blocking(move || delete_replica(&store, group, committed)).await;
+        let deleted = meridian_env::spawn_blocking(move || delete_replica(&store, group, committed)).await;
         deleted.map_err(|error| RaftError::Start { group, reason: error.to_string() })??;
         self.store.synced().await?;
         tracing::info!(%group, "deleted the replica of a group that this node has left");

@@ -140,7 +140,7 @@ impl RaftRpc for RaftService {
         let copies = self.host.copies(group).ok_or_else(|| Status::not_found("the group has stopped"))?;
         let (vote, meta) = SnapshotHead::decode(&part.meta).map_err(malformed)?.into_parts();
         let store = self.host.store().clone();
-        let taken = tokio::task::spawn_blocking(move || copies.take(&store, group, &part)).await;
+        let taken = meridian_env::spawn_blocking(move || copies.take(&store, group, &part)).await;
         let installation = match taken.map_err(stopped)?.map_err(refused)? {
             Taken::After(after) => return Ok(Response::new(StateReply { after, body: Bytes::new() })),
             Taken::Whole(installation) => installation,
@@ -189,7 +189,7 @@ impl RaftRpc for RaftService {
         }
         let view = self.host.store().view(group);
         // Use a blocking thread, because a scan takes milliseconds, or longer if it waits for the disk.
-        let reply = tokio::task::spawn_blocking(move || machine.query(&view, &request.body));
+        let reply = meridian_env::spawn_blocking(move || machine.query(&view, &request.body));
         let pieces = stream::once(reply).flat_map(|reply| {
             stream::iter(match reply {
                 Ok(body) => {
@@ -221,7 +221,7 @@ impl RaftRpc for RaftService {
             let view =
                 self.host.views.get(reader, id).ok_or_else(|| Status::not_found("the view has been released"))?;
             // Use a blocking thread, because a scan takes milliseconds, or longer if it waits for the disk.
-            let rows = tokio::task::spawn_blocking(move || read_rows(&view, range)).await;
+            let rows = meridian_env::spawn_blocking(move || read_rows(&view, range)).await;
             reply = rows.map_err(stopped)?.map_err(stopped)?;
         }
         if request.close {

@@ -7,9 +7,9 @@
 //! snapshots. The owner must follow the rule.
 
 use meridian_index::kv::WriteSet;
-use rocksdb::WriteBatch;
 
 use crate::GroupId;
+use crate::database::{Family, WriteBatch};
 use crate::empty_ranges::Change;
 use crate::engine::{Engine, key};
 
@@ -22,7 +22,16 @@ pub enum Column {
     Log,
 }
 
-/// A RocksDB batch, and the state rows that it changes. The module `empty_ranges` needs these changes to update its
+impl From<Column> for Family {
+    fn from(column: Column) -> Self {
+        match column {
+            Column::State => Self::State,
+            Column::Log => Self::Log,
+        }
+    }
+}
+
+/// A batch, and the state rows that it changes. The module `empty_ranges` needs these changes to update its
 /// cache of key ranges that contain no rows.
 #[derive(Default)]
 pub(crate) struct Writes {
@@ -32,12 +41,12 @@ pub(crate) struct Writes {
 
 impl Writes {
     pub(crate) fn put_state(&mut self, engine: &Engine, key: Vec<u8>, value: &[u8]) {
-        self.batch.put_cf(engine.handle(Column::State), &key, value);
+        engine.database.put(&mut self.batch, Family::State, &key, value);
         self.changes.push(Change { key, deleted: false });
     }
 
     fn delete_state(&mut self, engine: &Engine, key: Vec<u8>) {
-        self.batch.delete_cf(engine.handle(Column::State), &key);
+        engine.database.delete(&mut self.batch, Family::State, &key);
         self.changes.push(Change { key, deleted: true });
     }
 }
@@ -58,7 +67,7 @@ impl<'s> Batch<'s> {
         let key = self.engine.key(column, group, row);
         match column {
             Column::State => self.writes.put_state(self.engine, key, value),
-            Column::Log => self.writes.batch.put_cf(self.engine.handle(column), key, value),
+            Column::Log => self.engine.database.put(&mut self.writes.batch, Family::Log, &key, value),
         }
     }
 
@@ -66,7 +75,7 @@ impl<'s> Batch<'s> {
         let key = self.engine.key(column, group, row);
         match column {
             Column::State => self.writes.delete_state(self.engine, key),
-            Column::Log => self.writes.batch.delete_cf(self.engine.handle(column), key),
+            Column::Log => self.engine.database.delete(&mut self.writes.batch, Family::Log, &key),
         }
     }
 
@@ -74,7 +83,7 @@ impl<'s> Batch<'s> {
     /// it, so use this only for ranges that are too long for single deletes.
     pub fn delete_range(&mut self, column: Column, group: GroupId, start: &[u8], end: &[u8]) {
         let (start, end) = (self.engine.key(column, group, start), self.engine.key(column, group, end));
-        self.writes.batch.delete_range_cf(self.engine.handle(column), start, end);
+        self.engine.database.delete_range(&mut self.writes.batch, column.into(), &start, &end);
     }
 
     /// Adds the writes of a state machine to the group's `State` column.

@@ -52,9 +52,10 @@ impl Damage {
 impl Engine {
     /// See `Store::verify`.
     pub(crate) fn verify(&self, column: Column, from: &[u8], bytes_max: usize) -> Result<Option<Vec<u8>>, StoreError> {
+        let Some((rocks, family)) = self.database.rocks(column.into()) else { return Ok(None) };
         let mut options = ReadOptions::default();
         options.fill_cache(false);
-        let mut rows = self.database.raw_iterator_cf_opt(self.handle(column), options);
+        let mut rows = rocks.raw_iterator_cf_opt(family, options);
         rows.seek(from);
         let mut bytes = 0;
         while let Some((key, value)) = rows.item() {

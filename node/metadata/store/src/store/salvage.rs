@@ -17,9 +17,10 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use rocksdb::{ColumnFamily, DB, ReadOptions};
 
+use crate::database::{Reader, families};
 use crate::engine::batch::Column;
 use crate::engine::damage::{MARK_NAME, is_marked_damaged};
-use crate::engine::{self, Slot, key, prefix_end};
+use crate::engine::{Slot, key, prefix_end};
 use crate::options::{self, LOG_COLUMN, STATE_COLUMN};
 use crate::store::check_format_row;
 use crate::{GroupId, SharedMemory, Store, StoreError, wal};
@@ -58,9 +59,9 @@ impl Salvage {
             return Ok(None);
         }
         wal::check_and_cut(path)?;
-        let old = DB::open_cf_descriptors_read_only(&options::database(memory), path, engine::columns(memory), false)
+        let old = DB::open_cf_descriptors_read_only(&options::database(memory), path, families(memory), false)
             .map_err(StoreError::rocks("open the damaged store"))?;
-        check_format_row(&old)?;
+        check_format_row(&Reader::Rocks(&old, None))?;
         let unfinished = Unfinished(path.to_owned());
         Ok(Some(Self { old, new: Store::open(&path.join(UNFINISHED), memory)?, unfinished }))
     }

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
+use meridian_env::disk::SimulatedDisk;
 use meridian_index::kv::{KvRead, Step};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
@@ -18,6 +19,18 @@ fn memory() -> SharedMemory {
 
 fn open(path: &Path) -> Store {
     Store::open(path, &memory()).unwrap()
+}
+
+fn open_in_memory(disk: &SimulatedDisk) -> Store {
+    let path = Path::new("meta");
+    Store::on(Database::open_in_memory(disk, path).unwrap(), path, (None, None)).unwrap()
+}
+
+/// Runs `test` with RocksDB and with the database in memory. Each call of its argument opens the same store again.
+fn on_both_databases(test: impl Fn(&dyn Fn() -> Store)) {
+    let (directory, disk) = (tempfile::tempdir().unwrap(), SimulatedDisk::new());
+    test(&|| open(directory.path()));
+    test(&|| open_in_memory(&disk));
 }
 
 fn writes(rows: &[(&str, Option<&str>)]) -> WriteSet {
@@ -43,87 +56,92 @@ fn wait_for_sync(store: &Store) -> Result<(), StoreError> {
 
 #[test]
 fn groups_and_columns_are_isolated() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    store.commit(ONE, &writes(&[("a", Some("1")), ("b", Some("2"))])).unwrap();
-    store.commit(TWO, &writes(&[("a", Some("3"))])).unwrap();
-    let mut batch = store.batch();
-    batch.put(Column::Log, ONE, b"a", b"log");
-    store.write(batch).unwrap();
-    assert_eq!(rows(&store.view(ONE)), ["a=1", "b=2"]);
-    assert_eq!(rows(&store.live(TWO)), ["a=3"]);
-    assert_eq!(store.get(Column::Log, ONE, b"a").unwrap().unwrap(), "log");
-    assert_eq!(store.get(Column::Log, TWO, b"a").unwrap(), None);
-    assert!(rows(&store.view(GroupId(0))).is_empty());
+    on_both_databases(|open| {
+        let store = open();
+        store.commit(ONE, &writes(&[("a", Some("1")), ("b", Some("2"))])).unwrap();
+        store.commit(TWO, &writes(&[("a", Some("3"))])).unwrap();
+        let mut batch = store.batch();
+        batch.put(Column::Log, ONE, b"a", b"log");
+        store.write(batch).unwrap();
+        assert_eq!(rows(&store.view(ONE)), ["a=1", "b=2"]);
+        assert_eq!(rows(&store.live(TWO)), ["a=3"]);
+        assert_eq!(store.get(Column::Log, ONE, b"a").unwrap().unwrap(), "log");
+        assert_eq!(store.get(Column::Log, TWO, b"a").unwrap(), None);
+        assert!(rows(&store.view(GroupId(0))).is_empty());
+    });
 }
 
 #[test]
 fn views_are_immutable() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    store.commit(ONE, &writes(&[("a", Some("1"))])).unwrap();
-    let view = store.view(ONE);
-    store.commit(ONE, &writes(&[("a", None), ("b", Some("2"))])).unwrap();
-    assert_eq!(rows(&view), ["a=1"]);
-    assert_eq!(view.get(b"b").unwrap(), None);
-    assert_eq!(rows(&store.view(ONE)), ["b=2"]);
+    on_both_databases(|open| {
+        let store = open();
+        store.commit(ONE, &writes(&[("a", Some("1"))])).unwrap();
+        let view = store.view(ONE);
+        store.commit(ONE, &writes(&[("a", None), ("b", Some("2"))])).unwrap();
+        assert_eq!(rows(&view), ["a=1"]);
+        assert_eq!(view.get(b"b").unwrap(), None);
+        assert_eq!(rows(&store.view(ONE)), ["b=2"]);
+    });
 }
 
 #[test]
 fn views_outlive_the_store_handle() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    store.commit(ONE, &writes(&[("a", Some("1"))])).unwrap();
-    let view = store.view(ONE).clone();
-    drop(store);
-    assert_eq!(view.get(b"a").unwrap().unwrap(), "1");
+    on_both_databases(|open| {
+        let store = open();
+        store.commit(ONE, &writes(&[("a", Some("1"))])).unwrap();
+        let view = store.view(ONE).clone();
+        drop(store);
+        assert_eq!(view.get(b"a").unwrap().unwrap(), "1");
+    });
 }
 
 #[test]
 fn scans_stay_in_their_range_and_seek_in_both_directions() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    let all: Vec<_> = ["a", "b", "c", "d", "e"].iter().map(|key| (*key, Some("v"))).collect();
-    store.commit(ONE, &writes(&all)).unwrap();
-    store.commit(TWO, &writes(&all)).unwrap();
-    let walk = |reverse: bool, start: &str, end: &str, seek: Option<(&str, &str)>| {
-        let mut found = String::new();
-        let visit = &mut |key: &[u8], _: &[u8]| {
-            let key = String::from_utf8(key.to_vec()).unwrap();
-            found.push_str(&key);
-            match seek {
-                Some((at, "stop")) if at == key => Step::Stop,
-                Some((at, to)) if at == key => Step::Seek(to.as_bytes().to_vec()),
-                _ => Step::Next,
+    on_both_databases(|open| {
+        let store = open();
+        let all: Vec<_> = ["a", "b", "c", "d", "e"].iter().map(|key| (*key, Some("v"))).collect();
+        store.commit(ONE, &writes(&all)).unwrap();
+        store.commit(TWO, &writes(&all)).unwrap();
+        let walk = |reverse: bool, start: &str, end: &str, seek: Option<(&str, &str)>| {
+            let mut found = String::new();
+            let visit = &mut |key: &[u8], _: &[u8]| {
+                let key = String::from_utf8(key.to_vec()).unwrap();
+                found.push_str(&key);
+                match seek {
+                    Some((at, "stop")) if at == key => Step::Stop,
+                    Some((at, to)) if at == key => Step::Seek(to.as_bytes().to_vec()),
+                    _ => Step::Next,
+                }
+            };
+            let view = store.view(ONE);
+            match reverse {
+                false => view.scan(start.as_bytes(), end.as_bytes(), visit).unwrap(),
+                true => view.scan_reverse(start.as_bytes(), end.as_bytes(), visit).unwrap(),
             }
+            found
         };
-        let view = store.view(ONE);
-        match reverse {
-            false => view.scan(start.as_bytes(), end.as_bytes(), visit).unwrap(),
-            true => view.scan_reverse(start.as_bytes(), end.as_bytes(), visit).unwrap(),
-        }
-        found
-    };
-    assert_eq!(walk(false, "b", "e", None), "bcd");
-    assert_eq!(walk(true, "b", "e", None), "dcb");
-    assert_eq!(walk(false, "", "z", Some(("a", "cc"))), "ade");
-    assert_eq!(walk(true, "", "z", Some(("e", "cc"))), "ecba");
-    assert_eq!(walk(false, "", "z", Some(("c", "a"))), "abcde", "a backward seek must act like `Next`");
-    assert_eq!(walk(false, "", "z", Some(("c", "zz"))), "abc");
-    assert_eq!(walk(true, "b", "z", Some(("d", "a"))), "ed");
-    assert_eq!(walk(false, "", "z", Some(("b", "stop"))), "ab");
-    assert_eq!(walk(false, "d", "b", None), "");
+        assert_eq!(walk(false, "b", "e", None), "bcd");
+        assert_eq!(walk(true, "b", "e", None), "dcb");
+        assert_eq!(walk(false, "", "z", Some(("a", "cc"))), "ade");
+        assert_eq!(walk(true, "", "z", Some(("e", "cc"))), "ecba");
+        assert_eq!(walk(false, "", "z", Some(("c", "a"))), "abcde", "a backward seek must act like `Next`");
+        assert_eq!(walk(false, "", "z", Some(("c", "zz"))), "abc");
+        assert_eq!(walk(true, "b", "z", Some(("d", "a"))), "ed");
+        assert_eq!(walk(false, "", "z", Some(("b", "stop"))), "ab");
+        assert_eq!(walk(false, "d", "b", None), "");
+    });
 }
 
 #[test]
 fn commits_survive_reopening_the_store() {
-    let directory = tempfile::tempdir().unwrap();
-    for round in 0..3 {
-        let store = open(directory.path());
-        assert_eq!(rows(&store.view(ONE)).len(), round);
-        store.commit(ONE, &writes(&[(&format!("k{round}"), Some("v"))])).unwrap();
-        wait_for_sync(&store).unwrap();
-    }
+    on_both_databases(|open| {
+        for round in 0..3 {
+            let store = open();
+            assert_eq!(rows(&store.view(ONE)).len(), round);
+            store.commit(ONE, &writes(&[(&format!("k{round}"), Some("v"))])).unwrap();
+            wait_for_sync(&store).unwrap();
+        }
+    });
 }
 
 #[test]
@@ -184,28 +202,29 @@ fn a_failed_sync_permanently_fails_the_store() {
 
 #[test]
 fn snapshot_installation_replaces_the_state_atomically() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    for round in 0..4 {
-        store.commit(ONE, &writes(&[("old", Some("1")), ("shared", Some("1"))])).unwrap();
-        store.commit(TWO, &writes(&[("other", Some("1"))])).unwrap();
-        let before = store.view(ONE);
-        let mut install = store.install(ONE).unwrap();
-        assert!(matches!(store.install(ONE), Err(StoreError::InstallBusy { .. })));
-        install.put(b"shared", b"2").unwrap();
-        install.put(b"zz", &vec![b'x'; 3 << 20]).unwrap();
-        assert_eq!(rows(&store.view(ONE)), rows(&before), "new rows must be invisible before `finish`");
-        install.finish(|extra| extra.put(Column::Log, ONE, b"applied", &[round])).unwrap();
-        assert_eq!(rows(&store.view(ONE)).len(), 2);
-        assert_eq!(store.live(ONE).get(b"shared").unwrap().unwrap(), "2");
-        assert_eq!(store.view(ONE).get(b"old").unwrap(), None);
-        assert_eq!(rows(&before)[0], "old=1", "an older view must keep its state");
-        assert_eq!(rows(&store.view(TWO)), ["other=1"]);
-        assert_eq!(store.get(Column::Log, ONE, b"applied").unwrap().unwrap(), &[round][..]);
-    }
-    drop(store);
-    let store = open(directory.path());
-    assert_eq!(store.view(ONE).get(b"shared").unwrap().unwrap(), "2");
+    on_both_databases(|open| {
+        let store = open();
+        for round in 0..4 {
+            store.commit(ONE, &writes(&[("old", Some("1")), ("shared", Some("1"))])).unwrap();
+            store.commit(TWO, &writes(&[("other", Some("1"))])).unwrap();
+            let before = store.view(ONE);
+            let mut install = store.install(ONE).unwrap();
+            assert!(matches!(store.install(ONE), Err(StoreError::InstallBusy { .. })));
+            install.put(b"shared", b"2").unwrap();
+            install.put(b"zz", &vec![b'x'; 3 << 20]).unwrap();
+            assert_eq!(rows(&store.view(ONE)), rows(&before), "new rows must be invisible before `finish`");
+            install.finish(|extra| extra.put(Column::Log, ONE, b"applied", &[round])).unwrap();
+            assert_eq!(rows(&store.view(ONE)).len(), 2);
+            assert_eq!(store.live(ONE).get(b"shared").unwrap().unwrap(), "2");
+            assert_eq!(store.view(ONE).get(b"old").unwrap(), None);
+            assert_eq!(rows(&before)[0], "old=1", "an older view must keep its state");
+            assert_eq!(rows(&store.view(TWO)), ["other=1"]);
+            assert_eq!(store.get(Column::Log, ONE, b"applied").unwrap().unwrap(), &[round][..]);
+        }
+        drop(store);
+        let store = open();
+        assert_eq!(store.view(ONE).get(b"shared").unwrap().unwrap(), "2");
+    });
 }
 
 #[test]
@@ -227,8 +246,9 @@ fn an_interrupted_snapshot_installation_keeps_the_old_state() {
 
     let crashed = open(image.path());
     assert_eq!(rows(&crashed.view(ONE)), ["old=1"]);
-    let slot = engine::Slot::Second.prefix(ONE);
-    let mut leftovers = crashed.inner.engine.database.raw_iterator_cf(crashed.inner.engine.handle(Column::State));
+    let slot = crate::engine::Slot::Second.prefix(ONE);
+    let (rocks, state) = crashed.inner.engine.database.rocks(Family::State).unwrap();
+    let mut leftovers = rocks.raw_iterator_cf(state);
     leftovers.seek(slot);
     assert!(!leftovers.key().is_some_and(|key| key.starts_with(&slot)), "the unused slot must be empty");
     let install = crashed.install(ONE).unwrap();
@@ -240,7 +260,7 @@ fn an_interrupted_snapshot_installation_keeps_the_old_state() {
 fn stores_of_another_format_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
-    store.inner.engine.database.put(FORMAT_ROW, "meridian store 999").unwrap();
+    write_format_row(&store.inner.engine.database, "meridian store 999").unwrap();
     drop(store);
     let refused = Store::open(directory.path(), &memory()).map(|_| ()).unwrap_err();
     assert!(matches!(refused, StoreError::Format { .. }), "{refused}");
@@ -248,14 +268,15 @@ fn stores_of_another_format_are_rejected() {
 
 #[test]
 fn range_deletes_affect_only_their_range() {
-    let directory = tempfile::tempdir().unwrap();
-    let store = open(directory.path());
-    store.commit(ONE, &writes(&[("a", Some("1")), ("b", Some("1")), ("c", Some("1"))])).unwrap();
-    let mut batch = store.batch();
-    assert!(batch.is_empty());
-    batch.delete_range(Column::State, ONE, b"a", b"c");
-    store.write(batch).unwrap();
-    assert_eq!(rows(&store.view(ONE)), ["c=1"]);
+    on_both_databases(|open| {
+        let store = open();
+        store.commit(ONE, &writes(&[("a", Some("1")), ("b", Some("1")), ("c", Some("1"))])).unwrap();
+        let mut batch = store.batch();
+        assert!(batch.is_empty());
+        batch.delete_range(Column::State, ONE, b"a", b"c");
+        store.write(batch).unwrap();
+        assert_eq!(rows(&store.view(ONE)), ["c=1"]);
+    });
 }
 
 #[test]
@@ -270,12 +291,12 @@ fn lookups_in_a_large_table_do_not_read_the_whole_filter() {
         (start..start + 10_000).for_each(|row| batch.put(Column::State, ONE, &row.to_be_bytes(), b""));
         store.write(batch).unwrap();
     }
-    let engine = &store.inner.engine;
+    let (rocks, state) = store.inner.engine.database.rocks(Family::State).unwrap();
     // Force the compaction to rewrite the table. If the table were only moved to another level, its filter blocks would
     // stay pinned in the cache.
     let mut anew = CompactOptions::default();
     anew.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-    engine.database.compact_range_cf_opt(engine.handle(Column::State), None::<&[u8]>, None::<&[u8]>, &anew);
+    rocks.compact_range_cf_opt(state, None::<&[u8]>, None::<&[u8]>, &anew);
 
     let look_up_absent_rows = || {
         for row in (0..ROWS).step_by(20_000) {
@@ -290,4 +311,26 @@ fn lookups_in_a_large_table_do_not_read_the_whole_filter() {
     look_up_absent_rows();
     let read = counts.metric(PerfMetric::BlockReadByte);
     assert!(read < 64 << 10, "{read} bytes");
+}
+
+#[test]
+fn a_power_cut_leaves_the_database_in_memory_a_prefix_with_all_synced_batches() {
+    let value = "v".repeat(400);
+    let all: Vec<String> = (0..8).map(|row| format!("{row}={value}")).collect();
+    let kept = (0..40).map(|seed| {
+        let disk = SimulatedDisk::new();
+        let store = open_in_memory(&disk);
+        for row in 0..8 {
+            store.commit(ONE, &writes(&[(&row.to_string(), Some(&value))])).unwrap();
+            if row == 2 {
+                wait_for_sync(&store).unwrap();
+            }
+        }
+        disk.restore(seed);
+        let found = rows(&open_in_memory(&disk).view(ONE));
+        assert_eq!(found, all[..found.len()]);
+        found.len()
+    });
+    let kept: std::collections::BTreeSet<usize> = kept.collect();
+    assert_eq!((kept.first(), kept.last()), (Some(&3), Some(&8)));
 }

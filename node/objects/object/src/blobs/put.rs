@@ -201,7 +201,7 @@ async fn check_digests(data: Bytes, md5: Option<[u8; 16]>, sha256: Option<[u8; 3
         md5.is_none_or(|expected| Md5::digest(&data).as_slice() == expected)
             && sha256.is_none_or(|expected| sha2::Sha256::digest(&data).as_slice() == expected)
     };
-    let agree = if small { Ok(agree()) } else { tokio::task::spawn_blocking(agree).await };
+    let agree = if small { Ok(agree()) } else { meridian_env::spawn_blocking(agree).await };
     match agree {
         Ok(true) => Ok(()),
         Ok(false) => Err(BlobError::BadDigest),

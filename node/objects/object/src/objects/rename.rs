@@ -20,7 +20,7 @@ use meridian_index::{
     VersionMode, directly_after, query,
 };
 use meridian_rows::{DERIVED_LEVEL, ObjectError, expires_unix_ms, is_importing, refusal, unexpected};
-use meridian_types::{BucketId, BucketName, ObjectKey, Stamp, Timestamp};
+use meridian_types::{BucketId, BucketName, ObjectKey, Planted, Stamp, Timestamp};
 
 use super::Objects;
 use super::loans::Loan;
@@ -125,6 +125,9 @@ impl Objects {
                 (version, Operation::LendChunks { bucket, key, version, to })
             } else {
                 let current = self.copy_current(rename, copy).await?;
+                if Planted::RenameIsCopyAndDelete.is_enabled() {
+                    return self.put_and_delete(rename, copy.take().expect("it was just made")).await;
+                }
                 let (read, chunks) = (current.version, current.body.chunks.clone());
                 let mode = from_bucket.settings.version_mode();
                 (read, Operation::ClaimName { bucket, key, mode, read, to: (to_bucket.id, to), chunks })
@@ -145,6 +148,22 @@ impl Objects {
             }
         }
         Err(ObjectError::Busy("other requests keep renaming or replacing the object"))
+    }
+
+    /// The planted bug `RenameIsCopyAndDelete`.
+    async fn put_and_delete(&self, rename: &Rename<'_>, copy: StoredCopy) -> Result<RenameOutcome, ObjectError> {
+        let (bucket, mode) = (rename.from_bucket.id, rename.from_bucket.settings.version_mode());
+        let RenameRequest { from, to, condition, .. } = rename.request.clone();
+        let (source, target) = (self.rows.partition(bucket, &from), self.rows.partition(bucket, &to));
+        let (etag, seen) = (copy.body.etag.clone(), greatest_stamp(&copy.body.chunks));
+        copy.chunks.committed();
+        let put = Operation::Put { bucket, key: to, mode, body: copy.body, condition };
+        let Outcome::Stored { stamp, .. } = self.rows.propose(target, put, seen).await.outcome? else {
+            return Err(ObjectError::Busy("the new name was refused"));
+        };
+        let delete = Operation::Delete { bucket, key: from, mode, condition: Condition::None };
+        self.rows.propose(source, delete, seen).await.outcome?;
+        Ok(RenameOutcome { etag, stamp, is_copied: true })
     }
 
     /// Copies the bytes of the object under the old key into `copy`, unless `copy` has them already.

@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ProtocolVersion, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
@@ -51,7 +52,7 @@ impl Server {
         let stopped = async {
             let _ = stopped.await;
         };
-        let task = tokio::spawn(async move { listener.serve(socket, handler, stopped).await });
+        let task = tokio::spawn(async move { listener.serve(socket.into(), handler, stopped).await });
         let certificate = made.cert.pem();
         Self { address, counts, certificate, stop, task, _directory: directory }
     }
