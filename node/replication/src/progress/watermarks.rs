@@ -105,9 +105,11 @@ impl Watermarks {
                 self.report_now.notify_one();
             }
             let changed = async {
+                // After a failure of the disk, the control group's channel is closed. Counting that as a change would
+                // make this loop spin past its timeout.
                 tokio::select! {
-                    _ = moved.changed() => true,
-                    _ = committed.changed() => true,
+                    Ok(()) = moved.changed() => true,
+                    Ok(()) = committed.changed() => true,
                     () = self.local.stopping() => false,
                 }
             };

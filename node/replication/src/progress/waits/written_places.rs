@@ -73,7 +73,9 @@ async fn is_applied(waits: &Waits, origin: DatacenterId, partition: PartitionId,
             return false;
         }
         if is_here {
-            let _ = tokio::time::timeout(LOOK_INTERVAL, advanced.changed()).await;
+            if let Ok(Err(_closed)) = tokio::time::timeout(LOOK_INTERVAL, advanced.changed()).await {
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
         } else {
             backoff.pause().await;
         }
