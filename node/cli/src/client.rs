@@ -54,9 +54,13 @@ impl AdminClient {
         Self::connect_among(connection, |_, _, _| true)
     }
 
-    /// Like `connect`, but uses only the datacenter that contains `node`.
+    /// Like `connect`, but uses only the datacenter that contains `node`. It calls `node` itself only if that has no
+    /// siblings, because a removed node may never learn of its removal.
     pub fn connect_beside(connection: &ConnectionArgs, node: &str) -> Result<Self> {
-        Self::connect_among(connection, |_, datacenter, _| datacenter.nodes.iter().any(|other| other.name == node))
+        Self::connect_among(connection, |_, datacenter, called| {
+            let is_beside = called.name != node || datacenter.nodes.len() == 1;
+            is_beside && datacenter.nodes.iter().any(|other| other.name == node)
+        })
     }
 
     /// Like `connect`, but uses only the node `name`.

@@ -130,7 +130,11 @@ impl Nodes {
     /// `NoSuchNode`; `Nodes` when a replica code can't be met without the node.
     pub async fn leave_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
         let control = &self.local.control;
-        if let Some(node) = self.joining(name) {
+        // The command may be repeated after the node has left.
+        if let Some(node) = self.in_state(name, NodeState::Removed) {
+            return Ok(self.content(node, name.to_owned()));
+        }
+        if let Some(node) = self.in_state(name, NodeState::Joining) {
             if !is_trial {
                 control.withdraw(node).await.map_err(ReplicationError::Nodes)?;
             }
@@ -181,11 +185,11 @@ impl Nodes {
         Ok(content)
     }
 
-    /// The id of the node with this name, if it was added and has never started.
-    fn joining(&self, name: &str) -> Option<NodeId> {
+    /// The id of the node with this name, if the cluster map has it in `state`.
+    fn in_state(&self, name: &str, state: NodeState) -> Option<NodeId> {
         let map = self.local.control.map()?;
-        let mut joining = map.nodes.iter().filter(|node| node.state == NodeState::Joining);
-        joining.find(|node| node.addresses.info.name.as_str() == name).map(|node| node.id)
+        let mut nodes = map.nodes.iter().filter(|node| node.state == state);
+        nodes.find(|node| node.addresses.info.name.as_str() == name).map(|node| node.id)
     }
 
     /// The replicas and mirrors that a node holds.

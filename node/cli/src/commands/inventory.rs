@@ -19,7 +19,9 @@ pub async fn node_command(connection: &ConnectionArgs, command: &NodeCommand) ->
             (AdminClient::connect(connection)?.get::<Vec<NodeListing>>("/admin/v1/nodes").await?, true)
         }
         NodeCommand::Drain { node, undo } => {
-            let client = AdminClient::connect_to_first(connection)?;
+            // A number, or a name that the ready file does not have, refers to the first datacenter.
+            let client =
+                AdminClient::connect_beside(connection, node).or_else(|_| AdminClient::connect_to_first(connection))?;
             let request = DrainRequest { node: node.clone(), draining: !undo };
             (vec![client.post("/admin/v1/nodes/drain", &request, CALL_DEADLINE).await?], false)
         }
