@@ -128,6 +128,8 @@ impl Batch {
         let due = queries::reclaimable_after(view, after, through, rows_max)?;
         let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
         let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, reclaim.local.clock.wall());
+        // A clock that is far ahead must not end the time for which the losers of conflicts are kept.
+        let now = if reclaim.local.clock.refusal().is_some() { through } else { now };
         let live = LiveChunks::new(view)?;
         let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), kept: 0, last, missing_copies: Vec::new() };
         // A version that is not stable yet may be in a new volume, which this node does not know yet.

@@ -230,7 +230,7 @@ impl Lifecycle {
     fn clock(&self, everywhere: Timestamp) -> Clock {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         Clock {
-            now_unix_ms: self.rows.now_unix_ms(),
+            now_unix_ms: self.rows.trusted_unix_ms(),
             day_ms: millis(self.config.day),
             grace_ms: millis(self.config.day.max(GRACE_MIN)),
             own: self.rows.datacenter(),
@@ -278,7 +278,7 @@ impl Lifecycle {
                 queries::uploads(&view, id, &prefix, marker, PAGE_ROWS).map_err(index_error)
             })
             .await?;
-            let (now_unix_ms, day_ms) = (self.rows.now_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
+            let (now_unix_ms, day_ms) = (self.rows.trusted_unix_ms(), self.clock(Timestamp::ZERO).day_ms);
             for row in rows.iter().filter(|row| is_upload_due(row, rules, now_unix_ms, day_ms)) {
                 let operation = Operation::AbortUpload { bucket: id, key: row.key.clone(), upload: row.upload };
                 let counter = match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
