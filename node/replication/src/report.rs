@@ -258,7 +258,10 @@ fn node_report(reporter: &Reporter) -> StatusReply {
             delay_ms: delay.delay_ms,
             lag_ms: delay.lag_ms,
         }),
-        stamped_through: reporter.local.clock.stamped_through().raw(),
+        // A wrong clock gives no bound. Reclaim would otherwise wait for the wrong time, perhaps for years.
+        stamped_through: Some(reporter.local.clock.stamped_through())
+            .filter(|_| reporter.local.clock.refusal().is_none())
+            .map_or(0, Timestamp::raw),
         feature_level: u32::from(reporter.local.control.feature_level().0),
         reclaim_rows_count: maintenance.reclaim.rows,
         reclaim_bytes: maintenance.reclaim.bytes,

@@ -127,6 +127,9 @@ pub trait RemoteBuckets: Send + Sync {
     /// The highest feature level (version of the data formats) that all datacenters support.
     fn feature_level(&self) -> FeatureLevel;
 
+    /// Whether a datacenter that responds is below `level`. `feature_level` is also low while one is only unreachable.
+    fn is_known_below(&self, level: FeatureLevel) -> bool;
+
     /// The other members.
     fn members(&self) -> Vec<(DatacenterId, DatacenterName)>;
 

@@ -39,6 +39,10 @@ const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum age of a cached report. Members that request a report within this time receive the same cached report.
 /// This is safe, because an older report can only understate progress.
 const REPORT_AGE_MS_MAX: u32 = 1000;
+/// A report that is further ahead of this node's clock comes from a wrong clock.
+const REPORT_AHEAD_MS_MAX: u64 = 60_000;
+/// A member that has responded within this time is known to run with the feature level that it has reported.
+const LEVEL_AGE_MS_MAX: u64 = 6_000;
 /// The maximum number of commands for one partition in one round. The remaining work waits for the next round, so that
 /// writes are not delayed.
 const COMMANDS_IN_ROUND_MAX: u32 = 8;
@@ -156,6 +160,14 @@ impl Stable {
         if reported < GUARD_LOCKS_LEVEL && was_reached() { GUARD_LOCKS_LEVEL } else { reported }
     }
 
+    /// Whether some datacenter is known to be below `level` now. One that does not respond may have raised its level.
+    pub(crate) fn is_known_below(&self, level: FeatureLevel) -> bool {
+        let (levels, now_ms) = (self.feature_levels.lock().clone(), self.local.monotonic_ms());
+        let responds = |other| self.responses.last_ms(other).is_some_and(|ms| now_ms <= ms + LEVEL_AGE_MS_MAX);
+        self.local.control.feature_level() < level
+            || levels.into_iter().any(|(other, reported)| reported < level && responds(other))
+    }
+
     /// Whether all datacenters except `changed` understand datacenter rows, according to the feature levels that they
     /// have reported. Datacenters that have not reported are ignored. If they counted and two datacenters were lost,
     /// each of the two would block the change of the other's row.
@@ -231,6 +243,8 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
     });
     let replies = join_all(requests).await;
     let own = member_report(stable.local.own(), &own_report(u64::from(REPORT_AGE_MS_MAX)));
+    // A node that has started with a wrong clock may not know that yet. So compare each report with this node's clock.
+    let plausible_through = stable.local.clock.stamped_through().plus_ms(REPORT_AHEAD_MS_MAX);
     // Read the list of datacenters after the reports. A datacenter that joins after this read starts by copying all
     // rows, and that copy contains every write that the reports cover. So nothing is removed that the new datacenter
     // still needs (silent-member-counts-zero).
@@ -246,7 +260,10 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
     let mut reports = vec![own];
     for (member, reply) in replies {
         match reply {
-            Ok(reply) => {
+            Ok(mut reply) => {
+                if Timestamp::from_raw(reply.stamped_through) > plausible_through {
+                    reply.stamped_through = 0;
+                }
                 let level = u16::try_from(reply.feature_level).unwrap_or(u16::MAX);
                 stable.feature_levels.lock().insert(member, FeatureLevel(level));
                 reports.push(member_report(member, &reply));
@@ -266,8 +283,10 @@ async fn follow_members(stable: &Stable, own_report: &OwnReport) {
 /// Converts a member's reply to a report. A source datacenter with an invalid id is omitted, so the member's progress
 /// for that source counts as zero. All progress of a member counts as zero while the member is being rebuilt. Like a
 /// lost datacenter, it then holds the stable times back until its lost writes are reverted (`forgotten-leaves-last`).
+/// The same applies while its clock is wrong, because its report then has no bound for its stamps.
 fn member_report(member: DatacenterId, reply: &StatusReply) -> MemberReport {
-    let sources = reply.sources.iter().filter(|_| reply.rebuild.is_none()).filter_map(|source| {
+    let counts = reply.rebuild.is_none() && reply.stamped_through > 0;
+    let sources = reply.sources.iter().filter(|_| counts).filter_map(|source| {
         let id = u8::try_from(source.source).ok().and_then(|id| DatacenterId::new(id).ok())?;
         let (meta, data) = (Timestamp::from_raw(source.meta), Timestamp::from_raw(source.data));
         Some(SourceReport { source: id, meta, data })
@@ -307,6 +326,10 @@ struct Responses(Mutex<BTreeMap<DatacenterId, u64>>);
 impl Responses {
     fn responded(&self, member: DatacenterId, now_ms: u64) {
         self.0.lock().insert(member, now_ms);
+    }
+
+    fn last_ms(&self, member: DatacenterId) -> Option<u64> {
+        self.0.lock().get(&member).copied()
     }
 
     /// The members that are not away. For a member that has never responded, the time counts from the first call of

@@ -240,6 +240,10 @@ impl RemoteBuckets for Remote {
         self.stable.log_feature_level()
     }
 
+    fn is_known_below(&self, level: FeatureLevel) -> bool {
+        self.stable.is_known_below(level)
+    }
+
     async fn write_freeze(
         &self,
         bucket: BucketId,

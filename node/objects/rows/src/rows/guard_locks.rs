@@ -3,8 +3,7 @@
 //! Replication switches this on in every partition a few seconds after all datacenters have reached the feature level.
 //! A new cluster serves clients before that, and its first locks must be protected like all others.
 //!
-//! Invariant: a lock is never refused here. While a datacenter runs an older release, locks are stored as that release
-//! stores them.
+//! Invariant: a lock is stored without this protection only while a datacenter is known to run an older release.
 
 use std::time::Duration;
 
@@ -21,6 +20,8 @@ use crate::error::{ObjectError, meta_error};
 /// with an older release must not delay every lock.
 const LEVEL_WAIT_MAX: Duration = Duration::from_secs(10);
 const LEVEL_PAUSE: Duration = Duration::from_millis(50);
+const UNKNOWN_LEVEL: &str = "a datacenter has not been reached since the cluster was created or upgraded, so a lock \
+    might not hold there; retry when `meridian replication status` shows all datacenters";
 
 /// Whether an operation sets or lifts a lock.
 pub(super) fn changes_locks(operation: &Operation) -> bool {
@@ -39,14 +40,19 @@ impl Rows {
     /// Proposes `Operation::GuardLocks` if the partition has not applied it and all datacenters understand it.
     ///
     /// # Errors
-    /// `Unavailable` or `Busy` if the partition can't be read or written.
+    /// `Unavailable` or `Busy` if the partition can't be read or written, or if the level of a datacenter is unknown.
     pub(super) async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
         if self.query(partition, query::GuardsLocks {}).await? {
             return Ok(());
         }
         while self.node.others.feature_level() < GUARD_LOCKS_LEVEL {
             if Instant::now() >= *self.node.level_deadline.get_or_init(|| Instant::now() + LEVEL_WAIT_MAX) {
-                return Ok(());
+                let has_older_release = self.node.others.is_known_below(GUARD_LOCKS_LEVEL);
+                return if has_older_release {
+                    Ok(())
+                } else {
+                    Err(ObjectError::unavailable(UNKNOWN_LEVEL.to_owned()))
+                };
             }
             tokio::time::sleep(LEVEL_PAUSE).await;
         }

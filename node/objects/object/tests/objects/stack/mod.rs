@@ -262,6 +262,10 @@ impl RemoteBuckets for Elsewhere {
         FeatureLevel::NEWEST
     }
 
+    fn is_known_below(&self, _: FeatureLevel) -> bool {
+        false
+    }
+
     async fn write_freeze(
         &self,
         bucket: BucketId,
