@@ -6,9 +6,10 @@ SHELL := /bin/bash
 .SILENT:
 .DEFAULT_GOAL := help
 
-SEEDS ?= 500
+SEEDS ?= 100
+MINUTES ?= 20
 SEED ?=
-PART ?= large latency chaos fuzz compose-test dist-test helm-test callgrind advisories full-size
+PART ?= large latency chaos chaos-cores fuzz compose-test dist-test helm-test callgrind advisories full-size
 ARGS ?=
 DIR ?=
 
@@ -110,7 +111,19 @@ bench-kernels: install ## measure hot paths with Criterion and compare them with
 	cd tests/kernel-benches
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/benches" cargo bench --locked $(ARGS)
 
-chaos: install ## run the simulation with planted bugs, and 100,000 cases of the repair planner: SEEDS=n [SEED=k]
+chaos: build ## run whole clusters in the simulation: SEEDS=n or SEED=k; ARGS=--help lists more
+	. .ci/env.sh
+	"$$CARGO_TARGET_DIR/debug/meridian-chaos" $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --shrink-seconds 300) $(ARGS)
+
+chaos-processes: build ## run the same clients, faults and checkers against real processes, as root: MINUTES=n or SEED=k
+	. .ci/env.sh
+	bash .ci/install-test.sh
+	"$$CARGO_TARGET_DIR/debug/meridian-chaos" --processes "$$CARGO_TARGET_DIR/debug/meridian" \
+	    $(if $(SEED),--seed $(SEED),--minutes $(MINUTES)) --report "$$CARGO_TARGET_DIR/chaos-report.txt" $(ARGS)
+	echo "wrote $$CARGO_TARGET_DIR/chaos-report.txt"
+
+chaos-cores: SEEDS = 500
+chaos-cores: install ## simulate the pure cores with planted bugs, and 100,000 cases of the repair planner: SEEDS=n [SEED=k]
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) \
@@ -144,4 +157,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test
+    compose-test chaos-processes chaos-cores

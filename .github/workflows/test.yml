@@ -19,7 +19,7 @@ jobs:
       matrix:
         part: >-
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name) && '["main"]' ||
-          '["large", "latency", "full-size", "chaos", "fuzz", "compose-test", "dist-test", "helm-test", "callgrind",
+          '["large", "latency", "full-size", "chaos", "chaos-cores", "fuzz", "compose-test", "dist-test", "helm-test", "callgrind",
           "advisories"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360

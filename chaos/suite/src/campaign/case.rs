@@ -1,0 +1,167 @@
+//! One run of a seed or a scenario. It has a process and a directory of its own, so that nothing of an earlier run
+//! affects it, and so that a crash or a hang is a result.
+
+use std::fmt;
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::Command;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use clap::{Args, ValueEnum};
+use meridian_env::Random;
+use meridian_simulator::{Simulator, Timing};
+use meridian_types::Planted;
+
+use crate::journal::{Journal, Report, Violation};
+use crate::plan::{Fault, Plan, pick};
+use crate::run::run;
+use crate::scenarios::{self, Script};
+use crate::testbed::processes::{self, Processes};
+use crate::testbed::simulated::{NodeLogs, Simulated};
+
+/// A run that takes longer in real time hangs.
+const RUN_TIME_MAX: Duration = Duration::from_secs(900);
+/// The futures of the commands are large without optimisation.
+const STACK_BYTES: usize = 64 << 20;
+
+#[derive(Clone, Args)]
+pub struct Case {
+    /// The first seed
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Run this named scenario instead of a random plan
+    #[arg(long)]
+    pub scenario: Option<String>,
+    /// Leave out the steps with these numbers
+    #[arg(long, value_delimiter = ',')]
+    pub without: Vec<usize>,
+    /// Enable this planted bug
+    #[arg(long, value_parser = planted_bug, conflicts_with = "processes")]
+    pub plant: Option<Planted>,
+    /// Print all requests, and the logs of the simulated nodes at these levels
+    #[arg(long, num_args = 0..=1, default_missing_value = "meridian=info")]
+    pub log: Option<String>,
+    /// Run this binary as real processes instead of simulating. Needs root
+    #[arg(long, value_name = "MERIDIAN", value_parser = |path: &str| std::fs::canonicalize(path))]
+    pub processes: Option<PathBuf>,
+}
+
+fn planted_bug(name: &str) -> Result<Planted, &'static str> {
+    if !cfg!(debug_assertions) {
+        return Err("an optimised build has no planted bugs");
+    }
+    let mut all = Planted::IN_CORES.iter().chain(Planted::IN_NODES).copied();
+    all.find(|bug| format!("{bug:?}") == name).ok_or("chaos/README.md lists the planted bugs")
+}
+
+impl Case {
+    pub fn plan(&self) -> Result<(Plan, Option<Script>)> {
+        let Some(name) = &self.scenario else {
+            let faults = if self.processes.is_some() { processes::FAULTS } else { Fault::value_variants() };
+            return Ok((Plan::draw(self.seed, faults).without(&self.without), None));
+        };
+        let scenario = scenarios::all().into_iter().find(|scenario| scenario.name == name);
+        let scenario = scenario.with_context(|| format!("there is no scenario {name}; --scenarios runs them all"))?;
+        Ok((Plan { settings: scenario.settings, rounds: Vec::new() }, Some(scenario.script)))
+    }
+
+    /// The options that select this case, apart from its seed and its testbed.
+    fn options(&self) -> Vec<String> {
+        let without = self.without.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
+        let options = [
+            self.scenario.as_ref().map(|name| format!("--scenario={name}")),
+            (!without.is_empty()).then(|| format!("--without={without}")),
+            self.plant.map(|bug| format!("--plant={bug:?}")),
+        ];
+        options.into_iter().flatten().collect()
+    }
+
+    /// The command that repeats this case.
+    pub fn command(&self) -> String {
+        let target = if self.processes.is_some() { "chaos-processes" } else { "chaos" };
+        format!(
+            "make {target} SEED={} ARGS='{}'",
+            self.seed,
+            [self.options(), vec!["--log".to_owned()]].concat().join(" ")
+        )
+    }
+
+    pub fn run_in_child(&self) -> Result<Report> {
+        let program = std::env::current_exe()?;
+        let (mut command, directory) = match &self.processes {
+            Some(meridian) => {
+                let mut command = Command::new("unshare");
+                command.args(processes::NAMESPACES).arg(program).arg("--processes").arg(meridian);
+                (command, tempfile::tempdir()?)
+            }
+            // In memory, the syncs of the few real files cost nothing.
+            None => (Command::new(program), tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?),
+        };
+        let output = directory.path().join("report.json");
+        command.args(["--child", &format!("--seed={}", self.seed)]).args(self.options());
+        command.args(self.log.as_ref().map(|levels| format!("--log={levels}")));
+        // The commands would take their endpoint and their keys from these variables.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("MERIDIAN_")) {
+            command.env_remove(name);
+        }
+        let (mut child, began) =
+            (command.current_dir(&directory).stdout(File::create(&output)?).spawn()?, Instant::now());
+        while child.try_wait()?.is_none() && began.elapsed() < RUN_TIME_MAX {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        child.kill()?;
+        let ending = format!("the run has ended after {} s with {}", began.elapsed().as_secs(), child.wait()?);
+        let crashed = |_| Report { violation: Some(Violation::new("crash", "", ending)), ..Report::default() };
+        let mut report = serde_json::from_slice(&std::fs::read(output)?).unwrap_or_else(crashed);
+        if self.processes.is_some() && report.violation.is_some() {
+            report.timeline.push(format!("The logs and the disks of the nodes are in {}", directory.keep().display()));
+        }
+        Ok(report)
+    }
+
+    /// Runs the case in the working directory, and prints its report as JSON.
+    pub fn run_here(self) -> Result<()> {
+        let journal = Journal::new(self.log.is_some());
+        let print = |report: Report| println!("{}", serde_json::to_string(&report).expect("a report is plain data"));
+        let (print_panic, until_panic) = (std::panic::take_hook(), journal.clone());
+        std::panic::set_hook(Box::new(move |panic| {
+            print_panic(panic);
+            print(until_panic.report(Some(Violation::new("crash", "", panic.to_string().replace('\n', " "))), 0));
+            std::process::abort();
+        }));
+        rustls::crypto::aws_lc_rs::default_provider().install_default().expect("the first provider of this process");
+        tracing::subscriber::set_global_default(NodeLogs(self.log.as_deref().unwrap_or("off").parse()?))?;
+        // The metrics library calibrates a clock at its first use, which would never end while time stands still.
+        drop(meridian_rest::NodeMetrics::new());
+        let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || self.run(journal))?;
+        thread.join().expect("a panic ends the process").map(print)
+    }
+
+    fn run(self, journal: Journal) -> Result<Report> {
+        let (plan, script) = self.plan()?;
+        if let Some(program) = self.processes {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let violation = runtime.block_on(run(&plan, script, Box::new(Processes::new(program)?), journal.clone()));
+            return Ok(journal.report(violation, 0));
+        }
+        self.plant.into_iter().for_each(Planted::enable_on_this_thread);
+        let random = &mut Random::new(!self.seed);
+        let timing = Timing { tick_us: random.between(10_000, 50_000), job_us: *pick(random, &[300, 2000, 10_000]) };
+        Ok(Simulator::run(self.seed, timing, |simulator| {
+            Box::pin(async move {
+                let testbed = Simulated::new(Rc::clone(&simulator), journal.clone(), self.seed);
+                let violation = run(&plan, script, Box::new(testbed), journal.clone()).await;
+                journal.report(violation, simulator.trace_hash())
+            })
+        }))
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.scenario.iter().try_for_each(|name| write!(out, "{name}, "))?;
+        write!(out, "seed {}", self.seed)
+    }
+}

@@ -1,0 +1,347 @@
+//! The cluster under test: its nodes and datacenters, the links between them, and its command line. Its directory is
+//! `cluster` in the working directory.
+//!
+//! Invariant: like a service manager, `supervise` starts every node that is neither running nor held down.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use futures::future::try_join_all;
+use meridian_env::Random;
+use meridian_simulator::Link;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::history::{Call, Loss, Site, Value};
+use crate::journal::{Journal, Violation, check};
+use crate::plan::{Settings, pick};
+use crate::requests::Connections;
+use crate::testbed::{Machine, Stop, Testbed};
+
+/// Whatever must happen eventually must happen within this time. It is far longer than any round of faults.
+pub const EVENTUALLY: Duration = Duration::from_secs(300);
+/// How long a node that has ended by itself stays down.
+const RESTART_PAUSE: Duration = Duration::from_secs(3);
+/// The most tasks and connections of one node (C9).
+const RESOURCES_MAX: (usize, usize) = (3000, 1000);
+
+pub struct Datacenter {
+    pub name: String,
+    /// `None` while it joins, leaves or is rebuilt, because it then forwards requests.
+    pub site: Cell<Option<Site>>,
+    /// The last time at which the status showed no write that is only here.
+    pub safe_until: Cell<Duration>,
+}
+
+pub struct Node {
+    pub machine: Machine,
+    pub datacenter: Rc<Datacenter>,
+    /// The number of reasons for which the node must stay down.
+    holds: Cell<u32>,
+    /// Locked while the node starts or stops. It has the earliest time of the next start.
+    switch: Mutex<Duration>,
+}
+
+pub type Nodes = Vec<Rc<Node>>;
+
+pub struct Cluster {
+    pub settings: Settings,
+    pub testbed: Box<dyn Testbed>,
+    pub journal: Journal,
+    pub connections: Connections,
+    pub losses: RefCell<Vec<Loss>>,
+    /// Locked while the clock of a node is far off.
+    pub wrong_clock: Mutex<()>,
+    /// Whether a datacenter was removed or forgotten.
+    pub has_shrunk: Cell<bool>,
+    began: Instant,
+    /// The nodes that have not left.
+    nodes: RefCell<Nodes>,
+    /// The names of all nodes that have ever existed.
+    names: RefCell<BTreeSet<String>>,
+    /// Each fault of the network, with the pairs of machines that it affects.
+    link_faults: RefCell<BTreeMap<usize, (Pairs, Link)>>,
+    values: RefCell<BTreeSet<usize>>,
+    counter: Cell<usize>,
+}
+
+type Pairs = BTreeSet<(usize, usize)>;
+
+impl Cluster {
+    /// Writes the cluster's directory with `meridian init`. The nodes start when `supervise` runs.
+    pub async fn create(settings: Settings, testbed: Box<dyn Testbed>, journal: Journal) -> Result<Self> {
+        let Settings { datacenters, nodes, partitions, .. } = settings;
+        let (racks, code) = (settings.racks(), settings.code_text());
+        let shape = format!("--datacenters {datacenters} --nodes {nodes} --racks {racks} --partitions {partitions}");
+        run_command(&format!("init --dir cluster {shape} --replication {code}"))
+            .await
+            .map_err(|error| anyhow!(error))?;
+        let (connections, began) = (Connections::new(&ready_file()?)?, Instant::now());
+        let (losses, wrong_clock, has_shrunk, nodes, names, link_faults, values, counter) = Default::default();
+        let cluster = Self {
+            settings,
+            testbed,
+            journal,
+            connections,
+            losses,
+            wrong_clock,
+            has_shrunk,
+            began,
+            nodes,
+            names,
+            link_faults,
+            values,
+            counter,
+        };
+        cluster.adopt_new_nodes()?;
+        cluster.datacenters().iter().for_each(|datacenter| datacenter.site.set(Some(cluster.new_number())));
+        Ok(cluster)
+    }
+
+    /// Gives a machine to each node that a command has added to the directory.
+    pub fn adopt_new_nodes(&self) -> Result<()> {
+        for listed in ready_file()?["datacenters"].as_array().context("the datacenters")? {
+            let name = listed["name"].as_str().context("a name")?.to_owned();
+            let known = self.datacenters().into_iter().find(|known| known.name == name);
+            let datacenter = known
+                .unwrap_or_else(|| Rc::new(Datacenter { name, site: Cell::default(), safe_until: Cell::default() }));
+            for node in listed["nodes"].as_array().context("the nodes")? {
+                let name = node["name"].as_str().context("a name")?.to_owned();
+                if !self.names.borrow_mut().insert(name.clone()) {
+                    continue;
+                }
+                let home: PathBuf = ["cluster", &datacenter.name, &name].iter().collect();
+                let port = node["s3"].as_str().and_then(|url| url.rsplit(':').next()).context("a port")?.parse()?;
+                let machine = Machine { number: self.names.borrow().len(), name, home, port };
+                self.configure(&machine)?;
+                self.testbed.add(&machine)?;
+                let node =
+                    Node { machine, datacenter: Rc::clone(&datacenter), holds: Cell::new(0), switch: Mutex::default() };
+                self.nodes.borrow_mut().push(Rc::new(node));
+            }
+        }
+        self.update_links()
+    }
+
+    fn configure(&self, machine: &Machine) -> Result<()> {
+        let path = machine.home.join("node.toml");
+        let mut file: toml::Table = toml::from_str(&std::fs::read_to_string(&path)?)?;
+        for (section, key, value) in &self.settings.options {
+            let section = file.entry(*section).or_insert(toml::Table::new().into());
+            section.as_table_mut().context("a section")?.insert((*key).to_owned(), i64::try_from(*value)?.into());
+        }
+        Ok(std::fs::write(path, toml::to_string(&file)?)?)
+    }
+
+    /// Returns only after an error.
+    pub async fn supervise(&self) -> Result<()> {
+        for round in 0_u64.. {
+            for node in self.nodes() {
+                let Ok(mut next_start) = node.switch.try_lock() else { continue };
+                if node.holds.get() == 0 && self.now() >= *next_start && !self.testbed.is_running(&node.machine)? {
+                    *next_start = self.now() + RESTART_PAUSE;
+                    self.note(format!("start {}", node.machine.name));
+                    self.testbed.start(&node.machine).await?;
+                }
+                if round % 50 == 0 {
+                    let (name, (tasks, connections)) = (&node.machine.name, self.testbed.resources(&node.machine));
+                    let is_bounded = tasks <= RESOURCES_MAX.0 && connections <= RESOURCES_MAX.1;
+                    check!(self, "C9", "", is_bounded, "{name} has {tasks} tasks and {connections} connections");
+                }
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    }
+
+    /// Stops nodes, and keeps them down until `release`.
+    pub async fn hold(&self, nodes: &[Rc<Node>], how: Stop) -> Result<()> {
+        let stop = async |node: &Rc<Node>| {
+            node.holds.update(|holds| holds + 1);
+            let mut next_start = node.switch.lock().await;
+            *next_start = Duration::ZERO;
+            self.testbed.stop(&node.machine, how).await
+        };
+        try_join_all(nodes.iter().map(&stop)).await?;
+        self.note(format!("stopped {} ({how:?})", names(nodes)));
+        Ok(())
+    }
+
+    pub fn release(&self, nodes: &[Rc<Node>]) {
+        nodes.iter().for_each(|node| node.holds.update(|holds| holds - 1));
+    }
+
+    /// Switches nodes off for good.
+    pub async fn retire(&self, nodes: &[Rc<Node>]) -> Result<()> {
+        self.nodes.borrow_mut().retain(|node| !contains(nodes, node));
+        self.hold(nodes, Stop::PowerCut).await
+    }
+
+    /// Adds `fault` to the links from each of `from` to each of `to`. Returns the argument for `heal_links`.
+    pub fn impair_links(&self, from: &[Rc<Node>], to: &[Rc<Node>], is_mutual: bool, fault: Link) -> Result<usize> {
+        let pairs = from.iter().flat_map(|from| to.iter().map(|to| (from.machine.number, to.machine.number)));
+        let pairs = pairs.flat_map(|(from, to)| [(from, to), if is_mutual { (to, from) } else { (from, to) }]);
+        let id = self.new_number();
+        self.link_faults.borrow_mut().insert(id, (pairs.collect(), fault));
+        self.update_links().map(|()| id)
+    }
+
+    /// Cuts all links between `nodes` and the others. Returns the argument for `heal_links`.
+    pub fn cut_off(&self, nodes: &[Rc<Node>]) -> Result<usize> {
+        self.impair_links(nodes, &self.nodes_except(nodes), true, Link { lost_per_mille: 1000, ..Link::default() })
+    }
+
+    pub fn heal_links(&self, id: usize) -> Result<()> {
+        self.link_faults.borrow_mut().remove(&id);
+        self.update_links()
+    }
+
+    fn update_links(&self) -> Result<()> {
+        let (nodes, faults, mut links) = (self.nodes(), self.link_faults.borrow(), Vec::new());
+        for (from, to) in nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from, to))) {
+            let is_far = !Rc::ptr_eq(&from.datacenter, &to.datacenter);
+            let mut link = Link { delay_us: u64::from(is_far) * self.settings.distance_ms * 1000, ..Link::default() };
+            for (_, fault) in
+                faults.values().filter(|(pairs, _)| pairs.contains(&(from.machine.number, to.machine.number)))
+            {
+                link.delay_us += fault.delay_us;
+                link.lost_per_mille += fault.lost_per_mille;
+                link.corrupted_per_mille += fault.corrupted_per_mille;
+                link.us_per_byte += fault.us_per_byte;
+            }
+            links.push((&from.machine, &to.machine, link));
+        }
+        self.testbed.set_links(&links)
+    }
+
+    pub fn nodes(&self) -> Nodes {
+        self.nodes.borrow().clone()
+    }
+
+    pub fn nodes_of(&self, datacenter: &Datacenter) -> Nodes {
+        self.nodes().into_iter().filter(|node| node.datacenter.name == datacenter.name).collect()
+    }
+
+    pub fn nodes_except(&self, excluded: &[Rc<Node>]) -> Nodes {
+        self.nodes().into_iter().filter(|node| !contains(excluded, node)).collect()
+    }
+
+    /// The first node of each datacenter.
+    pub fn entrances(&self) -> Nodes {
+        let mut seen = BTreeSet::new();
+        self.nodes().into_iter().filter(|node| seen.insert(node.datacenter.name.clone())).collect()
+    }
+
+    pub fn datacenters(&self) -> Vec<Rc<Datacenter>> {
+        self.entrances().iter().map(|node| Rc::clone(&node.datacenter)).collect()
+    }
+
+    /// A random node. Like a load balancer, this avoids the nodes that are down.
+    pub fn any_node(&self, random: &mut Random) -> Rc<Node> {
+        let (all, mut up) = (self.nodes(), self.nodes());
+        up.retain(|node| node.holds.get() == 0);
+        Rc::clone(pick(random, if up.is_empty() { &all } else { &up }))
+    }
+
+    pub fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Records an event that concerns the whole cluster.
+    pub fn note(&self, text: impl Display) {
+        self.journal.note(self.now(), "", text);
+    }
+
+    /// A number that this run has not used yet.
+    pub fn new_number(&self) -> usize {
+        self.counter.replace(self.counter.get() + 1)
+    }
+
+    /// A value that this run has not used yet. Few values are large, because they are slow.
+    pub fn new_value(&self, random: &mut Random) -> Value {
+        let size = match random.below(500) {
+            0 => random.between(5 << 20, 6 << 20),
+            1..20 => random.between(60_000, 300_000),
+            _ => random.between(16, 12_000),
+        };
+        Value((size as usize..).find(|size| self.values.borrow_mut().insert(*size)).expect("the range has no end"))
+    }
+
+    /// Whether a write may have been lost with a datacenter.
+    pub fn is_excused(&self, write: &Call) -> bool {
+        self.losses.borrow().iter().any(|loss| loss.excuses(write))
+    }
+
+    /// Whether a write was acknowledged, and must not be lost.
+    pub fn is_certain(&self, write: &Call) -> bool {
+        write.is_done() && !self.is_excused(write)
+    }
+
+    /// Runs `meridian` with the words of `line`, against `node` or the node that the command chooses. Returns its
+    /// output, which is an error unless the exit code is 0.
+    pub async fn command(&self, node: Option<&Node>, line: &str) -> Result<String, String> {
+        let endpoint = node.map(|node| format!(" --endpoint http://127.0.0.1:{}", node.machine.port + 1));
+        let outcome =
+            run_command(&format!("{line} --ready-file cluster/ready.json{}", endpoint.unwrap_or_default())).await;
+        outcome
+            .map_err(|output| format!("`{line}` at {}: {output}", node.map_or("any node", |node| &node.machine.name)))
+    }
+
+    /// Repeats `attempt` until it succeeds. If it does not, the check `check` is violated.
+    pub async fn eventually<T>(
+        &self,
+        check: &str,
+        subject: &str,
+        mut attempt: impl AsyncFnMut() -> Result<T, String>,
+    ) -> Result<T> {
+        self.journal.count(&format!("check {check}"));
+        let (began, mut last) = (Instant::now(), "the first attempt has not ended".to_owned());
+        while let Ok(outcome) = timeout(EVENTUALLY.saturating_sub(began.elapsed()), attempt()).await {
+            match outcome {
+                Ok(result) => return Ok(result),
+                Err(reason) => last = reason,
+            }
+            if began.elapsed() >= EVENTUALLY {
+                break;
+            }
+            sleep(Duration::from_secs(1) + began.elapsed() / 5).await;
+        }
+        bail!(Violation::new(check, subject, format!("after {} s: {last}", EVENTUALLY.as_secs())))
+    }
+
+    /// Waits until every node reports a healthy cluster (C17), and every write has arrived everywhere (C8).
+    pub async fn settle(&self) -> Result<()> {
+        for node in self.nodes() {
+            self.eventually("C17", "", async || self.command(Some(&node), "status").await).await?;
+        }
+        let all: Vec<String> = self.datacenters().iter().map(|datacenter| datacenter.name.clone()).collect();
+        let (wait, node) = (format!("replication wait --in {}", all.join(",")), &self.nodes()[0]);
+        self.eventually("C8", "", async || self.command(Some(node), &wait).await).await?;
+        self.note("the cluster has settled");
+        Ok(())
+    }
+}
+
+async fn run_command(line: &str) -> Result<String, String> {
+    let words = std::iter::once("meridian").chain(line.split(' ')).map(str::to_owned).collect();
+    let (code, printed) = meridian_cli::run_captured(words).await;
+    if code == ExitCode::SUCCESS { Ok(printed.results) } else { Err(printed.results + printed.remarks.trim_end()) }
+}
+
+fn ready_file() -> Result<serde_json::Value> {
+    Ok(serde_json::from_slice(&std::fs::read("cluster/ready.json")?)?)
+}
+
+fn contains(nodes: &[Rc<Node>], node: &Rc<Node>) -> bool {
+    nodes.iter().any(|other| Rc::ptr_eq(other, node))
+}
+
+pub fn names(nodes: &[Rc<Node>]) -> String {
+    nodes.iter().map(|node| node.machine.name.as_str()).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,21 @@
+//! The chaos suite: random clients, faults and operators against a whole cluster, and the checkers of what they saw
+//! (chaos/README.md). A seed determines a `Plan`. The plan runs on a testbed, which is either the simulator or real
+//! processes.
+//!
+//! Invariant: the suite sees the cluster only as clients and operators do, through S3, REST and the commands.
+
+mod campaign;
+mod cluster;
+mod faults;
+mod history;
+mod journal;
+mod operators;
+mod order;
+mod plan;
+mod requests;
+mod run;
+mod scenarios;
+mod testbed;
+mod workloads;
+
+pub use campaign::main;

@@ -1,0 +1,267 @@
+//! The operators. They use the shipped commands, interrupt them at random, and repeat them until they succeed (C17).
+//!
+//! Invariant: one operation runs at a time, and the cluster has settled before it. An operation destroys only what the
+//! replica code is meant to survive. It does nothing if the cluster has become too small for it.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::Result;
+use meridian_env::Random;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Cluster, Datacenter, Node, Nodes};
+use crate::history::Loss;
+use crate::journal::check;
+use crate::plan::{Operation, Workload, pick};
+use crate::requests::Request;
+use crate::testbed::{DiskChange, Stop};
+use crate::workloads::{HOME_BUCKET, Workloads};
+
+/// No nodes are added to a cluster of this size.
+const NODES_MAX: usize = 8;
+/// Within this time, the status must have noticed that a node is down.
+const DETECTION_TIME: Duration = Duration::from_secs(30);
+
+pub struct Operator<'o> {
+    cluster: &'o Cluster,
+    workloads: &'o Workloads,
+    random: Random,
+    /// The node that the operation is about, or a node of the datacenter that it is about.
+    node: Rc<Node>,
+}
+
+impl<'o> Operator<'o> {
+    pub fn new(cluster: &'o Cluster, workloads: &'o Workloads, mut random: Random) -> Self {
+        Self { cluster, workloads, node: Rc::clone(pick(&mut random, &cluster.nodes())), random }
+    }
+
+    /// `pause` is the time between the steps of the operation.
+    pub async fn perform(mut self, operation: Operation, pause: Duration) -> Result<()> {
+        let (cluster, node) = (self.cluster, Rc::clone(&self.node));
+        let (name, datacenter) = (&node.machine.name, &node.datacenter);
+        if !self.is_possible(operation) {
+            return Ok(());
+        }
+        cluster.journal.count(&format!("operator {operation:?}"));
+        cluster.note(format!("{operation:?} at {name}"));
+        match operation {
+            Operation::AddNode => self.add(&format!("node add {}", self.new_node_name())).await,
+            Operation::RemoveNode => {
+                self.run(None, &format!("node remove {name}")).await?;
+                cluster.retire(&[node]).await
+            }
+            Operation::DrainNode => {
+                self.run(None, &format!("node drain {name}")).await?;
+                sleep(pause).await;
+                self.run(None, &format!("node drain --undo {name}")).await
+            }
+            Operation::ReplaceLostNode => self.replace_disk(DiskChange::Wipe, pause).await,
+            Operation::RestoreOldDisk => {
+                self.change_disks(std::slice::from_ref(&node), DiskChange::Backup).await?;
+                sleep(pause).await;
+                cluster.settle().await?;
+                self.replace_disk(DiskChange::Restore, pause).await
+            }
+            Operation::AddDatacenter => {
+                let (nodes, racks) = (cluster.settings.nodes, cluster.settings.racks());
+                self.add(&format!("dc add dc-n{} --nodes {nodes} --racks {racks}", cluster.new_number())).await
+            }
+            Operation::RemoveDatacenter => {
+                self.move_home(&self.outside()[0]).await?;
+                datacenter.site.set(None);
+                self.run(Some(&self.outside()[0]), &format!("dc remove {}", datacenter.name)).await?;
+                cluster.has_shrunk.set(true);
+                cluster.retire(&self.inside()).await
+            }
+            Operation::ForgetDatacenter => {
+                self.destroy().await?;
+                cluster.has_shrunk.set(true);
+                cluster.retire(&self.inside()).await?;
+                sleep(pause).await;
+                let survivor = Rc::clone(pick(&mut self.random, &cluster.nodes()));
+                self.run(Some(&survivor), &format!("dc forget {} --lost", datacenter.name)).await?;
+                self.move_home(&survivor).await
+            }
+            Operation::RebuildDatacenter => {
+                self.destroy().await?;
+                self.change_disks(&self.inside(), DiskChange::Wipe).await?;
+                sleep(pause).await;
+                cluster.release(&self.inside());
+                Ok(())
+            }
+            Operation::MoveHome => self.move_home(&node).await,
+            Operation::FlipBit => self.flip_bit().await,
+            Operation::ServeWhileCutOff => self.serve_while_cut_off(pause).await,
+            Operation::TrustStatus => self.trust_status().await,
+        }
+    }
+
+    fn is_possible(&self, operation: Operation) -> bool {
+        let (cluster, has_others) = (self.cluster, !self.outside().is_empty());
+        // What a datacenter has inherited from one that is gone may be on a single disk.
+        let survives_lost_disk = !cluster.has_shrunk.get() && cluster.settings.local_copies() > 1;
+        match operation {
+            Operation::AddNode | Operation::AddDatacenter => cluster.nodes().len() < NODES_MAX,
+            Operation::RemoveNode | Operation::DrainNode => self.inside().len() >= 3,
+            Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
+            Operation::FlipBit => survives_lost_disk,
+            Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
+            Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
+                has_others && !self.node.datacenter.safe_until.get().is_zero()
+            }
+            Operation::RemoveDatacenter | Operation::ServeWhileCutOff | Operation::TrustStatus => has_others,
+        }
+    }
+
+    /// The nodes of the datacenter that the operation is about.
+    fn inside(&self) -> Nodes {
+        self.cluster.nodes_of(&self.node.datacenter)
+    }
+
+    fn outside(&self) -> Nodes {
+        self.cluster.nodes_except(&self.inside())
+    }
+
+    fn new_node_name(&self) -> String {
+        format!("{}-{}", self.node.datacenter.name, 10 + self.cluster.new_number())
+    }
+
+    async fn run(&mut self, node: Option<&Node>, line: &str) -> Result<()> {
+        let (cluster, random, mut line) = (self.cluster, &mut self.random, line.to_owned());
+        let attempt = async || {
+            let limit = Duration::from_millis(if random.chance(300) { 5 << random.below(12) } else { 200_000 });
+            let outcome = timeout(limit, cluster.command(node, &line)).await;
+            cluster.journal.count(if outcome.is_ok() { "command ended" } else { "command interrupted" });
+            let outcome = outcome.unwrap_or_else(|_| Err(format!("`{line}` is interrupted after {limit:?}")));
+            cluster.note(outcome.as_ref().map_or_else(String::clone, |_| format!("`{line}` has succeeded")));
+            // After its point of no return, an interrupted `dc remove` names the command that completes it.
+            let advice = outcome.as_ref().err().and_then(|error| error.strip_suffix("` takes the last steps"));
+            if let Some((_, advised)) = advice.and_then(|advice| advice.rsplit_once("`meridian ")) {
+                advised.clone_into(&mut line);
+            }
+            outcome.map(drop)
+        };
+        cluster.eventually("C17", "", attempt).await
+    }
+
+    /// Runs a command that adds nodes, and starts them.
+    async fn add(&mut self, line: &str) -> Result<()> {
+        self.run(None, line).await?;
+        self.cluster.adopt_new_nodes()
+    }
+
+    async fn move_home(&mut self, to: &Node) -> Result<()> {
+        if self.workloads.has(Workload::HomeRegisters) {
+            self.run(Some(to), &format!("bucket set {HOME_BUCKET} --home {}", to.datacenter.name)).await?;
+        }
+        Ok(())
+    }
+
+    async fn change_disks(&self, nodes: &[Rc<Node>], change: DiskChange) -> Result<()> {
+        self.cluster.hold(nodes, Stop::PowerCut).await?;
+        self.cluster.note(format!("{change:?} of their disks"));
+        nodes.iter().try_for_each(|node| self.cluster.testbed.change_disk(&node.machine, change))?;
+        self.cluster.release(nodes);
+        Ok(())
+    }
+
+    /// Starts the node on an empty or an old disk, with which it must do no harm. Then replaces the node.
+    async fn replace_disk(&mut self, change: DiskChange, pause: Duration) -> Result<()> {
+        let lost = [Rc::clone(&self.node)];
+        self.change_disks(&lost, change).await?;
+        sleep(pause).await;
+        self.cluster.retire(&lost).await?;
+        sleep(DETECTION_TIME).await;
+        self.add(&format!("node replace {} {}", lost[0].machine.name, self.new_node_name())).await
+    }
+
+    /// Switches the datacenter off, and records which writes may be lost with it.
+    async fn destroy(&self) -> Result<()> {
+        let (cluster, datacenter) = (self.cluster, &self.node.datacenter);
+        let safe_until = datacenter.safe_until.get();
+        cluster.hold(&self.inside(), Stop::PowerCut).await?;
+        let site = datacenter.site.take().expect("the cluster has settled before the operation");
+        cluster.note(format!("{} is destroyed; it was safe until {:.3}", datacenter.name, safe_until.as_secs_f64()));
+        cluster.losses.borrow_mut().push(Loss { site, safe_until, at: cluster.now() });
+        Ok(())
+    }
+
+    /// Damages one copy of an object. The verification must repair it.
+    async fn flip_bit(&mut self) -> Result<()> {
+        let (cluster, node) = (self.cluster, Rc::clone(&self.node));
+        for (path, value) in self.workloads.archive.certain(cluster, cluster.now()).into_iter().rev().take(5) {
+            if cluster.testbed.flip_bit(&node.machine, &value.bytes()[..16])? {
+                cluster.note(format!("a bit of {path} is flipped"));
+                cluster.journal.count("fault FlippedBit");
+                if self.random.chance(500) {
+                    let read = Request::s3("GET", &path).insist(cluster, &node).await?;
+                    check!(cluster, "C6", &path, read.status == 404 || read.body == value.bytes(), "wrong bytes");
+                }
+                break;
+            }
+        }
+        self.run(Some(&node), "volume verify --all").await
+    }
+
+    /// Both sides of a cut must accept writes (C8).
+    async fn serve_while_cut_off(&mut self, pause: Duration) -> Result<()> {
+        let cluster = self.cluster;
+        let cut = cluster.cut_off(&self.inside())?;
+        sleep(pause).await;
+        for node in cluster.nodes() {
+            let (path, value) = (format!("/archive/cut-{}", node.machine.name), cluster.new_value(&mut self.random));
+            Request::put(&path, value).insist(cluster, &node).await?;
+            let read = Request::s3("GET", &path).insist(cluster, &node).await?.value(cluster, 0)?;
+            check!(cluster, "C8", &path, read == Some(value), "it is {read:?} during the cut");
+        }
+        cluster.heal_links(cut)
+    }
+
+    /// Stops a node elsewhere, if one can be spared. If the status then shows that the datacenter has no write without
+    /// another copy, everything must be readable while the datacenter is off (C12).
+    async fn trust_status(&mut self) -> Result<()> {
+        let (cluster, mut down) =
+            (self.cluster, vec![Rc::clone(pick(&mut Random::new(self.random.next_u64()), &self.outside()))]);
+        down.retain(|node| {
+            cluster.nodes_of(&node.datacenter).len() >= 3
+                && cluster.settings.local_copies() > 1
+                && !cluster.has_shrunk.get()
+        });
+        cluster.hold(&down, Stop::PowerCut).await?;
+        sleep(DETECTION_TIME).await;
+        let asked = cluster.now();
+        if safe_datacenters(cluster, &self.node).await.iter().any(|safe| Rc::ptr_eq(safe, &self.node.datacenter)) {
+            cluster.hold(&self.inside(), Stop::PowerCut).await?;
+            down.extend(self.inside());
+            let reader = &cluster.nodes_except(&down)[0];
+            for (path, value) in self.workloads.archive.certain(cluster, asked) {
+                let read = async || {
+                    let response = Request::s3("GET", &path).send(cluster, reader).await;
+                    let is_wanted = self.workloads.archive.certain(cluster, asked).contains(&(path.clone(), value));
+                    (response.body == value.bytes() || !is_wanted).then_some(()).ok_or_else(|| response.summary())
+                };
+                cluster.eventually("C12", &path, read).await?;
+            }
+        }
+        cluster.release(&down);
+        Ok(())
+    }
+}
+
+/// Reads the replication status at `node`. Returns the datacenters that could be destroyed without a loss, and records
+/// the time in each of them.
+pub async fn safe_datacenters(cluster: &Cluster, node: &Node) -> Vec<Rc<Datacenter>> {
+    let response = Request::rest("GET", "/admin/v1/replication/status").send(cluster, node).await;
+    let (status, mut safe) = (response.json(), cluster.datacenters());
+    safe.retain(|datacenter| {
+        let mut rows = status["exposure"].as_array().into_iter().flatten();
+        rows.find(|row| row["datacenter"] == *datacenter.name).is_some_and(|row| {
+            let figures =
+                ["writes_without_copy", "only_here_bytes", "unmirrored_bytes", "returning_writes", "returning_bytes"];
+            row["stale"] == false && figures.iter().all(|figure| row[figure] == 0)
+        })
+    });
+    safe.iter().for_each(|datacenter| datacenter.safe_until.update(|until| until.max(response.call.began)));
+    safe
+}

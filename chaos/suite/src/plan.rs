@@ -1,0 +1,269 @@
+//! What a seed does: the settings of its cluster, and rounds of steps that run at the same time.
+//!
+//! Each seed first draws which workloads, faults and commands it uses at all, because a small set reaches deeper than
+//! all at once (Groce et al.: "Swarm testing", 2012).
+//!
+//! Invariant: each step has a seed of its own, so dropping a step does not change what the others choose.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use meridian_env::Random;
+
+/// The length of a day in lifecycle rules.
+pub const DAY: Duration = Duration::from_secs(6);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Workload {
+    Registers,
+    HomeRegisters,
+    ExpiringRegisters,
+    LimitedRegisters,
+    Versions,
+    Renames,
+    Conflicts,
+    Archive,
+    Blobs,
+    Buckets,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Fault {
+    Restart,
+    Kill,
+    PowerCut,
+    CrashLoop,
+    Pause,
+    Suspend,
+    CutOff,
+    CutOneWay,
+    CutOnePair,
+    Flap,
+    Loss,
+    Corruption,
+    Delay,
+    Throttle,
+    Reset,
+    ClockSkew,
+    ClockJump,
+    ClockDrift,
+    DiskStall,
+    DiskError,
+    DiskFull,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Operation {
+    AddNode,
+    RemoveNode,
+    DrainNode,
+    ReplaceLostNode,
+    RestoreOldDisk,
+    AddDatacenter,
+    RemoveDatacenter,
+    ForgetDatacenter,
+    RebuildDatacenter,
+    MoveHome,
+    FlipBit,
+    ServeWhileCutOff,
+    TrustStatus,
+}
+
+impl Operation {
+    /// Whether the operation checks something that holds only without other faults.
+    fn needs_calm(self) -> bool {
+        matches!(self, Self::ServeWhileCutOff | Self::TrustStatus | Self::FlipBit)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Action {
+    Client(Workload),
+    Fault(Fault),
+    Operator(Operation),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Step {
+    pub number: usize,
+    /// The time after the start of the round.
+    pub begins: Duration,
+    pub lasts: Duration,
+    pub action: Action,
+    pub seed: u64,
+}
+
+#[derive(Debug, Clone)]
+pub struct Settings {
+    pub datacenters: u64,
+    pub nodes: u64,
+    /// The further copies in other datacenters, in other racks, and in the same rack.
+    pub code: [u64; 3],
+    pub partitions: u64,
+    /// The delay between datacenters, one way.
+    pub distance_ms: u64,
+    /// Keys of `node.toml`, each with its section and its value.
+    pub options: Vec<(&'static str, &'static str, u64)>,
+}
+
+impl Settings {
+    /// Three datacenters of one node, with short waits.
+    pub fn small() -> Self {
+        let options = vec![
+            ("lifecycle", "day_seconds", DAY.as_secs()),
+            ("timing", "read_grace_ms", 3000),
+            ("timing", "reclaim_retry_ms", 3000),
+            ("timing", "silent_after_ms", 10_000),
+            ("timing", "stop_notice_ms", 0),
+        ];
+        Self { datacenters: 3, nodes: 1, code: [2, 0, 0], partitions: 2, distance_ms: 5, options }
+    }
+
+    fn draw(random: &mut Random) -> Self {
+        // Small clusters are more frequent, because they run many times faster.
+        let (datacenters, nodes) = match random.below(32) {
+            0 => (1, 1),
+            1..=4 => (1, 3),
+            5 => (1, 5),
+            6..=14 => (2, 1),
+            15 => (2, 2),
+            16..=18 => (2, 3),
+            19..=28 => (3, 1),
+            29 => (3, 3),
+            _ => (4, 1),
+        };
+        let remote = (datacenters - 1).min(*pick(random, &[0, 1, 1, 1, 1, 2, 2, 3]));
+        let (racks, same_rack) = if nodes == 1 { (0, 0) } else { *pick(random, &[(0, 0), (0, 1), (0, 1), (1, 0)]) };
+        let mut options = Self::small().options;
+        for (section, key, values) in [
+            ("limits", "volume_size_mib", &[16, 64][..]),
+            ("timing", "read_grace_ms", &[1000, 10_000]),
+            ("timing", "silent_after_ms", &[4000, 60_000]),
+            ("timing", "repair_after_ms", &[60_000]),
+            ("timing", "write_ms_max", &[20_000, 60_000]),
+            ("log", "retain_bytes", &[8 << 10, 1 << 20]),
+        ] {
+            if random.chance(500) {
+                options.retain(|option| option.1 != key);
+                options.push((section, key, *pick(random, values)));
+            }
+        }
+        if random.chance(700) {
+            let slow_raft =
+                [("raft_heartbeat_ms", 900), ("raft_election_ms_min", 2000), ("raft_election_ms_max", 3000)];
+            options.extend(slow_raft.map(|(key, value)| ("timing", key, value)));
+        }
+        let (partitions, distance_ms) = (*pick(random, &[1, 1, 2, 2, 3]), *pick(random, &[1, 10, 40, 100]));
+        Self { datacenters, nodes, code: [remote, racks, same_rack], partitions, distance_ms, options }
+    }
+
+    pub fn local_copies(&self) -> u64 {
+        1 + self.code[1] + self.code[2]
+    }
+
+    pub fn code_text(&self) -> String {
+        self.code.map(|digit| digit.to_string()).concat()
+    }
+
+    /// The number of racks in each datacenter.
+    pub fn racks(&self) -> u64 {
+        if self.code[1] > 0 { self.nodes } else { 1 }
+    }
+
+    /// Whether a cluster with these settings can take the operation at all.
+    fn allows(&self, operation: Operation) -> bool {
+        match operation {
+            Operation::AddNode | Operation::AddDatacenter => self.datacenters * self.nodes <= 6,
+            Operation::RemoveNode | Operation::DrainNode => self.nodes >= 3,
+            Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && self.local_copies() > 1,
+            Operation::FlipBit => self.local_copies() > 1,
+            Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => self.datacenters > 1,
+            Operation::ForgetDatacenter | Operation::RebuildDatacenter | Operation::TrustStatus => self.code[0] > 0,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub settings: Settings,
+    pub rounds: Vec<Vec<Step>>,
+}
+
+impl Plan {
+    /// The plan of a seed, with faults from `possible`.
+    pub fn draw(seed: u64, possible: &[Fault]) -> Self {
+        let random = &mut Random::new(seed);
+        let mut plan = Self { settings: Settings::draw(random), rounds: Vec::new() };
+        let operations = Operation::value_variants().iter().copied().filter(|it| plan.settings.allows(*it));
+        let operations = some_of(random, &operations.collect::<Vec<_>>(), 3);
+        let (workloads, mut faults) = (some_of(random, Workload::value_variants(), 4), some_of(random, possible, 5));
+        // Cuts make writes concurrent, which is what most rules are about.
+        faults.extend(random.chance(500).then_some(Fault::CutOff));
+        for _ in 0..random.between(2, 4) {
+            plan.rounds.push(Vec::new());
+            let length_ms = random.between(10_000, 30_000);
+            let operation = random.chance(600).then(|| *pick(random, &operations));
+            let mut add = |random: &mut Random, action, begins_ms_max, lasts_ms: (u64, u64)| {
+                let (begins, lasts) = (random.below(begins_ms_max), random.between(lasts_ms.0, lasts_ms.1));
+                plan.add(action, Duration::from_millis(begins), Duration::from_millis(lasts), random.next_u64());
+            };
+            add(random, Action::Client(Workload::Archive), 1000, (2000, 4000));
+            for _ in 0..random.between(3, 7) {
+                let workload = *pick(random, &workloads);
+                add(random, Action::Client(workload), length_ms / 2, (length_ms / 4, length_ms));
+            }
+            for _ in 0..if operation.is_some_and(Operation::needs_calm) { 0 } else { random.between(1, 5) } {
+                let (fault, longest_ms) =
+                    (*pick(random, &faults), *pick(random, &[2000, 10_000, 20_000, 30_000, 70_000]));
+                add(random, Action::Fault(fault), length_ms, (100, longest_ms));
+            }
+            if let Some(operation) = operation {
+                add(random, Action::Operator(operation), length_ms, (1000, 20_000));
+            }
+        }
+        plan
+    }
+
+    /// Adds a step to the last round.
+    pub fn add(&mut self, action: Action, begins: Duration, lasts: Duration, seed: u64) {
+        let number = self.steps().count();
+        self.rounds.last_mut().expect("a round has begun").push(Step { number, begins, lasts, action, seed });
+    }
+
+    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.rounds.iter().flatten()
+    }
+
+    /// Drops the steps with these numbers.
+    pub fn without(mut self, numbers: &[usize]) -> Self {
+        self.rounds.iter_mut().for_each(|round| round.retain(|step| !numbers.contains(&step.number)));
+        self.rounds.retain(|round| !round.is_empty());
+        self
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Settings { datacenters, nodes, partitions, distance_ms, options, .. } = &self.settings;
+        let code = self.settings.code_text();
+        writeln!(out, "{datacenters} datacenters of {nodes} nodes, {distance_ms} ms apart")?;
+        write!(out, "code {code}, {partitions} partitions")?;
+        options.iter().try_for_each(|(section, key, value)| write!(out, ", {section}.{key} = {value}"))?;
+        for (round, steps) in self.rounds.iter().enumerate() {
+            write!(out, "\nround {}:", round + 1)?;
+            steps.iter().try_for_each(|step| write!(out, " {}:{:?}", step.number, step.action))?;
+        }
+        Ok(())
+    }
+}
+
+/// A random element. `choices` must not be empty.
+pub fn pick<'c, T>(random: &mut Random, choices: &'c [T]) -> &'c T {
+    &choices[random.index(choices.len())]
+}
+
+/// Between one and `count_max` random elements. They may repeat.
+fn some_of<T: Copy>(random: &mut Random, choices: &[T], count_max: u64) -> Vec<T> {
+    (0..random.between(1, count_max)).map(|_| *pick(random, choices)).collect()
+}

@@ -1,0 +1,101 @@
+//! Carries out a plan: starts the cluster, runs the rounds, lets the cluster heal and reclaim, and verifies everything.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use futures::future::try_join_all;
+use meridian_env::Random;
+use tokio::time::sleep;
+
+use crate::cluster::Cluster;
+use crate::faults::inject;
+use crate::journal::{Journal, Violation};
+use crate::operators::{Operator, safe_datacenters};
+use crate::plan::{Action, Plan, Step};
+use crate::requests::Request;
+use crate::scenarios::Script;
+use crate::testbed::Testbed;
+use crate::workloads::Workloads;
+
+/// How often the replication status is read.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
+/// After this time, no request that has timed out can take effect any more.
+const QUIET_TIME: Duration = Duration::from_secs(15);
+
+/// Returns the first violation. `script` runs first, while the nodes start.
+pub async fn run(
+    plan: &Plan,
+    script: Option<Script>,
+    testbed: Box<dyn Testbed>,
+    journal: Journal,
+) -> Option<Violation> {
+    let outcome = async {
+        let cluster = Cluster::create(plan.settings.clone(), testbed, journal).await?;
+        let outcome = tokio::select! {
+            failed = cluster.supervise() => failed,
+            outcome = Box::pin(exercise(&cluster, plan, script)) => outcome,
+        };
+        cluster.note("the run ends");
+        outcome
+    };
+    let error = outcome.await.err()?;
+    Some(error.downcast().unwrap_or_else(|error| Violation::new("error", "", format!("{error:#}"))))
+}
+
+async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Result<()> {
+    if let Some(script) = script {
+        script(cluster).await?;
+    }
+    cluster.settle().await?;
+    let kinds = plan.steps().filter_map(|step| if let Action::Client(kind) = step.action { Some(kind) } else { None });
+    let workloads = Workloads::create(cluster, kinds).await?;
+    cluster.settle().await?;
+    for round in &plan.rounds {
+        let steps = try_join_all(round.iter().map(|step| Box::pin(perform(cluster, &workloads, *step))));
+        tokio::select! {
+            outcome = steps => drop(outcome?),
+            () = watch_status(cluster, Random::new(round[0].seed)) => {}
+        }
+        cluster.settle().await?;
+        for datacenter in cluster.datacenters() {
+            datacenter.site.update(|site| site.or_else(|| Some(cluster.new_number())));
+            // An operation may have removed copies, so what the status showed before it no longer counts.
+            datacenter.safe_until.take();
+        }
+    }
+    sleep(QUIET_TIME).await;
+    cluster.eventually("C13", "", async || is_reclaimed(cluster).await).await?;
+    cluster.settle().await?;
+    workloads.verify(cluster).await?;
+    for node in cluster.entrances() {
+        cluster.eventually("C13", "", async || cluster.command(Some(&node), "replication verify --now").await).await?;
+    }
+    Ok(())
+}
+
+async fn perform(cluster: &Cluster, workloads: &Workloads, step: Step) -> Result<()> {
+    sleep(step.begins).await;
+    let mut random = Random::new(step.seed);
+    match step.action {
+        Action::Client(kind) => workloads.run(cluster, kind, step.lasts, random).await,
+        Action::Fault(fault) => inject(cluster, fault, step.lasts, &mut random).await,
+        Action::Operator(operation) => Operator::new(cluster, workloads, random).perform(operation, step.lasts).await,
+    }
+}
+
+/// Never returns.
+async fn watch_status(cluster: &Cluster, mut random: Random) {
+    loop {
+        safe_datacenters(cluster, &cluster.any_node(&mut random)).await;
+        sleep(STATUS_INTERVAL).await;
+    }
+}
+
+/// Succeeds if no datacenter has replaced versions whose bytes it has yet to delete.
+async fn is_reclaimed(cluster: &Cluster) -> Result<(), String> {
+    let response = Request::rest("GET", "/admin/v1/replication/status").send(cluster, &cluster.nodes()[0]).await;
+    let status = response.json();
+    let mut datacenters = status["datacenters"].as_array().ok_or_else(|| response.summary())?.iter();
+    let waiting = datacenters.find(|row| row["reclaim"]["rows"] != 0);
+    waiting.map_or(Ok(()), |row| Err(format!("{} has not reclaimed {}", row["name"], row["reclaim"])))
+}
