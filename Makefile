@@ -123,7 +123,7 @@ chaos-processes: build ## run the same clients, faults and checkers against real
 	echo "wrote $$CARGO_TARGET_DIR/chaos-report.txt"
 
 chaos-cores: SEEDS = 500
-chaos-cores: install ## simulate the pure cores with planted bugs, and 100,000 cases of the repair planner: SEEDS=n [SEED=k]
+chaos-cores: install ## simulate the pure cores with planted bugs, and test the repair planner: SEEDS=n [SEED=k]
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) \
