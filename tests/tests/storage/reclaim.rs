@@ -220,7 +220,7 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
         println!("{datacenter}: {last} bytes of {peak} are left after {:.0?}, {most} are allowed", stable_at.elapsed());
         waited.with_context(|| format!("{datacenter} occupies {last} bytes of {peak}"))?;
     }
-    ensure!(!is_full_size || stable_at.elapsed() < RETURNED_AT_FULL_SIZE, "it took {:.0?}", stable_at.elapsed());
+    let took = stable_at.elapsed();
     ensure!(live.len() == kept.len(), "found {} live objects, expected {}", live.len(), kept.len());
     for datacenter in ALL {
         ensure!(
@@ -228,6 +228,7 @@ async fn the_space_of_deleted_objects_is_returned_in_every_datacenter() -> Resul
             "{datacenter} has other objects than before"
         );
     }
+    ensure!(!is_full_size || took < RETURNED_AT_FULL_SIZE, "it took {took:.0?}");
     Ok(())
 }
 
