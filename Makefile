@@ -128,8 +128,8 @@ chaos-cores: install ## simulate the pure cores with planted bugs, and test the 
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) \
 	    cargo test --locked --workspace --test simulation -- --nocapture $(if $(SEED),short_run)
-	[ -n "$(SEED)" ] || PROPTEST_CASES=100000 \
-	    cargo test --locked -p meridian -p meridian-tests -p meridian-topology --lib repair_ends
+	# Unlike `cargo test`, nextest fails if the filter matches no test.
+	[ -n "$(SEED)" ] || PROPTEST_CASES=100000 bash .ci/nextest.sh -E 'package(meridian-topology) & test(repair::)'
 
 dist: dist-binary ## make the packages of a release: .deb, tarball, debug symbols, bill of materials, checksums
 	. .ci/env.sh

@@ -290,7 +290,7 @@ fn grown_datacenters() -> impl Strategy<Value = RepairState> {
 }
 
 proptest! {
-    // `make chaos` sets PROPTEST_CASES=100000.
+    // `make chaos-cores` sets PROPTEST_CASES=100000.
     #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases.max(4_000)))]
 
     #[test]
