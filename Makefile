@@ -9,7 +9,8 @@ SHELL := /bin/bash
 SEEDS ?= 100
 MINUTES ?= 20
 SEED ?=
-PART ?= large latency chaos chaos-cores fuzz compose-test dist-test helm-test callgrind advisories full-size
+PART ?= large latency chaos chaos-planted chaos-cores fuzz compose-test dist-test helm-test callgrind advisories \
+    full-size
 ARGS ?=
 DIR ?=
 
@@ -115,6 +116,10 @@ chaos: build ## run whole clusters in the simulation: SEEDS=n or SEED=k; ARGS=--
 	. .ci/env.sh
 	"$$CARGO_TARGET_DIR/debug/meridian-chaos" $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --shrink-seconds 300) $(ARGS)
 
+chaos-planted: build ## check that the scenarios catch their planted bugs
+	. .ci/env.sh
+	"$$CARGO_TARGET_DIR/debug/meridian-chaos" --scenarios --planted --keep-going
+
 chaos-processes: build ## run the same clients, faults and checkers against real processes, as root: MINUTES=n or SEED=k
 	. .ci/env.sh
 	bash .ci/install-test.sh
@@ -123,11 +128,11 @@ chaos-processes: build ## run the same clients, faults and checkers against real
 	echo "wrote $$CARGO_TARGET_DIR/chaos-report.txt"
 
 chaos-cores: SEEDS = 500
-chaos-cores: install ## simulate the pure cores with planted bugs, and test the repair planner: SEEDS=n [SEED=k]
+chaos-cores: install ## run the models of the pure cores, and test the repair planner: SEEDS=n [SEED=k]
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
 	# Selects the whole workspace, so that the features of dependencies do not change and nothing is rebuilt.
 	SEEDS=$(SEEDS) $(if $(SEED),SEED=$(SEED)) \
-	    cargo test --locked --workspace --test simulation -- --nocapture $(if $(SEED),short_run)
+	    cargo test --locked --workspace --test models -- --nocapture
 	# Unlike `cargo test`, nextest fails if the filter matches no test.
 	[ -n "$(SEED)" ] || PROPTEST_CASES=100000 bash .ci/nextest.sh -E 'package(meridian-topology) & test(repair::)'
 
@@ -157,4 +162,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test chaos-processes chaos-cores
+    compose-test chaos-planted chaos-processes chaos-cores

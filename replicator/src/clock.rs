@@ -19,10 +19,11 @@
 //!   when the bound is computed. So a wall clock that jumps to the year 2100 is detected before any stamp uses the
 //!   wrong time.
 //! - A remote stamp further ahead than `skew_ms_max` changes nothing.
+//! - After `require_witness`, a long time passes only if a second clock confirms it (time-needs-a-witness).
 
 use hlc_gen::source::ManualClock;
 use hlc_gen::{HlcGenerator, HlcTimestamp};
-use meridian_types::{Plant, Planted, Sound, Timestamp, limits};
+use meridian_types::{Planted, Timestamp, limits};
 
 /// The greatest time that hlc-gen can represent, in the year 2109. hlc-gen requires Unix milliseconds to fit into 42
 /// bits.
@@ -30,6 +31,8 @@ const CLOCK_END: Timestamp = Timestamp::from_unix_ms((1 << 42) - 1);
 
 /// The greatest value of the logical bits.
 const LOGICAL_MAX: u32 = (1 << Timestamp::LOGICAL_BITS) - 1;
+
+const DAY_MS: u64 = 86_400_000;
 
 /// The minimum number of peers needed to decide that the local clock is wrong. A disagreement with a single peer does
 /// not show which of the two clocks is wrong (docs/design/replication.md).
@@ -84,6 +87,12 @@ pub enum ClockError {
     /// theirs are ahead).
     #[error("{disagreeing} of {peers} peers disagree with this wall clock, by a median of {by_ms} ms")]
     PeersDisagree { disagreeing: usize, peers: usize, by_ms: i64 },
+    /// The wall clock is this far ahead of both the last stamp and the time that a witness has confirmed.
+    #[error(
+        "the wall clock is {days} days ahead of the last time that is known to be right; correct it, or reconnect this \
+         node, or raise timing.unconfirmed_days_max if the date is right"
+    )]
+    Unconfirmed { days: u64 },
     /// Peers have seen a boot of this node that is later than the last boot recorded on its disk (rollback-detected).
     /// This error is also returned if the node was removed from its datacenter.
     #[error("this node's disk went back in time, or it was removed: nothing is stamped before it is restarted")]
@@ -91,8 +100,7 @@ pub enum ClockError {
 }
 
 /// The clock guard. There is one per node, owned by one thread at a time.
-pub struct ClockGuard<P: Plant = Sound> {
-    plant: P,
+pub struct ClockGuard {
     config: ClockConfig,
     generator: HlcGenerator<ManualClock>,
     /// The greatest observed timestamp beyond the generator's range; zero in any healthy cluster.
@@ -103,6 +111,18 @@ pub struct ClockGuard<P: Plant = Sound> {
     baseline: Option<Baseline>,
     jumped_by_ms: Option<i64>,
     peers_disagree: Option<ClockError>,
+    /// `None` if the wall clock needs no witness.
+    confirmation: Option<Confirmation>,
+}
+
+/// What a second clock has confirmed.
+#[derive(Debug, Clone, Copy)]
+struct Confirmation {
+    days_max: u64,
+    /// The confirmed time minus the monotonic clock. `None` until a witness has responded.
+    offset_ms: Option<i64>,
+    /// How many whole days the wall clock was ahead of every known time, at the last check.
+    days_ahead: u64,
 }
 
 /// The expected difference between the wall clock and the monotonic clock.
@@ -117,15 +137,7 @@ impl ClockGuard {
     /// `persisted_bound` is the bound that an earlier boot left: no stamp is issued at or below it, and `next` waits
     /// until the wall clock has passed it (stamps-below-durable-bound).
     pub fn new(config: ClockConfig, persisted_bound: Option<Timestamp>) -> Self {
-        Self::planted(Sound, config, persisted_bound)
-    }
-}
-
-impl<P: Plant> ClockGuard<P> {
-    /// Like `new`, but can enable deliberate (planted) bugs, which the simulation must find.
-    pub fn planted(plant: P, config: ClockConfig, persisted_bound: Option<Timestamp>) -> Self {
         let mut guard = Self {
-            plant,
             config,
             // 0 disables the drift check of hlc-gen, because `observe_remote` checks the skew.
             generator: HlcGenerator::manual(0),
@@ -135,6 +147,7 @@ impl<P: Plant> ClockGuard<P> {
             baseline: None,
             jumped_by_ms: None,
             peers_disagree: None,
+            confirmation: None,
         };
         if let Some(bound) = persisted_bound {
             guard.observe(bound);
@@ -145,9 +158,9 @@ impl<P: Plant> ClockGuard<P> {
     /// Issues a stamp above everything issued or observed, and never above the persisted bound.
     ///
     /// # Errors
-    /// `WaitForBound`, `RestartWait`, `WallClockJumped`, `PeersDisagree`: nothing was stamped.
+    /// `WaitForBound`, `RestartWait`, `WallClockJumped`, `PeersDisagree`, `Unconfirmed`: nothing was stamped.
     pub fn next(&mut self, wall: Timestamp) -> Result<Timestamp, ClockError> {
-        if self.plant.has(Planted::WallClockStamped) {
+        if Planted::WallClockStamped.is_enabled() {
             let stamp = self.candidate(wall);
             self.raise(stamp);
             return Ok(stamp);
@@ -179,7 +192,7 @@ impl<P: Plant> ClockGuard<P> {
     /// `Skewed`: nothing was merged.
     pub fn observe_remote(&mut self, wall: Timestamp, remote: Timestamp) -> Result<(), ClockError> {
         self.check_remote(wall, remote)?;
-        if !self.plant.has(Planted::RemoteStampNotMerged) {
+        if !Planted::RemoteStampNotMerged.is_enabled() {
             self.observe(remote);
         }
         Ok(())
@@ -229,7 +242,12 @@ impl<P: Plant> ClockGuard<P> {
     /// `WallClockJumped`: `next` refuses to stamp until the wall clock returns to the expected time, most peers agree
     /// with it (`check_peers`), or the process restarts.
     pub fn check_wall(&mut self, wall: Timestamp, monotonic_ms: u64) -> Result<(), ClockError> {
-        let offset_ms = signed_ms(wall.unix_ms()).saturating_sub(signed_ms(monotonic_ms));
+        let known = self.confirmed(wall, monotonic_ms).max(self.last()).max(self.bound);
+        if let Some(confirmation) = &mut self.confirmation {
+            // The first node of a new cluster has nothing to compare its clock with.
+            confirmation.days_ahead = if known == Timestamp::ZERO { 0 } else { wall.ms_since(known) / DAY_MS };
+        }
+        let offset_ms = offset_ms(wall, monotonic_ms);
         let baseline = self.baseline.get_or_insert(Baseline { offset_ms, slid_at_ms: monotonic_ms });
         let by_ms = offset_ms.saturating_sub(baseline.offset_ms);
         if self.config.exceeds_skew(by_ms) {
@@ -288,6 +306,31 @@ impl<P: Plant> ClockGuard<P> {
         }
     }
 
+    /// From now on, `confirmed` follows `confirm`. No stamp is issued that is `days_max` days or more ahead of both the
+    /// last stamp and the confirmed time.
+    pub fn require_witness(&mut self, days_max: u64) {
+        if !Planted::UnconfirmedTimeTrusted.is_enabled() {
+            self.confirmation = Some(Confirmation { days_max, offset_ms: None, days_ahead: 0 });
+        }
+    }
+
+    /// Records that the clock of a witness has shown `theirs`, at `monotonic_ms` or earlier. A witness whose clock is
+    /// behind does not undo what another one has confirmed.
+    pub fn confirm(&mut self, theirs: Timestamp, wall: Timestamp, monotonic_ms: u64) {
+        let confirmed = self.confirmed(wall, monotonic_ms).max(theirs.min(wall));
+        if let Some(confirmation) = &mut self.confirmation {
+            confirmation.offset_ms = Some(offset_ms(confirmed, monotonic_ms));
+        }
+    }
+
+    /// The time that both this node's wall clock and the clock of a witness have reached. Between two confirmations, it
+    /// follows the monotonic clock. It is zero until a witness has responded.
+    pub fn confirmed(&self, wall: Timestamp, monotonic_ms: u64) -> Timestamp {
+        let Some(Confirmation { offset_ms, .. }) = self.confirmation else { return wall };
+        let at = |offset_ms| Timestamp::from_unix_ms(monotonic_ms.saturating_add_signed(offset_ms));
+        offset_ms.map_or(Timestamp::ZERO, at).min(wall)
+    }
+
     /// The next stamp: the wall clock or the successor of the last stamp, whichever is greater (stamps-only-rise). If
     /// the logical bits are full, the successor is in the next millisecond.
     fn candidate(&self, wall: Timestamp) -> Timestamp {
@@ -302,12 +345,15 @@ impl<P: Plant> ClockGuard<P> {
     /// Checks whether the wall clock is currently trusted.
     ///
     /// # Errors
-    /// `WallClockJumped` or `PeersDisagree`, if `next` currently refuses to stamp for that reason.
+    /// `WallClockJumped`, `PeersDisagree` or `Unconfirmed`, if `next` currently refuses to stamp for that reason.
     pub fn check_belief(&self) -> Result<(), ClockError> {
         match (self.jumped_by_ms, self.peers_disagree) {
             (Some(by_ms), _) => Err(ClockError::WallClockJumped { by_ms }),
             (None, Some(verdict)) => Err(verdict),
-            (None, None) => Ok(()),
+            (None, None) => match self.confirmation.filter(|it| it.days_ahead >= it.days_max) {
+                Some(Confirmation { days_ahead, .. }) => Err(ClockError::Unconfirmed { days: days_ahead }),
+                None => Ok(()),
+            },
         }
     }
 
@@ -354,6 +400,10 @@ fn floor_ms(timestamp: Timestamp) -> Timestamp {
 fn ceil_ms(timestamp: Timestamp) -> Timestamp {
     let floor = floor_ms(timestamp);
     if floor == timestamp { floor } else { floor.plus_ms(1) }
+}
+
+fn offset_ms(time: Timestamp, monotonic_ms: u64) -> i64 {
+    signed_ms(time.unix_ms()).saturating_sub(signed_ms(monotonic_ms))
 }
 
 fn signed_ms(ms: u64) -> i64 {

@@ -28,7 +28,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use meridian_types::{DatacenterId, Plant, Planted, Sound};
+use meridian_types::{DatacenterId, Planted};
 
 /// The wait after the first failure. The wait doubles with each further failure.
 const BACKOFF_MS_MIN: u64 = 200;
@@ -114,8 +114,7 @@ pub enum CopyEffect {
 
 /// The copy of one partition.
 #[derive(Debug)]
-pub struct PartitionCopy<P: Plant = Sound> {
-    plant: P,
+pub struct PartitionCopy {
     needs: CopyNeeds,
     /// The other members, the nearest first.
     members: Vec<DatacenterId>,
@@ -138,15 +137,7 @@ pub struct PartitionCopy<P: Plant = Sound> {
 impl PartitionCopy {
     /// `members` are the other datacenters, the nearest first.
     pub fn new(needs: CopyNeeds, members: Vec<DatacenterId>) -> Self {
-        Self::planted(Sound, needs, members)
-    }
-}
-
-impl<P: Plant> PartitionCopy<P> {
-    /// Like `new`, but `plant` can enable deliberate bugs, to test that the simulation finds them.
-    pub fn planted(plant: P, needs: CopyNeeds, members: Vec<DatacenterId>) -> Self {
         Self {
-            plant,
             needs,
             members,
             counted: BTreeSet::new(),
@@ -211,7 +202,7 @@ impl<P: Plant> PartitionCopy<P> {
             }
             (CopyEffect::CopyPart { from, .. }, CopyEvent::Merged { view, stage }) => {
                 self.view = Some((from, view));
-                let is_early = self.plant.has(Planted::CursorBeforeCopiedRows);
+                let is_early = Planted::CursorBeforeCopiedRows.is_enabled();
                 self.stage = Some(if is_early { CopyStage::Merged } else { stage });
             }
             (CopyEffect::EndStage { .. }, CopyEvent::Committed { stage }) => self.stage = Some(stage),
@@ -243,7 +234,7 @@ impl<P: Plant> PartitionCopy<P> {
                 None => CopyEffect::EndStage { stage },
             },
             CopyStage::Rows { after } => {
-                let counts = self.needs.to_be_counted && !self.plant.has(Planted::CopiedBeforeCounted);
+                let counts = self.needs.to_be_counted && !Planted::CopiedBeforeCounted.is_enabled();
                 match self.missing(&self.counted).filter(|_| counts) {
                     Some(member) => CopyEffect::RequestCount { member },
                     None => {

@@ -26,7 +26,7 @@
 //! the order of the log, and each request is sent only after the response to the previous one, so that the events of a
 //! key arrive in order.
 
-use meridian_types::{Plant, Planted, Sound};
+use meridian_types::Planted;
 use serde::{Deserialize, Serialize};
 
 use crate::OriginCursor;
@@ -136,8 +136,7 @@ struct Page {
 
 /// The delivery to one webhook.
 #[derive(Debug)]
-pub struct EventDelivery<P: Plant = Sound> {
-    plant: P,
+pub struct EventDelivery {
     committed: DeliveryProgress,
     progress: DeliveryProgress,
     page: Option<Page>,
@@ -158,15 +157,7 @@ pub struct EventDelivery<P: Plant = Sound> {
 impl EventDelivery {
     /// Continues after the committed progress.
     pub fn new(committed: DeliveryProgress) -> Self {
-        Self::planted(Sound, committed)
-    }
-}
-
-impl<P: Plant> EventDelivery<P> {
-    /// Like `new`, but `plant` can enable deliberate bugs, which the simulation must detect.
-    pub fn planted(plant: P, committed: DeliveryProgress) -> Self {
         Self {
-            plant,
             committed,
             progress: committed,
             page: None,
@@ -222,7 +213,7 @@ impl<P: Plant> EventDelivery<P> {
     fn read(&mut self, page: Page) {
         if page.events > 0 {
             self.page = Some(page);
-            if self.plant.has(Planted::EventCursorBeforeAccept) {
+            if Planted::EventCursorBeforeAccept.is_enabled() {
                 self.progress.through = page.through;
             }
             return;

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{DatacenterId, PartitionId, Plant, Planted, Sound};
+use meridian_types::{DatacenterId, PartitionId, Planted};
 
 /// For each partition, a sequence number in that partition's log.
 pub type Sequences = BTreeMap<PartitionId, u64>;
@@ -72,16 +72,6 @@ pub struct Exposed {
 /// Computes what would be lost if the datacenter `id` were destroyed. `own` is the report of that datacenter, and
 /// `others` are the reports of all other members.
 pub fn exposed(id: DatacenterId, own: &HoldingReport, others: &BTreeMap<DatacenterId, &HoldingReport>) -> Exposed {
-    exposed_planted(Sound, id, own, others)
-}
-
-/// The same as `exposed`, but `plant` can switch on deliberate bugs, to test that the simulation finds them.
-pub fn exposed_planted<P: Plant>(
-    plant: P,
-    id: DatacenterId,
-    own: &HoldingReport,
-    others: &BTreeMap<DatacenterId, &HoldingReport>,
-) -> Exposed {
     let nothing = HeldCopies::default();
     let copies: Vec<(DatacenterId, &HeldCopies)> =
         others.iter().map(|(other, report)| (*other, report.sources.get(&id).unwrap_or(&nothing))).collect();
@@ -99,7 +89,8 @@ pub fn exposed_planted<P: Plant>(
     // A destination may have applied writes that are newer than the report in `own`. The destination may not have the
     // bytes of these writes yet. Raise `heads` so that these writes are counted too.
     let applied = copies.iter().flat_map(|(_, copies)| &copies.applied);
-    for (partition, applied) in applied.filter(|_| own.rebuild.is_none() && !plant.has(Planted::RowsAfterReportIgnored))
+    for (partition, applied) in
+        applied.filter(|_| own.rebuild.is_none() && !Planted::RowsAfterReportIgnored.is_enabled())
     {
         let head = heads.entry(*partition).or_default();
         *head = (*head).max(*applied);
@@ -114,7 +105,7 @@ pub fn exposed_planted<P: Plant>(
         unmirrored_bytes: own.unmirrored_bytes,
         ..Exposed::default()
     };
-    if plant.has(Planted::LostDisksCounted) {
+    if Planted::LostDisksCounted.is_enabled() {
         return exposed;
     }
     for (lost, report) in others {

@@ -44,12 +44,12 @@ pub use cursors::{Cursor, CursorVector, CursorVectorError, OriginCursor};
 pub use event_delivery::{
     DeliveryEffect, DeliveryEvent, DeliveryProgress, EVENTS_IN_REQUEST_MAX, EventDelivery, REFUSALS_MAX,
 };
-pub use exposure::{Exposed, HeldCopies, HoldingReport, RebuildReport, Sequences, exposed, exposed_planted};
+pub use exposure::{Exposed, HeldCopies, HoldingReport, RebuildReport, Sequences, exposed};
 pub use finished_reads::FinishedReads;
 pub use log::{LogEntry, LogHead};
 pub use loss_budget::{Acknowledgement, KnownCopy, LossBudget, LossBudgetError, WhenUnreachable, WhenUnreachableError};
 pub use pressure::{LAG_MS_FREE, Turn, WriteDelay, WritePressure};
-pub use pull::{PullDecision, PullRefusal, decide_pull, decide_pull_planted};
+pub use pull::{PullDecision, PullRefusal, decide_pull};
 pub use range_size::RangeSize;
 pub use rate::RateCap;
 pub use relay::{RelayCandidate, RelayChoice, Route, relayed_head};

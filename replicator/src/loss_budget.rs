@@ -22,7 +22,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use meridian_types::{Plant, Planted, Sound, Timestamp};
+use meridian_types::{Planted, Timestamp};
 
 /// What happens to a write while the budget is used up and no other datacenter can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -121,18 +121,7 @@ impl LossBudget {
     /// Decides when a write may be acknowledged. Set `needs_all` if the other datacenters mirror different volumes.
     /// Then all of them must be within the budget, and not just one.
     pub fn acknowledgement(&self, now: Timestamp, copies: &[KnownCopy], needs_all: bool) -> Acknowledgement {
-        self.acknowledgement_planted(Sound, now, copies, needs_all)
-    }
-
-    /// Like `acknowledgement`, but `plant` can switch on deliberate bugs that the simulation must find.
-    pub fn acknowledgement_planted(
-        &self,
-        plant: impl Plant,
-        now: Timestamp,
-        copies: &[KnownCopy],
-        needs_all: bool,
-    ) -> Acknowledgement {
-        let lag_ms = |copy: &KnownCopy| match plant.has(Planted::OldReportBelieved) {
+        let lag_ms = |copy: &KnownCopy| match Planted::OldReportBelieved.is_enabled() {
             true => copy.reported_at.ms_since(copy.durable_through),
             false => now.ms_since(copy.durable_through),
         };

@@ -7,7 +7,7 @@
 //! the source reuses sequence numbers for new entries. A peer may still have a cursor that it obtained before the
 //! restore. Without the check, that peer would skip the new entries.
 
-use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Sound};
+use meridian_types::{DatacenterId, EntryHash, LogPosition, Planted, Sequence};
 
 use crate::LogHead;
 
@@ -52,19 +52,8 @@ pub fn decide_pull(
     cursor: &LogPosition,
     hash_at_cursor: Option<EntryHash>,
 ) -> PullDecision {
-    decide_pull_planted(Sound, head, oldest_kept, cursor, hash_at_cursor)
-}
-
-/// Like `decide_pull`, but `plant` can enable a deliberate bug that the simulation must find.
-pub fn decide_pull_planted(
-    plant: impl Plant,
-    head: &LogHead,
-    oldest_kept: Sequence,
-    cursor: &LogPosition,
-    hash_at_cursor: Option<EntryHash>,
-) -> PullDecision {
     let (head, requested) = (head.position, *cursor);
-    if plant.has(Planted::CursorNotCompared) {
+    if Planted::CursorNotCompared.is_enabled() {
         let is_behind = requested.sequence < head.sequence;
         return if is_behind {
             PullDecision::Serve { from: requested.sequence.next() }

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_types::{DatacenterId, Plant, Planted, Timestamp};
+use meridian_types::{DatacenterId, Planted, Timestamp};
 
 use crate::{Cursor, LogHead};
 
@@ -127,15 +127,14 @@ impl RelayChoice {
 /// all later entries of the log have greater timestamps. `own_closed` is the closed timestamp of the relay's own log.
 /// That value says nothing about the origin's log, and is used only by a bug that tests inject deliberately
 /// (`Planted::RelayClosesLog`).
-pub fn relayed_head(plant: impl Plant, applied: &Cursor, own_closed: Timestamp) -> LogHead {
+pub fn relayed_head(applied: &Cursor, own_closed: Timestamp) -> LogHead {
     let closed = applied.applied_through;
-    let closed = if plant.has(Planted::RelayClosesLog) { closed.max(own_closed) } else { closed };
+    let closed = if Planted::RelayClosesLog.is_enabled() { closed.max(own_closed) } else { closed };
     LogHead { position: applied.position, closed }
 }
 
 #[cfg(test)]
 mod tests {
-    use meridian_types::Sound;
     use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
     use super::*;
@@ -198,7 +197,7 @@ mod tests {
     #[test]
     fn a_relay_reports_a_log_only_as_far_as_it_has_applied() {
         let applied = Cursor { applied_through: Timestamp::from_raw(7), ..Cursor::start(dc(1)) };
-        let head = relayed_head(Sound, &applied, Timestamp::from_raw(99));
+        let head = relayed_head(&applied, Timestamp::from_raw(99));
         assert_eq!((head.position, head.closed), (applied.position, Timestamp::from_raw(7)));
     }
 

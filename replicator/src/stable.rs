@@ -32,7 +32,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{DatacenterId, Plant, Planted, Sound, Timestamp};
+use meridian_types::{DatacenterId, Planted, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// The times up to which every member has all writes. Zero means that nothing is known yet.
@@ -63,7 +63,7 @@ impl StableTimes {
     /// successor's bytes, and no lock that the successor had not seen can still arrive and restore the version
     /// (locks-outlive-unseen-removals).
     pub fn reclaimable(self) -> Timestamp {
-        self.data.min(self.settled)
+        if Planted::ReclaimedAtStableMeta.is_enabled() { self.meta } else { self.data.min(self.settled) }
     }
 }
 
@@ -88,8 +88,7 @@ pub struct MemberReport {
 
 /// The stable times as one datacenter knows them.
 #[derive(Debug, Clone)]
-pub struct StableView<P: Plant = Sound> {
-    plant: P,
+pub struct StableView {
     members: BTreeSet<DatacenterId>,
     reports: BTreeMap<DatacenterId, MemberReport>,
     times: StableTimes,
@@ -102,15 +101,8 @@ pub struct StableView<P: Plant = Sound> {
 impl StableView {
     /// Creates the view for a cluster of `members`, which include this datacenter. The times start at `committed`.
     pub fn new(members: impl IntoIterator<Item = DatacenterId>, committed: StableTimes) -> Self {
-        Self::planted(Sound, members, committed)
-    }
-}
-
-impl<P: Plant> StableView<P> {
-    /// `new` with planted bugs for the simulation to find.
-    pub fn planted(plant: P, members: impl IntoIterator<Item = DatacenterId>, committed: StableTimes) -> Self {
         let members = members.into_iter().collect();
-        Self { plant, members, reports: BTreeMap::new(), times: committed, settling: None }
+        Self { members, reports: BTreeMap::new(), times: committed, settling: None }
     }
 
     /// Adds a member. The new member has no data yet, so the stable times do not advance until the member has reported
@@ -193,7 +185,7 @@ impl<P: Plant> StableView<P> {
     }
 
     fn advance(&mut self) {
-        let skips_silent = self.plant.has(Planted::SilentMemberIgnored);
+        let skips_silent = Planted::SilentMemberIgnored.is_enabled();
         let counted = |(source, destination): &(DatacenterId, DatacenterId)| {
             !skips_silent || self.pair(*source, *destination).0 > Timestamp::ZERO
         };

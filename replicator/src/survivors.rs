@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{DatacenterId, LogPosition, PartitionId, Plant, Planted, Sound, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, LogPosition, PartitionId, Planted, Timestamp, VolumeId};
 
 use crate::OriginCursor;
 
@@ -50,16 +50,11 @@ pub struct Survivors(pub BTreeMap<DatacenterId, Option<Remains>>);
 impl Survivors {
     /// The differences that prevent an agreement; empty if there are none.
     pub fn differences(&self) -> Vec<Difference> {
-        self.differences_planted(Sound)
-    }
-
-    /// Like `differences`, but `plant` can enable deliberate bugs, which the simulation must detect.
-    pub fn differences_planted(&self, plant: impl Plant) -> Vec<Difference> {
         let ends = self.ends();
         let mut found = Vec::new();
         for (datacenter, remains) in &self.0 {
             let Some(remains) = remains else {
-                if !plant.has(Planted::SilentSurvivorIgnored) {
+                if !Planted::SilentSurvivorIgnored.is_enabled() {
                     found.push(Difference::Silent(*datacenter));
                 }
                 continue;

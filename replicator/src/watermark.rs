@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use meridian_types::{FileGeneration, Plant, Planted, Sound, Timestamp, VolumeId};
+use meridian_types::{FileGeneration, Planted, Timestamp, VolumeId};
 
 mod mirror;
 
@@ -68,8 +68,7 @@ pub enum WatermarkHold {
 
 /// W_data of one source at this datacenter.
 #[derive(Debug, Clone, Default)]
-pub struct DataWatermark<P: Plant = Sound> {
-    plant: P,
+pub struct DataWatermark {
     value: Timestamp,
     meta: Timestamp,
     registry_closed: Timestamp,
@@ -82,15 +81,8 @@ pub struct DataWatermark<P: Plant = Sound> {
 impl DataWatermark {
     /// Starts at `committed`, the value last committed here; zero for a new source.
     pub fn new(committed: Timestamp) -> Self {
-        Self::planted(Sound, committed)
-    }
-}
-
-impl<P: Plant> DataWatermark<P> {
-    /// Like `new`, but `plant` can enable deliberate bugs, which the simulation must then detect.
-    pub fn planted(plant: P, committed: Timestamp) -> Self {
         let (zero, volumes, bounds) = (Timestamp::ZERO, BTreeMap::new(), BTreeSet::new());
-        Self { plant, value: committed, meta: zero, registry_closed: zero, volumes, bounds }
+        Self { value: committed, meta: zero, registry_closed: zero, volumes, bounds }
     }
 
     /// Sets W_meta of the same source. A value smaller than the previous one is ignored.
@@ -104,7 +96,7 @@ impl<P: Plant> DataWatermark<P> {
     /// (closed-before-watermark). Call `have` afterwards to record how much of the volume is stored here.
     pub fn report(&mut self, report: &RegistryReport) {
         for volume in &report.volumes {
-            if self.plant.has(Planted::UnknownVolumeIgnored) && !self.volumes.contains_key(&volume.volume) {
+            if Planted::UnknownVolumeIgnored.is_enabled() && !self.volumes.contains_key(&volume.volume) {
                 continue;
             }
             self.change(volume.volume, |mirror| mirror.report(volume));

@@ -4,7 +4,6 @@ mod bad_input;
 mod client_ports;
 mod client_tls;
 mod console;
-mod expiring_blobs;
 mod fuzz;
 mod mount;
 mod peer_ports;

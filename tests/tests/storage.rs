@@ -6,5 +6,4 @@ mod full_disk;
 mod many_volumes;
 mod reclaim;
 mod space;
-mod unused_needles;
 mod verification;

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{NodeId, Plant, Planted};
+use meridian_types::{NodeId, Planted};
 
 /// The state of a node's disk with respect to the raft groups of its datacenter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,17 +37,13 @@ pub struct Boot<'a> {
 
 /// Returns the nodes that the booting node still waits for. `responded` has the disk state of each node that has
 /// responded. The boot is confirmed when the result is empty.
-pub fn awaited_confirmations<P: Plant>(
-    plant: P,
-    boot: Boot<'_>,
-    responded: &BTreeMap<NodeId, DiskState>,
-) -> BTreeSet<NodeId> {
-    let counts = |disk: DiskState| disk == DiskState::Intact || plant.has(Planted::UnusedDiskConfirms);
+pub fn awaited_confirmations(boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> BTreeSet<NodeId> {
+    let counts = |disk: DiskState| disk == DiskState::Intact || Planted::UnusedDiskConfirms.is_enabled();
     let confirming = boot.voters.iter().filter(|voter| {
         let disk = if **voter == boot.node { Some(boot.disk) } else { responded.get(*voter).copied() };
         disk.is_some_and(counts)
     });
-    if confirming.count() > boot.voters.len() / 2 || plant.has(Planted::UnconfirmedDiskVotes) {
+    if confirming.count() > boot.voters.len() / 2 || Planted::UnconfirmedDiskVotes.is_enabled() {
         return BTreeSet::new();
     }
     // A datacenter of two nodes has one voter. If the voter's disk is unused, only the other node can confirm the
@@ -74,13 +70,13 @@ pub enum LostDisks {
 /// other nodes remember an earlier boot. Another node may already have begun to bootstrap the datacenter anew, and may
 /// have voted with its new disk. That disk has none of the old data, so the caller must still list that node as
 /// `Unused` in `responded`.
-pub fn judge_lost_disks<P: Plant>(plant: P, boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> LostDisks {
+pub fn judge_lost_disks(boot: Boot<'_>, responded: &BTreeMap<NodeId, DiskState>) -> LostDisks {
     let others: BTreeSet<NodeId> = boot.nodes.union(boot.voters).copied().filter(|node| *node != boot.node).collect();
     if others.iter().any(|node| responded.get(node) == Some(&DiskState::Intact)) {
         return LostDisks::Own;
     }
     let silent: BTreeSet<NodeId> = others.into_iter().filter(|node| !responded.contains_key(node)).collect();
-    if silent.is_empty() || plant.has(Planted::SilentDiskTakenForLost) {
+    if silent.is_empty() || Planted::SilentDiskTakenForLost.is_enabled() {
         LostDisks::All
     } else {
         LostDisks::Unknown(silent)
@@ -89,7 +85,6 @@ pub fn judge_lost_disks<P: Plant>(plant: P, boot: Boot<'_>, responded: &BTreeMap
 
 #[cfg(test)]
 mod tests {
-    use meridian_types::Sound;
 
     use super::*;
 
@@ -102,7 +97,7 @@ mod tests {
         let first = |count: u32| (1..=count).map(NodeId).collect::<BTreeSet<_>>();
         let boot = Boot { node: NodeId(1), disk, voters: &first(voters), nodes: &first(nodes) };
         let responded = responded.iter().map(|(node, disk)| (NodeId(*node), *disk)).collect();
-        awaited_confirmations(Sound, boot, &responded).into_iter().map(|node| node.0).collect()
+        awaited_confirmations(boot, &responded).into_iter().map(|node| node.0).collect()
     }
 
     #[test]
@@ -121,7 +116,7 @@ mod tests {
         let judge = |nodes: &[u32], responded: &[(u32, DiskState)]| {
             let (voters, nodes) = (ids(&[1, 2, 3][..nodes.len().min(3)]), ids(nodes));
             let boot = Boot { node: NodeId(1), disk: UNUSED, voters: &voters, nodes: &nodes };
-            judge_lost_disks(Sound, boot, &responded.iter().map(|(node, disk)| (NodeId(*node), *disk)).collect())
+            judge_lost_disks(boot, &responded.iter().map(|(node, disk)| (NodeId(*node), *disk)).collect())
         };
         assert_eq!(judge(&[1], &[]), LostDisks::All);
         assert_eq!(judge(&[1, 2, 3], &[(2, UNUSED)]), LostDisks::Unknown(ids(&[3])));

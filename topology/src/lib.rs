@@ -27,7 +27,7 @@ pub use groups::{Group, Member, PARTITION_REPLICAS_MAX, control_voters, control_
 pub use policy::{LocalSet, Policy};
 pub use repair::{
     MirrorStage, RepairBudget, RepairMirror, RepairNode, RepairStage, RepairState, RepairStep, RepairVolume,
-    ReplacedFile, RunningCopy, Standing, plan_repair, plan_repair_planted,
+    ReplacedFile, RunningCopy, Standing, plan_repair,
 };
 pub use tree::{Datacenter, Node, Rack, Tree};
 pub use verification::{FileToVerify, VerifyRound, VerifyStep};

@@ -15,7 +15,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{NodeId, Plant, Planted, ReplicaCode, Sound, VolumeId};
+use meridian_types::{NodeId, Planted, ReplicaCode, VolumeId};
 
 use crate::FileCensus;
 
@@ -155,16 +155,10 @@ pub enum RepairStep {
 /// Returns the next repair steps. `Copy` steps are ordered by urgency, the most urgent first.
 #[must_use]
 pub fn plan_repair(state: &RepairState, budget: RepairBudget) -> Vec<RepairStep> {
-    plan_repair_planted(Sound, state, budget)
-}
-
-/// Like `plan_repair`, but with deliberate ("planted") bugs, which a simulation must detect.
-#[must_use]
-pub fn plan_repair_planted(plant: impl Plant, state: &RepairState, budget: RepairBudget) -> Vec<RepairStep> {
     let planner = Planner::new(state);
     let mut steps: Vec<RepairStep> = planner.seals().chain(planner.cancels()).collect();
     steps.extend(planner.moves());
-    steps.extend(planner.drops(plant));
+    steps.extend(planner.drops());
     steps.extend(planner.copies(budget));
     if steps.is_empty() && state.balances {
         steps.extend(planner.balance_replicas(budget));
@@ -322,7 +316,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns a `Drop` step for each replaced file whose replacement is complete.
-    fn drops(&self, plant: impl Plant) -> Vec<RepairStep> {
+    fn drops(&self) -> Vec<RepairStep> {
         let waiting: BTreeSet<VolumeId> =
             self.state.replaced.iter().filter(|file| !file.dropped).map(|file| file.volume).collect();
         if waiting.is_empty() {
@@ -337,7 +331,7 @@ impl<'a> Planner<'a> {
         });
         let complete: BTreeSet<VolumeId> =
             whole.map(|volume| volume.volume).chain(mirrored.map(|mirror| mirror.volume)).collect();
-        let is_replaced = |volume| complete.contains(volume) || plant.has(Planted::ReplacedFileDroppedEarly);
+        let is_replaced = |volume| complete.contains(volume) || Planted::ReplacedFileDroppedEarly.is_enabled();
         let dropped = self.state.replaced.iter().filter(|file| !file.dropped && is_replaced(&file.volume));
         dropped.map(|file| RepairStep::Drop { volume: file.volume, node: file.node }).collect()
     }

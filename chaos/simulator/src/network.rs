@@ -32,6 +32,13 @@ pub struct Link {
     pub corrupted_per_mille: u64,
     /// The time to send one byte. 8 is 1 Mbit/s.
     pub us_per_byte: u64,
+    /// Connections to this port of the receiving machine are cut, in both directions.
+    pub cut_port: Option<u16>,
+}
+
+impl Link {
+    pub const CUT: Self =
+        Self { delay_us: 0, lost_per_mille: 1000, corrupted_per_mille: 0, us_per_byte: 0, cut_port: None };
 }
 
 pub(crate) enum Segment {
@@ -42,12 +49,14 @@ pub(crate) enum Segment {
     Reset,
 }
 
-/// Identifies one end of a connection. The other end is `id ^ 1`.
+/// Identifies one end of a connection. The other end is `id ^ 1`, and the caller's end is even.
 pub(crate) type EndId = u64;
 
 #[derive(Default)]
 pub(crate) struct End {
     pub host: HostId,
+    /// The port to which the connection was made.
+    port: u16,
     /// The segments on their way to this end, each with its earliest time of arrival.
     arriving: VecDeque<(u64, Segment)>,
     retransmit_us: u64,
@@ -114,8 +123,8 @@ impl Network {
     pub fn open(&mut self, host: HostId, port: u16) -> EndId {
         self.counter += 1;
         let (id, owner) = (self.counter * 2, self.owners.get(&port).copied().unwrap_or(host));
-        self.ends.insert(id, End { host, ..End::default() });
-        self.ends.insert(id ^ 1, End { host: owner, is_dropped: true, ..End::default() });
+        self.ends.insert(id, End { host, port, ..End::default() });
+        self.ends.insert(id ^ 1, End { host: owner, port, is_dropped: true, ..End::default() });
         self.send(id, Segment::Open { port });
         id
     }
@@ -213,7 +222,9 @@ impl Network {
             if due_us > self.now_us {
                 return self.schedule(due_us, Arrival::Segments(id));
             }
-            let is_lost = self.is_lost((self.ends[&(id ^ 1)].host, self.ends[&id].host));
+            let (caller, callee) = (&self.ends[&(id & !1)], &self.ends[&(id | 1)]);
+            let is_cut = self.link((caller.host, callee.host)).cut_port == Some(callee.port);
+            let is_lost = is_cut || self.is_lost((self.ends[&(id ^ 1)].host, self.ends[&id].host));
             let end = self.ends.get_mut(&id).expect("it was just found");
             if is_lost {
                 end.retransmit_us = (end.retransmit_us * 2).clamp(RETRANSMIT_US.0, RETRANSMIT_US.1);

@@ -30,8 +30,14 @@ struct Arguments {
     #[arg(long)]
     minutes: Option<u64>,
     /// Run all named scenarios instead of random plans
-    #[arg(long, conflicts_with = "scenario")]
+    #[arg(long, conflicts_with_all = ["scenario", "processes"])]
     scenarios: bool,
+    /// Run each scenario with the bugs that it must catch. Only a run that does not fail is a violation
+    #[arg(long, requires = "scenarios", conflicts_with = "plant")]
+    planted: bool,
+    /// Run only this eighth of the scenarios, from 0 to 7
+    #[arg(long, requires = "scenarios")]
+    shard: Option<usize>,
     /// The number of runs at a time. Default: the number of processors, or 1 with --processes
     #[arg(long)]
     jobs: Option<std::num::NonZero<usize>>,
@@ -66,23 +72,18 @@ pub fn main() -> ExitCode {
 fn campaign(arguments: &Arguments) -> Result<bool> {
     let (began, first) = (Instant::now(), &arguments.case);
     first.plan()?;
-    let names = match arguments.scenarios {
-        true => scenarios::all().iter().map(|scenario| Some(scenario.name.to_owned())).collect(),
-        false => vec![first.scenario.clone()],
-    };
+    let variants = variants(arguments);
     let seeds = (first.seed..).take_while(|seed| match arguments.minutes {
         Some(minutes) => began.elapsed().as_secs() < minutes * 60,
         None => seed - first.seed < arguments.seeds,
     });
-    let cases = Mutex::new(
-        seeds.flat_map(|seed| names.iter().map(move |name| Case { seed, scenario: name.clone(), ..first.clone() })),
-    );
+    let cases = Mutex::new(seeds.flat_map(|seed| variants.iter().map(move |variant| Case { seed, ..variant.clone() })));
     let results = Mutex::new(Vec::<(Case, Report)>::new());
     let work = || -> Result<()> {
         let has_failed = || results.lock().expect("no panic").iter().any(|(_, report)| report.violation.is_some());
         let next = || cases.lock().expect("no panic").next();
         while let Some(case) = next().filter(|_| arguments.keep_going || !has_failed()) {
-            let report = run(&case, arguments.twice)?;
+            let report = run(&case, arguments)?;
             results.lock().expect("no panic").push((case, report));
         }
         Ok(())
@@ -108,14 +109,36 @@ fn campaign(arguments: &Arguments) -> Result<bool> {
     Ok(failed.is_empty())
 }
 
-fn run(case: &Case, twice: bool) -> Result<Report> {
+/// The cases that run for each seed.
+fn variants(arguments: &Arguments) -> Vec<Case> {
+    const SHARDS: usize = 8;
+    if !arguments.scenarios {
+        return vec![arguments.case.clone()];
+    }
+    let mut variants = Vec::new();
+    for (number, scenario) in scenarios::all().into_iter().enumerate() {
+        let case = Case { scenario: Some(scenario.name), ..arguments.case.clone() };
+        match arguments.planted {
+            _ if arguments.shard.is_some_and(|shard| shard != number % SHARDS) => {}
+            true => variants.extend(scenario.catches.iter().map(|bug| Case { plant: Some(*bug), ..case.clone() })),
+            false => variants.push(case),
+        }
+    }
+    variants
+}
+
+fn run(case: &Case, arguments: &Arguments) -> Result<Report> {
     let (began, mut report) = (Instant::now(), case.run_in_child()?);
-    if twice && case.run_in_child()?.trace_hash != report.trace_hash {
+    if arguments.twice && case.run_in_child()?.trace_hash != report.trace_hash {
         report.violation = Some(Violation::new("determinism", "", "the second run has another trace".to_owned()));
     }
     let verdict = report.violation.as_ref().map_or_else(|| "ok".to_owned(), |violation| format!("FAILED {violation}"));
     let (Report { seconds, trace_hash, .. }, verdict) = (&report, verdict.lines().next().unwrap_or_default());
+    let verdict = if arguments.planted { verdict.replacen("FAILED", "caught by", 1) } else { verdict.to_owned() };
     println!("{case}: {seconds} s in {:.1} s, trace {trace_hash:016x}, {verdict:.200}", began.elapsed().as_secs_f64());
+    if arguments.planted && report.violation.take().is_none() {
+        report.violation = Some(Violation::new("planted", "", "the bug was not caught".to_owned()));
+    }
     Ok(report)
 }
 

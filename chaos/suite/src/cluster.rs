@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::history::{Call, Loss, Site, Value};
 use crate::journal::{Journal, Violation, check};
-use crate::plan::{Settings, pick};
+use crate::plan::{NEWEST_RELEASE, Settings, pick};
 use crate::requests::Connections;
 use crate::testbed::{Machine, Stop, Testbed};
 
@@ -31,6 +31,7 @@ const RESTART_PAUSE: Duration = Duration::from_secs(3);
 /// The most tasks and connections of one node (C9).
 const RESOURCES_MAX: (usize, usize) = (3000, 1000);
 
+#[derive(Default)]
 pub struct Datacenter {
     pub name: String,
     /// `None` while it joins, leaves or is rebuilt, because it then forwards requests.
@@ -60,6 +61,8 @@ pub struct Cluster {
     pub wrong_clock: Mutex<()>,
     /// Whether a datacenter was removed or forgotten.
     pub has_shrunk: Cell<bool>,
+    /// Whether new nodes have the newest feature level, whatever the settings say.
+    pub is_upgraded: Cell<bool>,
     began: Instant,
     /// The nodes that have not left.
     nodes: RefCell<Nodes>,
@@ -92,6 +95,7 @@ impl Cluster {
             losses,
             wrong_clock,
             has_shrunk,
+            is_upgraded: Cell::new(false),
             began,
             nodes,
             names,
@@ -109,8 +113,7 @@ impl Cluster {
         for listed in ready_file()?["datacenters"].as_array().context("the datacenters")? {
             let name = listed["name"].as_str().context("a name")?.to_owned();
             let known = self.datacenters().into_iter().find(|known| known.name == name);
-            let datacenter = known
-                .unwrap_or_else(|| Rc::new(Datacenter { name, site: Cell::default(), safe_until: Cell::default() }));
+            let datacenter = known.unwrap_or_else(|| Rc::new(Datacenter { name, ..Datacenter::default() }));
             for node in listed["nodes"].as_array().context("the nodes")? {
                 let name = node["name"].as_str().context("a name")?.to_owned();
                 if !self.names.borrow_mut().insert(name.clone()) {
@@ -119,7 +122,10 @@ impl Cluster {
                 let home: PathBuf = ["cluster", &datacenter.name, &name].iter().collect();
                 let port = node["s3"].as_str().and_then(|url| url.rsplit(':').next()).context("a port")?.parse()?;
                 let machine = Machine { number: self.names.borrow().len(), name, home, port };
-                self.configure(&machine)?;
+                self.settings.options.iter().try_for_each(|option| machine.set(*option))?;
+                if self.is_upgraded.get() {
+                    machine.set(NEWEST_RELEASE)?;
+                }
                 self.testbed.add(&machine)?;
                 let node =
                     Node { machine, datacenter: Rc::clone(&datacenter), holds: Cell::new(0), switch: Mutex::default() };
@@ -129,14 +135,19 @@ impl Cluster {
         self.update_links()
     }
 
-    fn configure(&self, machine: &Machine) -> Result<()> {
-        let path = machine.home.join("node.toml");
-        let mut file: toml::Table = toml::from_str(&std::fs::read_to_string(&path)?)?;
-        for (section, key, value) in &self.settings.options {
-            let section = file.entry(*section).or_insert(toml::Table::new().into());
-            section.as_table_mut().context("a section")?.insert((*key).to_owned(), i64::try_from(*value)?.into());
-        }
-        Ok(std::fs::write(path, toml::to_string(&file)?)?)
+    /// Starts the only node of another cluster, which accepts the same keys. It is not supervised.
+    pub async fn start_other_store(&self) -> Result<Node> {
+        const PORT: u16 = 7000;
+        let run = async |line: String| self.eventually("C17", "", async || run_command(&line).await).await;
+        run(format!("init --dir other --datacenters 1 --partitions 1 --port-base {PORT}")).await?;
+        let (name, home) = ("other".to_owned(), "other/dc-a/dc-a-1".into());
+        self.names.borrow_mut().insert(name.clone());
+        let machine = Machine { number: self.names.borrow().len(), name: name.clone(), home, port: PORT };
+        self.testbed.add(&machine)?;
+        self.testbed.start(&machine).await?;
+        run(format!("user create owner {} --ready-file other/ready.json", key_options()?)).await?;
+        let datacenter = Rc::new(Datacenter { name, ..Datacenter::default() });
+        Ok(Node { machine, datacenter, holds: Cell::new(0), switch: Mutex::default() })
     }
 
     /// Returns only after an error.
@@ -180,6 +191,7 @@ impl Cluster {
     /// Switches nodes off for good.
     pub async fn retire(&self, nodes: &[Rc<Node>]) -> Result<()> {
         self.nodes.borrow_mut().retain(|node| !contains(nodes, node));
+        self.has_shrunk.update(|has_shrunk| has_shrunk || self.nodes_of(&nodes[0].datacenter).is_empty());
         self.hold(nodes, Stop::PowerCut).await
     }
 
@@ -194,7 +206,7 @@ impl Cluster {
 
     /// Cuts all links between `nodes` and the others. Returns the argument for `heal_links`.
     pub fn cut_off(&self, nodes: &[Rc<Node>]) -> Result<usize> {
-        self.impair_links(nodes, &self.nodes_except(nodes), true, Link { lost_per_mille: 1000, ..Link::default() })
+        self.impair_links(nodes, &self.nodes_except(nodes), true, Link::CUT)
     }
 
     pub fn heal_links(&self, id: usize) -> Result<()> {
@@ -214,6 +226,7 @@ impl Cluster {
                 link.lost_per_mille += fault.lost_per_mille;
                 link.corrupted_per_mille += fault.corrupted_per_mille;
                 link.us_per_byte += fault.us_per_byte;
+                link.cut_port = fault.cut_port.map(|offset| to.machine.port + offset).or(link.cut_port);
             }
             links.push((&from.machine, &to.machine, link));
         }
@@ -286,11 +299,16 @@ impl Cluster {
     /// Runs `meridian` with the words of `line`, against `node` or the node that the command chooses. Returns its
     /// output, which is an error unless the exit code is 0.
     pub async fn command(&self, node: Option<&Node>, line: &str) -> Result<String, String> {
-        let endpoint = node.map(|node| format!(" --endpoint http://127.0.0.1:{}", node.machine.port + 1));
-        let outcome =
-            run_command(&format!("{line} --ready-file cluster/ready.json{}", endpoint.unwrap_or_default())).await;
+        let outcome = run_command(&addressed(node, line)).await;
         outcome
             .map_err(|output| format!("`{line}` at {}: {output}", node.map_or("any node", |node| &node.machine.name)))
+    }
+
+    /// What a command prints with `--json`, whatever its exit code. If that is no JSON, it is returned as a string.
+    pub async fn command_json(&self, node: &Node, line: &str) -> serde_json::Value {
+        let (Ok(output) | Err(output)) = run_command(&addressed(Some(node), &format!("{line} --json"))).await;
+        let first = serde_json::Deserializer::from_str(&output).into_iter().next().and_then(Result::ok);
+        first.unwrap_or_else(|| output.into())
     }
 
     /// Repeats `attempt` until it succeeds. If it does not, the check `check` is violated.
@@ -326,6 +344,18 @@ impl Cluster {
         self.note("the cluster has settled");
         Ok(())
     }
+}
+
+fn addressed(node: Option<&Node>, line: &str) -> String {
+    let endpoint = node.map(|node| format!(" --endpoint http://127.0.0.1:{}", node.machine.port + 1));
+    format!("{line} --ready-file cluster/ready.json{}", endpoint.unwrap_or_default())
+}
+
+/// The administrator's keys, as options of a command.
+pub fn key_options() -> Result<String> {
+    let ready = ready_file()?;
+    let key = |name: &str| ready[name].as_str().context("a key in ready.json");
+    Ok(format!("--access-key={} --secret-key={}", key("access_key")?, key("secret_key")?))
 }
 
 async fn run_command(line: &str) -> Result<String, String> {

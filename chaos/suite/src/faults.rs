@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Node, Nodes, names};
 use crate::plan::{Fault, pick};
-use crate::testbed::Stop;
+use crate::testbed::{BULK_CUT, LOGS_CUT, Stop};
 
 pub async fn inject(cluster: &Cluster, fault: Fault, lasts: Duration, random: &mut Random) -> Result<()> {
     let node = Rc::clone(pick(random, &cluster.nodes()));
@@ -26,7 +26,7 @@ pub async fn inject(cluster: &Cluster, fault: Fault, lasts: Duration, random: &m
     // A wrong clock is detected only by a majority of correct ones. A node alone has no links.
     let others_min = match fault {
         Fault::ClockJump => 2,
-        Fault::CutOff | Fault::CutOneWay | Fault::CutOnePair | Fault::Flap => 1,
+        Fault::CutOff | Fault::CutOneWay | Fault::CutOnePair | Fault::CutOnePort | Fault::Flap => 1,
         Fault::Loss | Fault::Corruption | Fault::Delay | Fault::Throttle => 1,
         _ => 0,
     };
@@ -35,7 +35,7 @@ pub async fn inject(cluster: &Cluster, fault: Fault, lasts: Duration, random: &m
     }
     cluster.journal.count(&format!("fault {fault:?}"));
     cluster.note(format!("{fault:?} of {} until {:.3}", names(&victims), until.as_secs_f64()));
-    let (healthy, cut) = (Link::default(), Link { lost_per_mille: 1000, ..Link::default() });
+    let (healthy, cut) = (Link::default(), Link::CUT);
     let impair = async |from: &[Rc<Node>], to: &[Rc<Node>], link, lasts| {
         let id = cluster.impair_links(from, to, fault != Fault::CutOneWay, link)?;
         sleep(lasts).await;
@@ -65,6 +65,7 @@ pub async fn inject(cluster: &Cluster, fault: Fault, lasts: Duration, random: &m
             cluster.note(format!("the other side is {}", names(&others)));
             impair(&victims, &others, cut, lasts).await
         }
+        Fault::CutOnePort => impair(&victims, &others, *pick(random, &[LOGS_CUT, BULK_CUT]), lasts).await,
         Fault::Flap => {
             while cluster.now() < until {
                 impair(&victims, &others, cut, Duration::from_millis(random.below(4000))).await?;

@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use anyhow::Result;
 use meridian_env::Random;
+use meridian_simulator::Link;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Datacenter, Node, Nodes};
+use crate::faults::stop_for;
 use crate::history::Loss;
 use crate::journal::check;
-use crate::plan::{Operation, Workload, pick};
+use crate::plan::{NEWEST_RELEASE, Operation, Workload, pick};
 use crate::requests::Request;
-use crate::testbed::{DiskChange, Stop};
+use crate::testbed::{BULK_CUT, DiskChange, LOGS_CUT, Stop};
 use crate::workloads::{HOME_BUCKET, Workloads};
 
 /// No nodes are added to a cluster of this size.
@@ -71,12 +73,10 @@ impl<'o> Operator<'o> {
                 self.move_home(&self.outside()[0]).await?;
                 datacenter.site.set(None);
                 self.run(Some(&self.outside()[0]), &format!("dc remove {}", datacenter.name)).await?;
-                cluster.has_shrunk.set(true);
                 cluster.retire(&self.inside()).await
             }
             Operation::ForgetDatacenter => {
                 self.destroy().await?;
-                cluster.has_shrunk.set(true);
                 cluster.retire(&self.inside()).await?;
                 sleep(pause).await;
                 let survivor = Rc::clone(pick(&mut self.random, &cluster.nodes()));
@@ -94,6 +94,14 @@ impl<'o> Operator<'o> {
             Operation::FlipBit => self.flip_bit().await,
             Operation::ServeWhileCutOff => self.serve_while_cut_off(pause).await,
             Operation::TrustStatus => self.trust_status().await,
+            Operation::Upgrade => self.upgrade(pause).await,
+            Operation::Drill => {
+                self.run(None, &format!("drill --lose {} --for {}s --force", datacenter.name, pause.as_secs())).await
+            }
+            Operation::RotateSecret => {
+                let secret = pick(&mut self.random, &["gossip", "cluster-key"]);
+                self.run(Some(&node), &format!("secrets rotate {secret}")).await
+            }
         }
     }
 
@@ -110,7 +118,10 @@ impl<'o> Operator<'o> {
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
             }
-            Operation::RemoveDatacenter | Operation::ServeWhileCutOff | Operation::TrustStatus => has_others,
+            Operation::Upgrade | Operation::RotateSecret => true,
+            Operation::Drill | Operation::RemoveDatacenter | Operation::ServeWhileCutOff | Operation::TrustStatus => {
+                has_others
+            }
         }
     }
 
@@ -158,6 +169,21 @@ impl<'o> Operator<'o> {
         Ok(())
     }
 
+    /// Restarts the nodes one at a time with the newest feature level, within about `lasts`.
+    async fn upgrade(&mut self, lasts: Duration) -> Result<()> {
+        let (cluster, mut old) = (self.cluster, self.cluster.nodes());
+        let pause = lasts / old.len() as u32;
+        while !old.is_empty() {
+            let node = old.swap_remove(self.random.index(old.len()));
+            node.machine.set(NEWEST_RELEASE)?;
+            stop_for(cluster, &[Rc::clone(&node)], Stop::Clean, Duration::ZERO).await?;
+            self.run(Some(&node), "ready").await?;
+            sleep(pause).await;
+        }
+        cluster.is_upgraded.set(true);
+        Ok(())
+    }
+
     async fn change_disks(&self, nodes: &[Rc<Node>], change: DiskChange) -> Result<()> {
         self.cluster.hold(nodes, Stop::PowerCut).await?;
         self.cluster.note(format!("{change:?} of their disks"));
@@ -176,15 +202,19 @@ impl<'o> Operator<'o> {
         self.add(&format!("node replace {} {}", lost[0].machine.name, self.new_node_name())).await
     }
 
-    /// Switches the datacenter off, and records which writes may be lost with it.
-    async fn destroy(&self) -> Result<()> {
+    /// Switches the datacenter off, and records which writes may be lost with it. Often its links fail first.
+    async fn destroy(&mut self) -> Result<()> {
         let (cluster, datacenter) = (self.cluster, &self.node.datacenter);
+        let fault = *pick(&mut self.random, &[Link::default(), Link::CUT, LOGS_CUT, BULK_CUT]);
+        cluster.note(format!("its links have {fault:?}"));
+        let failing = cluster.impair_links(&self.inside(), &self.outside(), true, fault)?;
+        sleep(Duration::from_millis(self.random.below(8000))).await;
         let safe_until = datacenter.safe_until.get();
         cluster.hold(&self.inside(), Stop::PowerCut).await?;
         let site = datacenter.site.take().expect("the cluster has settled before the operation");
         cluster.note(format!("{} is destroyed; it was safe until {:.3}", datacenter.name, safe_until.as_secs_f64()));
         cluster.losses.borrow_mut().push(Loss { site, safe_until, at: cluster.now() });
-        Ok(())
+        cluster.heal_links(failing)
     }
 
     /// Damages one copy of an object. The verification must repair it.

@@ -10,9 +10,19 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use meridian_env::Random;
+use meridian_types::FeatureLevel;
 
 /// The length of a day in lifecycle rules.
 pub const DAY: Duration = Duration::from_secs(6);
+
+/// How long before a fault its own client begins.
+const LEAD: Duration = Duration::from_secs(3);
+
+/// A section of `node.toml`, a key and its value.
+pub type NodeOption = (&'static str, &'static str, u64);
+/// A node with a lower feature level uses only the formats of an earlier release.
+const PREVIOUS_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64 - 1);
+pub const NEWEST_RELEASE: NodeOption = ("node", "feature_level_max", FeatureLevel::NEWEST.0 as u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Workload {
@@ -39,6 +49,7 @@ pub enum Fault {
     CutOff,
     CutOneWay,
     CutOnePair,
+    CutOnePort,
     Flap,
     Loss,
     Corruption,
@@ -53,7 +64,7 @@ pub enum Fault {
     DiskFull,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     AddNode,
     RemoveNode,
@@ -68,9 +79,21 @@ pub enum Operation {
     FlipBit,
     ServeWhileCutOff,
     TrustStatus,
+    Upgrade,
+    Drill,
+    RotateSecret,
 }
 
 impl Operation {
+    /// Operations that affect each other. A seed takes its operations from one group, or from all.
+    const GROUPS: [&[Self]; 5] = [
+        &[Self::AddNode, Self::RemoveNode, Self::DrainNode, Self::ReplaceLostNode, Self::RestoreOldDisk],
+        &[Self::AddDatacenter, Self::RebuildDatacenter, Self::MoveHome, Self::RotateSecret],
+        &[Self::RemoveDatacenter, Self::ForgetDatacenter, Self::RebuildDatacenter],
+        &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome],
+        &[Self::TrustStatus, Self::FlipBit, Self::DrainNode],
+    ];
+
     /// Whether the operation checks something that holds only without other faults.
     fn needs_calm(self) -> bool {
         matches!(self, Self::ServeWhileCutOff | Self::TrustStatus | Self::FlipBit)
@@ -103,21 +126,30 @@ pub struct Settings {
     pub partitions: u64,
     /// The delay between datacenters, one way.
     pub distance_ms: u64,
-    /// Keys of `node.toml`, each with its section and its value.
-    pub options: Vec<(&'static str, &'static str, u64)>,
+    pub options: Vec<NodeOption>,
 }
 
 impl Settings {
-    /// Three datacenters of one node, with short waits.
-    pub fn small() -> Self {
-        let options = vec![
-            ("lifecycle", "day_seconds", DAY.as_secs()),
-            ("timing", "read_grace_ms", 3000),
-            ("timing", "reclaim_retry_ms", 3000),
-            ("timing", "silent_after_ms", 10_000),
-            ("timing", "stop_notice_ms", 0),
-        ];
-        Self { datacenters: 3, nodes: 1, code: [2, 0, 0], partitions: 2, distance_ms: 5, options }
+    pub const SHORT_WAITS: [NodeOption; 5] = [
+        ("lifecycle", "day_seconds", DAY.as_secs()),
+        ("timing", "read_grace_ms", 3000),
+        ("timing", "reclaim_retry_ms", 3000),
+        ("timing", "silent_after_ms", 10_000),
+        ("timing", "stop_notice_ms", 0),
+    ];
+
+    pub fn partitions(self, partitions: u64) -> Self {
+        Self { partitions, ..self }
+    }
+
+    pub fn code(self, code: [u64; 3]) -> Self {
+        Self { code, ..self }
+    }
+
+    pub fn with(mut self, section: &'static str, key: &'static str, value: u64) -> Self {
+        self.options.retain(|option| option.1 != key);
+        self.options.push((section, key, value));
+        self
     }
 
     fn draw(random: &mut Random) -> Self {
@@ -135,9 +167,9 @@ impl Settings {
         };
         let remote = (datacenters - 1).min(*pick(random, &[0, 1, 1, 1, 1, 2, 2, 3]));
         let (racks, same_rack) = if nodes == 1 { (0, 0) } else { *pick(random, &[(0, 0), (0, 1), (0, 1), (1, 0)]) };
-        let mut options = Self::small().options;
+        let mut options = Self::SHORT_WAITS.to_vec();
         for (section, key, values) in [
-            ("limits", "volume_size_mib", &[16, 64][..]),
+            ("limits", "volume_size_mib", &[8, 64][..]),
             ("timing", "read_grace_ms", &[1000, 10_000]),
             ("timing", "silent_after_ms", &[4000, 60_000]),
             ("timing", "repair_after_ms", &[60_000]),
@@ -178,7 +210,10 @@ impl Settings {
             Operation::RemoveNode | Operation::DrainNode => self.nodes >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && self.local_copies() > 1,
             Operation::FlipBit => self.local_copies() > 1,
-            Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => self.datacenters > 1,
+            Operation::Upgrade | Operation::RotateSecret => true,
+            Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
+                self.datacenters > 1
+            }
             Operation::ForgetDatacenter | Operation::RebuildDatacenter | Operation::TrustStatus => self.code[0] > 0,
         }
     }
@@ -195,21 +230,28 @@ impl Plan {
     pub fn draw(seed: u64, possible: &[Fault]) -> Self {
         let random = &mut Random::new(seed);
         let mut plan = Self { settings: Settings::draw(random), rounds: Vec::new() };
-        let operations = Operation::value_variants().iter().copied().filter(|it| plan.settings.allows(*it));
-        let operations = some_of(random, &operations.collect::<Vec<_>>(), 3);
+        let mut groups = Operation::GROUPS.map(<[_]>::to_vec).to_vec();
+        groups.iter_mut().for_each(|group| group.retain(|operation| plan.settings.allows(*operation)));
+        groups.push(groups.concat());
+        groups.retain(|group| !group.is_empty());
+        let group = pick(random, &groups);
+        let operated_per_mille = *pick(random, &[300, 700, 1000]);
+        let upgrade_round = random.chance(80).then(|| random.below(2));
+        plan.settings.options.extend(upgrade_round.map(|_| PREVIOUS_RELEASE));
         let (workloads, mut faults) = (some_of(random, Workload::value_variants(), 4), some_of(random, possible, 5));
         // Cuts make writes concurrent, which is what most rules are about.
         faults.extend(random.chance(500).then_some(Fault::CutOff));
-        for _ in 0..random.between(2, 4) {
+        for round in 0..random.between(2, 4) {
             plan.rounds.push(Vec::new());
             let length_ms = random.between(10_000, 30_000);
-            let operation = random.chance(600).then(|| *pick(random, &operations));
+            let operation = random.chance(operated_per_mille).then(|| *pick(random, group));
+            let operation = if upgrade_round == Some(round) { Some(Operation::Upgrade) } else { operation };
             let mut add = |random: &mut Random, action, begins_ms_max, lasts_ms: (u64, u64)| {
                 let (begins, lasts) = (random.below(begins_ms_max), random.between(lasts_ms.0, lasts_ms.1));
                 plan.add(action, Duration::from_millis(begins), Duration::from_millis(lasts), random.next_u64());
             };
             add(random, Action::Client(Workload::Archive), 1000, (2000, 4000));
-            for _ in 0..random.between(3, 7) {
+            for _ in 0..random.between(1, 4) {
                 let workload = *pick(random, &workloads);
                 add(random, Action::Client(workload), length_ms / 2, (length_ms / 4, length_ms));
             }
@@ -220,6 +262,13 @@ impl Plan {
             }
             if let Some(operation) = operation {
                 add(random, Action::Operator(operation), length_ms, (1000, 20_000));
+            }
+            // Most bugs need requests just before a fault or an operation, and during it.
+            for step in plan.rounds[round as usize].clone() {
+                if !matches!(step.action, Action::Client(_)) {
+                    let (client, lasts) = (Action::Client(*pick(random, &workloads)), step.lasts.min(LEAD * 4) + LEAD);
+                    plan.add(client, step.begins.saturating_sub(LEAD), lasts, random.next_u64());
+                }
             }
         }
         plan

@@ -12,9 +12,11 @@ use bytes::Bytes;
 use http::HeaderMap;
 use md5::{Digest, Md5};
 use meridian_env::SystemClock;
+use meridian_env::net::TcpStream;
 use meridian_s3_client::xml::{self, Element};
 use meridian_s3_client::{HttpClient, Signer};
 use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, SecretKey};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::cluster::{Cluster, Node};
 use crate::history::{Call, Outcome, Value};
@@ -94,14 +96,36 @@ impl Request {
         self.header("content-md5", checksum)
     }
 
-    pub async fn send(&self, cluster: &Cluster, node: &Node) -> Response {
-        let Self { method, path, .. } = self;
+    /// Adds the causal token of an earlier response.
+    pub fn after(self, earlier: &Response) -> Self {
+        self.header("x-meridian-after", earlier.header("x-meridian-token"))
+    }
+
+    fn signed(&self, cluster: &Cluster, node: &Node) -> http::Request<Bytes> {
         let port = node.machine.port + u16::from(self.is_rest);
-        let head = http::Request::builder().method(*method).uri(format!("http://127.0.0.1:{port}{path}"));
+        let head = http::Request::builder().method(self.method).uri(format!("http://127.0.0.1:{port}{}", self.path));
         let head = self.headers.iter().fold(head, |head, (name, value)| head.header(*name, value));
+        let head = if self.method == "PUT" { head.header("content-length", self.body.len()) } else { head };
         let (signer, claim) =
             (&cluster.connections.signers[usize::from(self.is_rest)], PayloadClaim::Hash(PayloadHash::of(&self.body)));
-        let request = signer.sign(head, &claim, self.body.clone()).expect("the suite makes valid requests");
+        signer.sign(head, &claim, self.body.clone()).expect("the suite makes valid requests")
+    }
+
+    /// Sends the head of an S3 PUT, and the first half of its body.
+    pub async fn send_half(&self, cluster: &Cluster, node: &Node) -> Result<Unfinished> {
+        let (address, mut request) = (format!("127.0.0.1:{}", node.machine.port), self.signed(cluster, node));
+        request.headers_mut().insert("host", address.parse()?);
+        let mut head = format!("{} {} HTTP/1.1\r\n", self.method, self.path);
+        for (name, value) in request.headers() {
+            head += &format!("{name}: {}\r\n", value.to_str()?);
+        }
+        let mut unfinished = Unfinished { stream: TcpStream::connect(&address).await?, rest: self.body.clone() };
+        unfinished.stream.write_all((head + "\r\n").as_bytes()).await?;
+        unfinished.send(self.body.len() / 2).await.map(|()| unfinished)
+    }
+
+    pub async fn send(&self, cluster: &Cluster, node: &Node) -> Response {
+        let (Self { method, path, .. }, request) = (self, self.signed(cluster, node));
         let (began, site) = (cluster.now(), node.datacenter.site.get());
         let (mut status, headers, body) =
             match cluster.connections.http.call(request, TIMEOUT).await.map(http::Response::into_parts) {
@@ -144,9 +168,30 @@ impl Request {
     }
 }
 
+/// A request of which a part of the body has been sent.
+pub struct Unfinished {
+    stream: TcpStream,
+    rest: Bytes,
+}
+
+impl Unfinished {
+    pub async fn send(&mut self, bytes: usize) -> Result<()> {
+        Ok(self.stream.write_all(&self.rest.split_to(bytes)).await?)
+    }
+
+    /// Sends the rest, and returns whether the request has succeeded.
+    pub async fn finish(mut self) -> Result<bool> {
+        self.send(self.rest.len()).await?;
+        let mut start = [0; 10];
+        self.stream.read_exact(&mut start).await?;
+        Ok(start == *b"HTTP/1.1 2")
+    }
+}
+
 pub struct Response {
     pub call: Call,
-    subject: String,
+    /// The path without its query.
+    pub subject: String,
     /// 0 if there was no complete response.
     pub status: u16,
     headers: HeaderMap,
@@ -164,8 +209,12 @@ impl Response {
         self.call.is_done() || self.status == 404
     }
 
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
     pub fn xml(&self) -> Element {
-        Element::parse(&String::from_utf8_lossy(&self.body)).unwrap_or_default()
+        Element::parse(&self.text()).unwrap_or_default()
     }
 
     /// `Null` unless the request has succeeded.
@@ -184,7 +233,7 @@ impl Response {
         if self.call.is_done() {
             return format!("{} {} {}", self.status, self.header(VALUE_HEADER), self.header("x-amz-version-id"));
         }
-        let text = String::from_utf8_lossy(&self.body);
+        let text = self.text();
         format!("{} {:.300}", self.status, xml::text(&text, "Message").unwrap_or_else(|| text.trim().to_owned()))
     }
 

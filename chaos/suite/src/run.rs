@@ -32,8 +32,9 @@ pub async fn run(
     let outcome = async {
         let cluster = Cluster::create(plan.settings.clone(), testbed, journal).await?;
         let outcome = tokio::select! {
-            failed = cluster.supervise() => failed,
+            biased; // a script may configure the nodes before they start
             outcome = Box::pin(exercise(&cluster, plan, script)) => outcome,
+            failed = cluster.supervise() => failed,
         };
         cluster.note("the run ends");
         outcome
@@ -69,6 +70,10 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
     workloads.verify(cluster).await?;
     for node in cluster.entrances() {
         cluster.eventually("C13", "", async || cluster.command(Some(&node), "replication verify --now").await).await?;
+        // Without one of its datacenters, a cluster may be too small for its replica code.
+        if !cluster.has_shrunk.get() {
+            cluster.eventually("C17", "", async || cluster.command(Some(&node), "replication status").await).await?;
+        }
     }
     Ok(())
 }

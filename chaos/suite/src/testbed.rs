@@ -10,6 +10,12 @@ use anyhow::Result;
 use futures::future::LocalBoxFuture;
 use meridian_simulator::{Link, Simulator};
 
+use crate::plan::NodeOption;
+
+/// Faults that cut only the port of logs and raft, or only that of object data. Ports count from a node's first one.
+pub const LOGS_CUT: Link = Link { lost_per_mille: 0, cut_port: Some(2), ..Link::CUT };
+pub const BULK_CUT: Link = Link { cut_port: Some(3), ..LOGS_CUT };
+
 /// The machine of a node.
 #[derive(Debug, Clone)]
 pub struct Machine {
@@ -20,6 +26,23 @@ pub struct Machine {
     pub home: PathBuf,
     /// The first of the node's five ports: S3, REST, gRPC, bulk and gossip.
     pub port: u16,
+}
+
+impl Machine {
+    /// Changes `node.toml`. That takes effect at the next start.
+    pub fn configure(&self, change: impl FnOnce(&mut toml::Table)) -> Result<()> {
+        let path = self.home.join("node.toml");
+        let mut file = toml::from_str(&std::fs::read_to_string(&path)?)?;
+        change(&mut file);
+        Ok(std::fs::write(path, toml::to_string(&file)?)?)
+    }
+
+    pub fn set(&self, (section, key, value): NodeOption) -> Result<()> {
+        self.configure(|file| {
+            let section = file.entry(section).or_insert(toml::Table::new().into());
+            section.as_table_mut().expect("a section").insert(key.to_owned(), (value as i64).into());
+        })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,6 +22,7 @@ use crate::plan::{Workload, pick};
 use crate::requests::Request;
 
 pub use inventory::Inventory;
+pub use registers::EXPIRY_RULE;
 
 /// The bucket that has a home.
 pub const HOME_BUCKET: &str = "home";

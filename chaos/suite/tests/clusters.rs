@@ -11,9 +11,25 @@ fn run(arguments: &str, code: i32) -> String {
     printed
 }
 
+/// The scenarios are split into several tests, so that they run side by side.
+macro_rules! shards {
+    ($($name:ident: $shard:literal),*) => {$(
+        #[test]
+        fn $name() {
+            run(concat!("--scenarios --keep-going --shard=", $shard), 0);
+        }
+    )*};
+}
+
+shards!(scenarios_0: 0, scenarios_1: 1, scenarios_2: 2, scenarios_3: 3);
+shards!(scenarios_4: 4, scenarios_5: 5, scenarios_6: 6, scenarios_7: 7);
+
 #[test]
-fn all_scenarios_pass() {
-    run("--scenarios --keep-going", 0);
+fn a_failure_is_reported_with_its_timeline_and_the_command_that_repeats_it() {
+    let report = run("--scenario=lock-during-a-cut --plant=UnseenLockIgnored", 1);
+    for part in ["2 datacenters of 1 nodes", "DELETE /bucket/key", "VIOLATION C2", "Repeat it: make chaos SEED=1"] {
+        assert!(report.contains(part), "{report}");
+    }
 }
 
 #[test]

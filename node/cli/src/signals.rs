@@ -10,22 +10,26 @@ const DELIVERY_MAX: Duration = Duration::from_millis(50);
 
 /// Receives SIGINT (Ctrl-C) and SIGTERM. A signal that arrives between `listen` and the first wait is not lost.
 pub struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
+    /// `None` on a simulated machine, which has no signals.
+    signals: Option<[Signal; 2]>,
 }
 
 impl StopSignals {
     /// # Errors
     /// If the signal handlers cannot be installed.
     pub fn listen() -> io::Result<Self> {
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
+        if meridian_env::simulation::is_simulated() {
+            return Ok(Self { signals: None });
+        }
+        Ok(Self { signals: Some([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?]) })
     }
 
     /// Returns once the process has received a signal to stop.
     pub async fn received(&mut self) {
+        let Some([interrupt, terminate]) = &mut self.signals else { return std::future::pending().await };
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
         }
     }
 

@@ -127,9 +127,7 @@ impl Batch {
     ) -> Result<Option<Self>, IndexError> {
         let due = queries::reclaimable_after(view, after, through, rows_max)?;
         let Some(last) = due.last().map(Reclaimable::name) else { return Ok(None) };
-        let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, reclaim.local.clock.wall());
-        // A clock that is far ahead must not end the time for which the losers of conflicts are kept.
-        let now = if reclaim.local.clock.refusal().is_some() { through } else { now };
+        let (has_conflicts, now) = (queries::state(view)?.conflicts > 0, reclaim.local.clock.confirmed().max(through));
         let live = LiveChunks::new(view)?;
         let mut batch = Self { rows: Vec::new(), needles: BTreeMap::new(), kept: 0, last, missing_copies: Vec::new() };
         // A version that is not stable yet may be in a new volume, which this node does not know yet.
@@ -239,6 +237,7 @@ impl Reclaim {
             let led = self.led();
             queues.retain(|partition, _| led.contains(partition));
             self.figures.waiting.lock().retain(|partition, _| led.contains(partition));
+            self.figures.problems.lock().retain(|partition, _| led.contains(partition));
             for partition in &led {
                 queues.entry(*partition).or_insert_with(Queue::new);
             }
@@ -307,7 +306,7 @@ impl Reclaim {
         self.has_completed_renames.fetch_or(is_complete, Ordering::Relaxed);
         if !is_complete {
             let problem = "renames from before the loss of disks are being completed";
-            *self.figures.problem.lock() = Some(problem.to_owned());
+            self.figures.problems.lock().insert(partition, problem.to_owned());
         }
         Ok(is_complete)
     }
@@ -342,7 +341,7 @@ impl Reclaim {
                 queue.failed.insert(volume);
                 queue.restart_at = queue.restart_at.min(Instant::now() + self.local.config.limits.reclaim_retry);
                 tracing::info!(%partition, %volume, reason, "deleted bytes of a volume can't be reclaimed yet");
-                *self.figures.problem.lock() = Some(format!("volume {volume}: {reason}"));
+                self.figures.problems.lock().insert(partition, format!("volume {volume}: {reason}"));
             }
             let has_failed = |chunk: &ChunkRef| queue.failed.contains(&chunk.fid.volume);
             let done: Vec<&Reclaimable> = rows.iter().filter(|row| !row.chunks().iter().any(has_failed)).collect();
@@ -354,7 +353,7 @@ impl Reclaim {
             queue.after = Some(last);
         }
         if queue.failed.is_empty() {
-            *self.figures.problem.lock() = None;
+            self.figures.problems.lock().remove(&partition);
         }
         Ok(())
     }

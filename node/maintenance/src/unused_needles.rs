@@ -194,7 +194,7 @@ impl UnusedNeedles {
             let written = self.local.volumes.state(volume).map_or(0, |state| state.durable.max(state.committed));
             self.unsearched.insert(volume, written);
         }
-        let now_unix_ms = self.local.clock.wall().unix_ms();
+        let now_unix_ms = self.local.clock.confirmed().unix_ms();
         let states = led.into_iter().filter_map(|volume| self.local.volumes.state(volume));
         let due = states.filter(|state| {
             let searched = self.searched.get(&state.header.volume);
@@ -246,12 +246,7 @@ impl UnusedNeedles {
 
     async fn search(&mut self, volume: VolumeId, searchable: Searchable, known: Vec<NeedleKey>) -> Result<(), String> {
         let Searchable { horizon, first_key } = searchable;
-        // Do not search while the clock is untrusted. The clock determines which blobs have expired, so with a wrong
-        // clock the search could delete blobs that must still be readable.
-        if let Some(refusal) = self.local.clock.refusal() {
-            return Err(in_words(refusal));
-        }
-        let now_unix_ms = self.local.clock.wall().unix_ms();
+        let now_unix_ms = self.local.clock.confirmed().unix_ms();
         let before = self.searched.get(&volume).filter(|searched| searched.expires_unix_ms > now_unix_ms);
         let mut searched = before.copied().unwrap_or(Searched { through: 0, expires_unix_ms: u64::MAX });
         let unknown = self.needles.unknown_needles(volume, searched.through, known, BLOB_START_SIZE).await;

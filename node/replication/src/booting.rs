@@ -179,6 +179,9 @@ pub async fn query_peers(
         };
         let mut map_version = 0;
         for reply in &replies {
+            if sibling.is_none() || config.peers.is_empty() {
+                clock.confirm(Timestamp::from_raw(reply.wall));
+            }
             reports.add(reply);
             map_version = map_version.max(reports.take_map(config.local.datacenter, &reply.cluster_map));
         }
@@ -189,7 +192,10 @@ pub async fn query_peers(
         if sibling.is_some() { &mut siblings_ms } else { &mut others_ms }.push(offset_ms);
     }
     reports.clocks = siblings_ms.len() + others_ms.len();
-    if let Err(error) = clock.check_peers(&siblings_ms, &others_ms) {
+    if config.peers.is_empty() && config.siblings.is_empty() {
+        clock.confirm(clock.wall());
+    }
+    if let Some(error) = clock.check_peers(&siblings_ms, &others_ms).err().or_else(|| clock.refusal()) {
         tracing::error!(%error, "this node's clock is wrong at startup; writes are refused until it is right");
     } else if reports.clocks < PEERS_TO_JUDGE_MIN && config.peers.len() + config.siblings.len() >= PEERS_TO_JUDGE_MIN {
         tracing::warn!(responded = reports.clocks, "too few nodes respond to compare this node's clock with theirs");

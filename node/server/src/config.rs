@@ -31,6 +31,7 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const BUCKET_LOGS_SECONDS: u64 = 300;
 const LOG_RETAIN_BYTES: u64 = 64 << 30;
 const VERIFY_DAYS: u64 = 30;
+const UNCONFIRMED_DAYS_MAX: u64 = 7;
 const RECLAIM_RETRY_MS: u64 = 30_000;
 /// The values that `timing.read_grace_ms` and `timing.reclaim_retry_ms` may have.
 const RECLAIM_WAITS_MS: std::ops::RangeInclusive<u64> = 1000..=DAY_SECONDS * 1000;
@@ -196,6 +197,9 @@ pub struct TimingSection {
     /// Each node reads all of its volumes again within this many days, to find damage.
     #[serde(skip_serializing_if = "is_default::<VERIFY_DAYS>")]
     pub verify_days: u64,
+    /// A node whose clock has skipped this many days refuses writes until another datacenter confirms the date.
+    #[serde(skip_serializing_if = "is_default::<UNCONFIRMED_DAYS_MAX>")]
+    pub unconfirmed_days_max: u64,
     /// How long a request with `x-meridian-after` waits. That header identifies writes that the client has already seen
     /// in another datacenter, and the request waits until they have arrived here.
     pub session_wait_ms: u64,
@@ -226,6 +230,7 @@ impl Default for TimingSection {
             read_grace_ms: limits::READ_GRACE_MS_DEFAULT,
             reclaim_retry_ms: RECLAIM_RETRY_MS,
             verify_days: VERIFY_DAYS,
+            unconfirmed_days_max: UNCONFIRMED_DAYS_MAX,
             session_wait_ms: 5_000,
             remote_ack_wait_ms: 10_000,
             stop_notice_ms: 5_000,
@@ -554,6 +559,9 @@ impl NodeConfig {
             if !RECLAIM_WAITS_MS.contains(&ms) {
                 return Err(field(name, format!("is {ms}"), "set it to between 1000 and 86400000"));
             }
+        }
+        if file.timing.unconfirmed_days_max == 0 {
+            return Err(field("timing.unconfirmed_days_max", "is 0", "set it to at least 1"));
         }
         if file.timing.verify_days == 0 {
             return Err(field("timing.verify_days", "is 0", "set it to at least 1"));

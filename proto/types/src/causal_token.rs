@@ -10,9 +10,7 @@
 //! Invariants: one entry per datacenter, ordered by id; no entry has the timestamp zero. So the text has at most
 //! `TEXT_LENGTH_MAX` bytes.
 
-use crate::{
-    DatacenterId, Plant, Planted, RecordError, RecordKind, Sound, Stamp, Timestamp, decode_record, encode_record,
-};
+use crate::{DatacenterId, Planted, RecordError, RecordKind, Stamp, Timestamp, decode_record, encode_record};
 
 const VERSION: u8 = 1;
 /// The maximum number of datacenters in a cluster.
@@ -68,14 +66,9 @@ impl CausalToken {
     }
 
     pub fn merge(&mut self, other: &CausalToken) {
-        self.merge_planted(Sound, other);
-    }
-
-    /// Like `merge`, but `plant` can enable a deliberate bug that the simulation must find.
-    pub fn merge_planted(&mut self, plant: impl Plant, other: &CausalToken) {
         for (origin, through) in other.iter() {
             let is_known = self.iter().any(|(known, _)| known == origin);
-            if is_known || !plant.has(Planted::SessionForgetsOrigin) {
+            if is_known || !Planted::SessionForgetsOrigin.is_enabled() {
                 self.note_through(origin, through);
             }
         }

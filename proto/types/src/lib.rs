@@ -29,7 +29,7 @@ pub use ids::{
 };
 pub use names::{BucketName, DatacenterName, NameError, NodeName, ObjectKey};
 pub use placement::partition_of;
-pub use plant::{Plant, Planted, Sound};
+pub use plant::Planted;
 pub use position::{EntryHash, LogPosition, Sequence};
 pub use record::{RecordError, RecordKind, decode_front, decode_record, encode_record};
 pub use short_bytes::short_bytes;

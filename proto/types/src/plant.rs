@@ -1,8 +1,8 @@
 //! Switches that plant deliberate bugs in the production code, to test that the simulation's checkers find them
-//! (docs/design/testing.md). The code that enforces a rule calls its [`Plant`] to decide whether to break that rule.
+//! (docs/design/testing.md). The code that enforces a rule asks `Planted::is_enabled` whether to break that rule.
 //!
-//! A node uses [`Sound`]. In an optimised build it always returns false, and the compiler drops the other branch. In a
-//! development build, the simulation can enable one bug on its own thread.
+//! In an optimised build that always returns false, and the compiler drops the other branch. In a development build,
+//! the simulation can enable one bug on its own thread.
 //!
 //! Invariant: only the crates in `chaos` enable bugs, and the binary does not depend on them. No configuration and no
 //! environment variable enables one. A test in tests/tests/tidy.rs checks this.
@@ -142,11 +142,18 @@ pub enum Planted {
     LostCopyCounted,
     /// A removal wins against a lock that it has not seen (locks-outlive-unseen-removals).
     UnseenLockIgnored,
+    /// A node trusts its wall clock although no witness has confirmed it (time-needs-a-witness).
+    UnconfirmedTimeTrusted,
+    /// A replica waits for ever for unacknowledged bytes that only a lost node had (lost-node-seals).
+    LostTailAwaited,
+    /// A secondary that has missed the notice of a commit refuses to delete the committed needle.
+    MissedCommitBlocksDeletes,
+    /// A node that has stopped pulling logs keeps reporting the failure of its last pull.
+    OldPullFailureReported,
 }
 
 impl Planted {
-    /// The bugs in the pure cores.
-    pub const IN_CORES: &[Planted] = &[
+    pub const ALL: &[Planted] = &[
         Planted::WallClockWins,
         Planted::WallClockStamped,
         Planted::RemoteStampNotMerged,
@@ -190,10 +197,6 @@ impl Planted {
         Planted::OldNamesNotNoted,
         Planted::EarlierNamesForgotten,
         Planted::OldNameNotRestored,
-    ];
-
-    /// The bugs that only a simulation of whole nodes can find.
-    pub const IN_NODES: &[Planted] = &[
         Planted::ExpiryIsOrdinaryDelete,
         Planted::RenameIsCopyAndDelete,
         Planted::LogsPulledBeforeCopy,
@@ -201,6 +204,10 @@ impl Planted {
         Planted::InheritedMirrorsIgnored,
         Planted::LostCopyCounted,
         Planted::UnseenLockIgnored,
+        Planted::UnconfirmedTimeTrusted,
+        Planted::LostTailAwaited,
+        Planted::MissedCommitBlocksDeletes,
+        Planted::OldPullFailureReported,
     ];
 
     /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.
@@ -212,32 +219,5 @@ impl Planted {
     #[inline(always)]
     pub fn is_enabled(self) -> bool {
         cfg!(debug_assertions) && ENABLED.get() == Some(self)
-    }
-}
-
-/// Decides which bugs are active.
-pub trait Plant: Copy + std::fmt::Debug + Send + Sync + 'static {
-    fn has(self, planted: Planted) -> bool;
-}
-
-/// Adds no bug of its own. A node passes it to the pure cores.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Sound;
-
-impl Plant for Sound {
-    #[inline(always)]
-    fn has(self, planted: Planted) -> bool {
-        planted.is_enabled()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn production_code_has_no_planted_bug_and_no_overhead() {
-        assert!(Planted::IN_CORES.iter().chain(Planted::IN_NODES).all(|planted| !Sound.has(*planted)));
-        assert_eq!(std::mem::size_of::<Sound>(), 0);
     }
 }

@@ -409,3 +409,28 @@ proptest! {
         prop_assert!(reborn.next(wall(now_ms + waited_ms)).unwrap() > given);
     }
 }
+
+#[test]
+fn a_start_long_after_the_last_stamp_needs_a_witness() {
+    let started = |days: u64, witness_days: u64| {
+        let (mut guard, now) = (ClockGuard::new(CONFIG, Some(wall(0))), wall(days * DAY_MS));
+        guard.require_witness(7);
+        guard.confirm(wall(witness_days * DAY_MS), now, 0);
+        guard.check_wall(now, 0).unwrap();
+        (guard.check_belief(), guard.bound_wanted(now).is_some())
+    };
+    assert_eq!(started(6, 0), (Ok(()), true));
+    assert_eq!(started(7, 0), (Err(ClockError::Unconfirmed { days: 7 }), false));
+    assert_eq!(started(400, 400), (Ok(()), true));
+}
+
+#[test]
+fn the_confirmed_time_is_the_earlier_of_two_clocks() {
+    let mut guard = ClockGuard::new(CONFIG, None);
+    guard.require_witness(7);
+    assert_eq!(guard.confirmed(wall(100), 0), Timestamp::ZERO);
+    guard.confirm(wall(DAY_MS), wall(100), 0);
+    guard.confirm(wall(0), wall(110), 10);
+    assert_eq!(guard.confirmed(wall(DAY_MS), 20), wall(120));
+    assert_eq!(guard.confirmed(wall(50), 20), wall(50));
+}

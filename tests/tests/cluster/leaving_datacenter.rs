@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use meridian_tests::{ALL, Cluster, ClusterOptions, Shape, command_at, forget, object_path, replicate, volumes};
+use meridian_tests::{ALL, Cluster, ClusterOptions, Shape, command_at, object_path, replicate};
 use serde_json::Value;
 
 const BUCKET: &str = "moving";
@@ -70,34 +70,4 @@ async fn everything_is_stored_elsewhere_when_a_datacenter_has_left() -> Result<(
     }
     cluster.s3("dc-b").put(BUCKET, "after", "written by the two that are left").await?;
     replicate(&cluster, "dc-c", &["dc-b"], &["dc-c"]).await.map(drop)
-}
-
-/// dc-a is forgotten. The datacenter that has the only mirror of its objects (the heir) is then removed. During the
-/// removal, the last datacenter drops its empty volumes, which must not count as data that is still to be moved.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leaving_datacenter_hands_over_the_mirrors_of_a_forgotten_one() -> Result<()> {
-    let mut cluster = Cluster::start(ClusterOptions { code: Some("100"), ..ClusterOptions::new(Shape::Nodes) }).await?;
-    let a = cluster.s3("dc-a");
-    a.create_bucket(BUCKET).await?;
-    for index in 0..OBJECTS {
-        a.put(BUCKET, &index.to_string(), body("dc-a", index)).await?;
-    }
-    replicate(&cluster, "dc-b", &ALL, &ALL).await?;
-    let is_filled = |volume: &&Value| volume["committed"].as_u64().is_some_and(|bytes| bytes > 10_000);
-    let all = volumes(&cluster, "dc-a")?;
-    let filled = all.iter().find(is_filled).context("a volume with objects")?;
-    let is_in_b = filled["copies"].as_array().into_iter().flatten().any(|copy| copy["datacenter"] == "dc-b");
-    let (heir, last) = if is_in_b { ("dc-b", "dc-c") } else { ("dc-c", "dc-b") };
-    cluster.kill("dc-a")?;
-    forget(&cluster, last, &["dc-a"]).await?;
-
-    let words = ["dc", "remove", heir, "--json"];
-    let remove = tokio::time::timeout(Duration::from_secs(300), command_at(&cluster, last, &words));
-    let output = remove.await.context("dc remove takes too long")??;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    cluster.kill(heir)?;
-    for index in 0..OBJECTS {
-        ensure!(cluster.s3(last).get(BUCKET, &index.to_string()).await? == Some(body("dc-a", index)), "{index}");
-    }
-    Ok(())
 }

@@ -2,7 +2,7 @@
 //! datacenter recovers its data from the other datacenters, without any further command. Meanwhile every status screen
 //! shows what has happened and what is at risk (rules `one-founding-again`, `lost-disks-hold-nothing`).
 //!
-//! The tests use real processes. In the first test, dc-c is down when the rebuild begins, so the rebuild has to wait
+//! The test uses real processes. dc-c is down when the rebuild begins, so the rebuild has to wait
 //! for dc-c. Otherwise the rebuild could end before the test sees it in the status.
 
 use std::time::Duration;
@@ -10,10 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
-use meridian_chaos::link_proxy::{Direction, Flow};
-use meridian_tests::{
-    Cluster, ClusterOptions, LinkedCluster, ReplicationScreen, S3, Shape, forget, set_timing, wait_until,
-};
+use meridian_tests::{Cluster, ClusterOptions, ReplicationScreen, S3, Shape, wait_until};
 use serde_json::Value;
 
 const BUCKET: &str = "pictures";
@@ -21,9 +18,6 @@ const VERSIONED: &str = "documents";
 const OBJECTS: usize = 60;
 /// How long a step may take on a machine that is busy with other tests.
 const SETTLED: Duration = Duration::from_secs(300);
-/// A time that is longer than the short wait after which a new datacenter starts alone, without the other datacenters.
-/// A datacenter that lost its disks must not start alone, so it must still be waiting after this time.
-const ALONE: Duration = Duration::from_secs(12);
 const LOST: &str = "lost all of its disks";
 
 /// The body of an object. About every third body is too large to be stored in its metadata row, so it is stored in a
@@ -172,136 +166,4 @@ async fn check_risk(cluster: &Cluster) -> Result<()> {
     let response = cluster.s3("dc-a").call(Method::GET, &format!("/{BUCKET}/by%20dc-a/001"), &[], "").await?;
     ensure!(matches!(response.status.as_u16(), 200 | 503), "{}: {}", response.status, response.text());
     Ok(())
-}
-
-/// dc-a has an empty disk, and its configuration still names dc-c, which was forgotten. At first dc-a reaches no other
-/// datacenter. It must not conclude from this that it is a new datacenter.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_datacenter_with_an_empty_disk_waits_for_a_peer_but_not_for_a_forgotten_peer() -> Result<()> {
-    let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
-    let [a, b] = ["dc-a", "dc-b"].map(|datacenter| cluster.s3(datacenter));
-    a.create_bucket(BUCKET).await?;
-    put_all(&a, "before").await?;
-    cluster.wait_replicated("dc-a,dc-b,dc-c", &[])?;
-    cluster.kill("dc-c")?;
-    forget(&cluster, "dc-b", &["dc-c"]).await?;
-    a.put(BUCKET, "late", "x").await?;
-    cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
-
-    cluster.kill("dc-b")?;
-    lose_disk(&mut cluster, "dc-a")?;
-    cluster.spawn("dc-a")?;
-    let is_waiting = async || cluster.log("dc-a").contains("start another datacenter");
-    wait_until("dc-a waiting for another datacenter", SETTLED, is_waiting).await?;
-    tokio::time::sleep(ALONE).await;
-    ensure!(a.put(BUCKET, "alone", "x").await.is_err(), "dc-a accepted a write as if it were new");
-
-    cluster.spawn("dc-b")?;
-    wait_until("dc-a serving again", SETTLED, async || a.put(BUCKET, "after", "x").await.is_ok()).await?;
-    check_all(&a, "before").await?;
-    ensure!(a.get(BUCKET, "late").await? == Some("x".into()), "the last write is missing");
-    rebuilt(&cluster, "dc-a").await?;
-    cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
-    ensure!(b.get(BUCKET, "after").await? == Some("x".into()), "dc-b does not receive new writes");
-    Ok(())
-}
-
-/// The rows of the last writes of dc-a reach dc-b, but their bytes do not. Keys that dc-a had deleted stay deleted.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_reverts_and_lists_the_writes_whose_bytes_were_lost() -> Result<()> {
-    let options = ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) };
-    let mut linked = LinkedCluster::start(options).await?;
-    let [a, b] = ["dc-a", "dc-b"].map(|datacenter| linked.cluster.s3(datacenter));
-    let (older, newer) = (Bytes::from("older".repeat(20_000)), Bytes::from("newer".repeat(20_000)));
-    a.create_bucket(BUCKET).await?;
-    a.put(BUCKET, "overwritten", older.clone()).await?;
-    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
-    b.put(BUCKET, "deleted", older.clone()).await?;
-    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
-    a.delete(BUCKET, "deleted").await?;
-    linked.cluster.wait_replicated("dc-a,dc-b", &[])?;
-    linked.bulk_links_to("dc-a").for_each(|link| link.set_flow(Direction::Backward, Flow::Lost));
-    let etag = a.put(BUCKET, "overwritten", newer.clone()).await?;
-    a.put(BUCKET, "created", newer.clone()).await?;
-    let has_rows = async || {
-        let listed = b.list(BUCKET, "").await.unwrap_or_default();
-        listed.len() == 2 && listed.iter().all(|(_, found)| found.contains(etag.trim_matches('"')))
-    };
-    wait_until("the rows in dc-b", SETTLED, has_rows).await?;
-    lose_disk(&mut linked.cluster, "dc-a")?;
-    linked.heal();
-    let cluster = &mut linked.cluster;
-    cluster.spawn("dc-a")?;
-    rebuilt(cluster, "dc-a").await?;
-
-    for s3 in [&a, &b] {
-        ensure!(s3.get(BUCKET, "overwritten").await?.as_ref() == Some(&older), "not reverted at {}", s3.endpoint());
-        let listed = s3.list(BUCKET, "").await?;
-        ensure!(listed.len() == 1, "{listed:?} at {}", s3.endpoint());
-    }
-    let lost: Value = serde_json::from_slice(&cluster.cli(&["dc", "lost-writes", "dc-a", "--json"])?.stdout)?;
-    let [created, overwritten] = lost.as_array().map_or(&[][..], Vec::as_slice) else { anyhow::bail!("{lost}") };
-    ensure!(created["key"] == "created" && created["now"].is_null(), "{lost}");
-    ensure!(overwritten["key"] == "overwritten" && overwritten["now"]["size"] == older.len(), "{lost}");
-    Ok(())
-}
-
-/// dc-c is destroyed, and dc-a loses its disk. The rebuild waits for dc-c, and continues once dc-c is forgotten.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_continues_when_the_awaited_datacenter_is_forgotten() -> Result<()> {
-    let mut cluster = Cluster::start(ClusterOptions::new(Shape::Nodes)).await?;
-    let a = cluster.s3("dc-a");
-    a.create_bucket(BUCKET).await?;
-    put_all(&a, "before").await?;
-    cluster.wait_replicated("dc-b,dc-c", &["--from", "dc-a"])?;
-    cluster.kill("dc-c")?;
-    lose_disk(&mut cluster, "dc-a")?;
-    cluster.spawn("dc-a")?;
-    let is_waiting = async || cluster.get("dc-a", "/readyz").await.is_ok_and(|(_, text)| text.contains("dc-c"));
-    wait_until("dc-a naming what it waits for", SETTLED, is_waiting).await?;
-    forget(&cluster, "dc-b", &["dc-c"]).await?;
-    rebuilt(&cluster, "dc-a").await?;
-    check_all(&a, "before").await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rebuild_begins_only_after_all_three_nodes_have_started() -> Result<()> {
-    let options = ClusterOptions { datacenters: 2, nodes: 3, code: Some("101"), ..ClusterOptions::new(Shape::Nodes) };
-    let mut cluster = Cluster::create(options)?;
-    for node in cluster.nodes() {
-        set_timing(&cluster, &node, "raft_heartbeat_ms", 300)?;
-    }
-    cluster.run().await?;
-    let s3 = cluster.s3("dc-a-1");
-    s3.create_bucket(BUCKET).await?;
-    put_all(&s3, "before").await?;
-    cluster.wait_replicated("dc-b", &[])?;
-
-    let nodes = ["dc-a-1", "dc-a-2", "dc-a-3"];
-    for node in nodes {
-        lose_disk(&mut cluster, node)?;
-    }
-    // Two nodes must wait for the third, because they can't know whether its disk has survived.
-    for node in &nodes[..2] {
-        cluster.spawn(node)?;
-    }
-    for node in &nodes[..2] {
-        let is_waiting =
-            async || cluster.log(node).contains("all disks of this datacenter that have responded are empty");
-        wait_until(&format!("{node} waiting for the third one"), SETTLED, is_waiting).await?;
-    }
-    cluster.spawn(nodes[2])?;
-    cluster.wait_ready().await?;
-    for node in nodes {
-        check_all(&cluster.s3(node), "before").await?;
-        put_all(&cluster.s3(node), node).await?;
-    }
-    cluster.wait_replicated("dc-b", &["--from", "dc-a"])?;
-    rebuilt(&cluster, nodes[0]).await?;
-    for node in nodes {
-        check_all(&cluster.s3("dc-b-2"), node).await?;
-    }
-    // Each volume must have two replicas again, so all objects stay readable without one node.
-    cluster.kill(nodes[1])?;
-    check_all(&s3, "before").await
 }

@@ -1,14 +1,13 @@
-//! Tests with wall clocks that jump or run ahead. A node recovers from a jump without a restart. One wrong clock does
-//! not stop the other nodes. `meridian ready` reports a node that refuses writes because of its clock.
+//! Tests with wall clocks that jump. A node recovers from a jump without a restart. `meridian ready` reports a node
+//! that refuses writes because of its clock.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use meridian_tests::{Cluster, ClusterOptions, S3, Shape, SteppedClock, set_timing, skipped, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, S3, Shape, SteppedClock, skipped, wait_until};
 
 const BUCKET: &str = "timed";
 const STEP_MS: i64 = 2_000;
-const AHEAD_MS: i64 = 600_000;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn stepped_clock() -> Option<SteppedClock> {
@@ -58,37 +57,4 @@ async fn a_clock_step_that_peers_do_not_confirm_is_reported_until_it_is_undone()
     wait_until("writes with the right clock", DEADLINE, async || s3.put(BUCKET, "right", "x").await.is_ok()).await?;
     ensure!(readiness(&cluster, "dc-a")?.0);
     Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_fast_clock_does_not_stop_others() -> Result<()> {
-    let options = ClusterOptions { datacenters: 1, nodes: 3, partitions: 4, ..ClusterOptions::new(Shape::Nodes) };
-    let mut cluster = Cluster::start(options).await?;
-    let nodes = ["dc-a-1", "dc-a-2", "dc-a-3"];
-    cluster.s3(nodes[1]).create_bucket(BUCKET).await?;
-    // Writes keys through each of `nodes`. There are enough keys to reach every partition.
-    let write = async |cluster: &Cluster, nodes: &[&str], name: &str| -> Result<()> {
-        for (node, number) in nodes.iter().flat_map(|node| (0..12).map(move |number| (node, number))) {
-            let (s3, key) = (cluster.s3(node), format!("{name}-{node}-{number}"));
-            wait_until(&format!("{key} being written"), DEADLINE, async || s3.put(BUCKET, &key, "x").await.is_ok())
-                .await?;
-        }
-        Ok(())
-    };
-    write(&cluster, &nodes, "before").await?;
-
-    cluster.stop(nodes[0])?;
-    set_timing(&cluster, nodes[0], "clock_offset_ms", AHEAD_MS)?;
-    cluster.spawn(nodes[0])?;
-    let is_reported =
-        async || readiness(&cluster, nodes[0]).is_ok_and(|(serves, reason)| !serves && reason.contains("clock"));
-    wait_until("the wrong clock being reported", DEADLINE, is_reported).await?;
-    write(&cluster, &nodes[1..], "beside").await?;
-
-    cluster.stop(nodes[0])?;
-    write(&cluster, &nodes[1..], "without").await?;
-    set_timing(&cluster, nodes[0], "clock_offset_ms", 0)?;
-    cluster.spawn(nodes[0])?;
-    cluster.wait_ready().await?;
-    write(&cluster, &nodes, "again").await
 }

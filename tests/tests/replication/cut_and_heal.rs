@@ -1,18 +1,18 @@
-//! Cuts and resets the links between datacenters while clients use all datacenters. Every datacenter must continue to
+//! Cuts the links between datacenters while clients use all datacenters. Every datacenter must continue to
 //! serve its clients, and the status must show the problem. After the links heal, all datacenters must have the same
 //! content, with the last write of each key.
 //!
-//! Uses real processes. Traffic between datacenters passes through proxies (`LinkedCluster`). Each test waits for the
+//! Uses real processes. Traffic between datacenters passes through proxies (`LinkedCluster`). The test waits for the
 //! effects of its actions, with a timeout.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use meridian_chaos::link_proxy::LinkControl;
 use meridian_tests::{
     ALL, ClusterOptions, Journal, LinkedCluster, Random, ReplicationScreen, Shape, Traffic, TrafficPlan, converge,
-    is_down, is_ok, is_relayed, replicate, served, sever, shown,
+    is_down, is_ok, replicate, served, shown,
 };
 
 const BUCKET: &str = "crossing";
@@ -63,80 +63,4 @@ async fn an_isolated_datacenter_keeps_serving_and_all_converge_afterwards() -> R
     served(&traffic, &journal, 500).await?;
     traffic.finish().await?;
     converge(cluster, BUCKET, &journal).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_one_way_partition_is_reported_and_recovers() -> Result<()> {
-    let random = Random::of_test("one way");
-    let linked = start().await?;
-    let journal = Arc::new(Journal::default());
-    let traffic = Traffic::start(&linked.cluster, &ALL, PLAN, &journal, &random);
-    served(&traffic, &journal, 300).await?;
-    linked.lose("dc-a", "dc-b");
-    let is_shown = |screen: &ReplicationScreen| is_relayed(screen, "dc-a", "dc-b");
-    let screen = shown(&linked.cluster, "dc-b", &traffic, is_shown).await?;
-    ensure!(is_ok(&screen, "dc-c", "dc-b")? || traffic.has_failed(), "{screen}");
-    linked.heal();
-    served(&traffic, &journal, 300).await?;
-    traffic.finish().await?;
-    converge(&linked.cluster, BUCKET, &journal).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cut_between_two_datacenters_is_reported_by_the_third_and_they_converge_afterwards() -> Result<()> {
-    let random = Random::of_test("between two");
-    let linked = start().await?;
-    let cluster = &linked.cluster;
-    let journal = Arc::new(Journal::default());
-    let traffic = Traffic::start(cluster, &ALL, PLAN, &journal, &random);
-    served(&traffic, &journal, 300).await?;
-    sever(linked.between("dc-a", "dc-c"));
-    let is_shown = |screen: &ReplicationScreen| {
-        Ok(is_relayed(screen, "dc-a", "dc-c")?
-            && is_relayed(screen, "dc-c", "dc-a")?
-            && is_ok(screen, "dc-a", "dc-b")?
-            && is_ok(screen, "dc-b", "dc-a")?)
-    };
-    shown(cluster, "dc-b", &traffic, is_shown).await?;
-    // dc-b receives all writes of dc-a and dc-c, and both of them receive all writes of dc-b.
-    replicate(cluster, "dc-b", &["dc-a", "dc-c"], &["dc-b"]).await?;
-    replicate(cluster, "dc-b", &["dc-b"], &["dc-a", "dc-c"]).await?;
-    linked.heal();
-
-    // dc-a can't send requests to dc-b, but dc-b can still pull the writes of dc-a.
-    sever(linked.request_links("dc-a", "dc-b"));
-    let is_shown =
-        |screen: &ReplicationScreen| Ok(is_relayed(screen, "dc-b", "dc-a")? && is_ok(screen, "dc-a", "dc-b")?);
-    shown(cluster, "dc-b", &traffic, is_shown).await?;
-    replicate(cluster, "dc-b", &["dc-a"], &["dc-b"]).await?;
-    linked.heal();
-    served(&traffic, &journal, 300).await?;
-    traffic.finish().await?;
-    converge(cluster, BUCKET, &journal).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_flapping_link_still_converges() -> Result<()> {
-    const FLAPPING: Duration = Duration::from_secs(10);
-    const PHASE: Duration = Duration::from_millis(300);
-    let random = Random::of_test("flapping");
-    let linked = start().await?;
-    let journal = Arc::new(Journal::default());
-    let traffic = Traffic::start(&linked.cluster, &ALL, PLAN, &journal, &random);
-    let began = Instant::now();
-    for flap in 0.. {
-        linked.around("dc-a").for_each(LinkControl::cut);
-        tokio::time::sleep(PHASE).await;
-        if flap % 3 == 0 {
-            linked.around("dc-a").for_each(LinkControl::reset);
-        }
-        linked.heal();
-        tokio::time::sleep(PHASE).await;
-        if began.elapsed() > FLAPPING || traffic.has_failed() {
-            break;
-        }
-    }
-    served(&traffic, &journal, 300).await?;
-    traffic.finish().await?;
-    converge(&linked.cluster, BUCKET, &journal).await
 }

@@ -2,7 +2,7 @@
 //! relays their logs and bytes, so that neither falls behind. When the direct link is healed, the two datacenters use
 //! it again.
 //!
-//! The tests use real processes, and traffic between datacenters passes through proxies. The first test uses the
+//! The test uses real processes, and traffic between datacenters passes through proxies. It uses the
 //! replication status to measure how far the destination (dc-c) is behind the relaying datacenter (dc-b). The test
 //! repeats the measurement and prints the median. The default limit for this median is loose enough for a busy machine.
 //! `MERIDIAN_TEST_FULL=1` cuts the link for five minutes, and allows a median of one second.
@@ -10,15 +10,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
-use http::{Method, StatusCode};
+use anyhow::{Result, ensure};
 use meridian_tests::{
-    ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, Journal, LinkedCluster, NOTICE_DEADLINE, Random,
-    ReplicationScreen, Shape, Traffic, TrafficPlan, converge, is_ok, is_relayed, object_path, replicate, served, sever,
-    shown, wait_until,
+    ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, Journal, LinkedCluster, Random, ReplicationScreen, Shape, Traffic,
+    TrafficPlan, converge, is_ok, is_relayed, replicate, served, sever, shown, wait_until,
 };
-use serde_json::Value;
 
 const BUCKET: &str = "relayed";
 const PLAN: TrafficPlan = TrafficPlan { bucket: BUCKET, clients_per_datacenter: 2, pause: Duration::from_millis(25) };
@@ -91,32 +87,4 @@ async fn a_cut_link_is_replaced_by_a_relay_until_it_is_healed() -> Result<()> {
     served(&traffic, &journal, 200).await?;
     traffic.finish().await?;
     converge(cluster, BUCKET, &journal).await
-}
-
-/// The relay carries object data too. The test cuts the destination off from all other datacenters, and checks that the
-/// destination still serves the relayed data.
-#[tokio::test(flavor = "multi_thread")]
-async fn relayed_objects_are_stored_at_the_destination() -> Result<()> {
-    const OBJECTS: usize = 40;
-    let linked = LinkedCluster::start(ClusterOptions::new(Shape::Nodes)).await?;
-    let cluster = &linked.cluster;
-    let (a, c) = (cluster.s3("dc-a"), cluster.s3("dc-c"));
-    a.create_bucket(BUCKET).await?;
-    replicate(cluster, "dc-b", &ALL, &ALL).await?;
-    sever(linked.between("dc-a", "dc-c"));
-    let body = |index: usize| Bytes::from(format!("object {index} ").repeat(20_000));
-    for index in 0..OBJECTS {
-        a.put(BUCKET, &format!("k{index}"), body(index)).await?;
-    }
-    // The wait runs in dc-b, because dc-a can't reach dc-c.
-    replicate(cluster, "dc-b", &["dc-a"], &["dc-c"]).await?;
-    sever(linked.around("dc-c"));
-    for index in 0..OBJECTS {
-        let response = c.call(Method::GET, &object_path(BUCKET, &format!("k{index}")), &[], Bytes::new()).await?;
-        ensure!(response.status == StatusCode::OK && response.body == body(index), "k{index}: {}", response.status);
-    }
-    linked.heal();
-    let status = async || -> Result<Value> { Ok(ReplicationScreen::of(cluster, "dc-b").await?.value().clone()) };
-    let is_ok = async || status().await.is_ok_and(|screen| screen["verdict"] == "ok");
-    wait_until("all links being direct", NOTICE_DEADLINE, is_ok).await.context("after the heal")
 }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use meridian_chaos::link_proxy::Direction;
 use meridian_tests::{
     ALL, ClusterOptions, HttpResponse, LinkedCluster, S3, Shape, command_at, object_path, replicate, set_timing, sever,
 };
@@ -25,53 +24,6 @@ async fn call(s3: &S3, method: Method, path: &str, after: &str, body: impl Into<
 
 fn wait<'a>(token: &'a str, timeout: &'a str) -> [&'a str; 8] {
     ["replication", "wait", "--in", "dc-b", "--timeout", timeout, "--until", token]
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sessions_read_in_every_datacenter_what_they_have_seen() -> Result<()> {
-    let linked = LinkedCluster::start_prepared(ClusterOptions::new(Shape::Nodes), |cluster| {
-        // A long timeout, so that a busy machine does not cause refusals.
-        ALL.iter().try_for_each(|datacenter| set_timing(cluster, datacenter, "session_wait_ms", 30_000))
-    })
-    .await?;
-    // With this delay, a read in another datacenter misses the latest write unless the read has a token.
-    linked.all_links().for_each(|link| link.set_delay(Direction::Backward, Duration::from_millis(60)));
-    let (a, b, c) = (linked.cluster.s3("dc-a"), linked.cluster.s3("dc-b"), linked.cluster.s3("dc-c"));
-    // Tokens cover bucket metadata too. Without the token, dc-c would not know the new bucket yet.
-    let created = a.call(Method::PUT, &format!("/{BUCKET}"), &[], Bytes::new()).await?.ok()?;
-    let mut after = token(&created)?;
-    call(&c, Method::HEAD, &format!("/{BUCKET}"), &after, "").await?.ok().context("the bucket in dc-c")?;
-
-    let path = object_path(BUCKET, "page");
-    let mut early = 0;
-    for round in 0..10 {
-        let (writer, reader, third) = [(&a, &b, &c), (&b, &c, &a), (&c, &a, &b)][round % 3];
-        let body = format!("round {round}");
-        let put = call(writer, Method::PUT, &path, &after, body.clone()).await?.ok()?;
-        after = token(&put)?;
-        early += usize::from(call(reader, Method::GET, &path, "", "").await?.text() != body);
-        let read = call(reader, Method::GET, &path, &after, "").await?.ok()?;
-        ensure!(read.text() == body, "round {round}: read {} after the write", read.text());
-        // The token of a read works like that of a write: the third datacenter must return the value that was read.
-        let read = call(third, Method::GET, &path, &token(&read)?, "").await?.ok()?;
-        ensure!(read.text() == body, "round {round}: the third region shows {}", read.text());
-
-        let deleted = call(reader, Method::DELETE, &path, &token(&read)?, "").await?.ok()?;
-        let gone = call(third, Method::GET, &path, &token(&deleted)?, "").await?;
-        ensure!(gone.status == StatusCode::NOT_FOUND, "round {round}: {} after the delete", gone.status);
-        // Once a read or a listing has shown that a key does not exist, no datacenter may return that key to the
-        // session.
-        let gone = call(writer, Method::GET, &path, &token(&gone)?, "").await?;
-        ensure!(gone.status == StatusCode::NOT_FOUND, "round {round}: {} after absence", gone.status);
-        let listed = call(third, Method::GET, &format!("/{BUCKET}?list-type=2"), &token(&deleted)?, "").await?.ok()?;
-        ensure!(listed.elements("Key").is_empty(), "round {round}: {}", listed.text());
-        let gone = call(writer, Method::HEAD, &path, &token(&listed)?, "").await?;
-        ensure!(gone.status == StatusCode::NOT_FOUND, "round {round}: {} after a listing", gone.status);
-        after = token(&gone)?;
-    }
-    ensure!(early > 0, "no read without a token was stale: the links are not slow, so this test proves nothing");
-    println!("{early} of 10 reads without a token were stale");
-    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

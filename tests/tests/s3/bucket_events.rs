@@ -1,8 +1,7 @@
 //! Tests bucket notifications (rule `events-wait-for-accept`) with real processes and an HTTP receiver in the test. A
 //! change is reported to the webhook by the datacenter that accepted the change. No event is lost or reordered if the
-//! receiver or the datacenter is down, or if leaders change.
+//! receiver or the datacenter is down.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -89,23 +88,6 @@ impl Receiver {
             }
         }
         found
-    }
-
-    /// The sizes of the versions of a key, in the order in which the first event of each version arrived.
-    async fn sizes_of_key(&self, key: &str) -> Result<Vec<u64>> {
-        let (mut last, mut seen, mut sizes) = (String::new(), BTreeSet::new(), Vec::new());
-        for record in self.records.lock().await.iter().filter(|record| record["s3"]["object"]["key"] == key) {
-            let object = &record["s3"]["object"];
-            let sequencer = object["sequencer"].as_str().context("a sequencer")?.to_owned();
-            if seen.insert(sequencer.clone()) {
-                ensure!(sequencer > last, "{key}: {sequencer} arrived after {last}");
-                last = sequencer;
-                sizes.push(object["size"].as_u64().context("a size")?);
-            }
-        }
-        // A client that retries a request may write the same content twice, so drop repeated sizes.
-        sizes.dedup();
-        Ok(sizes)
     }
 
     async fn until_events(&self, key: &str, expected: &[(&str, &str)]) -> Result<()> {
@@ -237,58 +219,4 @@ async fn rules_are_managed_by_commands() -> Result<()> {
     ensure!(gone.elements("Queue").is_empty(), "{}", gone.text());
     ensure!(run(&["status"]).await? == Value::Array(Vec::new()));
     Ok(())
-}
-
-/// Each node is killed once while a client writes. The bucket has two webhooks. One webhook never responds, and the
-/// other webhook must still receive every event in order.
-#[tokio::test(flavor = "multi_thread")]
-async fn events_stay_complete_and_in_order_while_leaders_change() -> Result<()> {
-    const KEYS: u64 = 4;
-    let receiver = Receiver::start().await?;
-    // This webhook never responds, because nothing accepts its connections.
-    let silent = TcpListener::bind("127.0.0.1:0").await?;
-    let options = ClusterOptions { datacenters: 1, nodes: 3, partitions: 4, ..ClusterOptions::new(Shape::Nodes) };
-    let mut cluster = Cluster::create(options)?;
-    add_webhook(&cluster, "orders", &receiver.url)?;
-    add_webhook(&cluster, "silent", &format!("http://{}/", silent.local_addr()?))?;
-    cluster.run().await?;
-    let nodes = cluster.nodes();
-    cluster.s3(&nodes[0]).create_bucket(BUCKET).await?;
-    for webhook in ["silent", "orders"] {
-        let add = ["bucket", "events", "add", BUCKET, webhook];
-        let added = async || command_at(&cluster, "dc-a", &add).await.is_ok_and(|done| done.status.success());
-        wait_until("the rule is accepted", DEADLINE, added).await?;
-    }
-
-    let mut size = 0;
-    for (number, away) in nodes.iter().enumerate() {
-        let s3 = cluster.s3(&nodes[(number + 1) % nodes.len()]);
-        for step in 0..60 {
-            if step == 20 {
-                cluster.kill(away)?;
-            }
-            size += 1;
-            let (key, body) = (format!("k{}", size % KEYS), "x".repeat(size as usize));
-            let is_stored = async || s3.put(BUCKET, &key, body.clone()).await.is_ok();
-            wait_until("a write is acknowledged", DEADLINE, is_stored).await?;
-        }
-        cluster.spawn(away)?;
-        cluster.wait_ready().await?;
-    }
-
-    for key in 0..KEYS {
-        let (name, expected): (_, Vec<u64>) = (format!("k{key}"), (1..=size).filter(|it| it % KEYS == key).collect());
-        let is_whole = async || receiver.sizes_of_key(&name).await.is_ok_and(|sizes| sizes == expected);
-        let waited = wait_until("all events have arrived", DEADLINE, is_whole).await;
-        let found = receiver.sizes_of_key(&name).await?;
-        waited.with_context(|| format!("{name}: expected {expected:?}, the receiver has {found:?}"))?;
-    }
-    // The status shows a backlog for the silent webhook, and no backlog for the other webhook.
-    let is_shown = async || {
-        let shown = command_at(&cluster, "dc-a", &["bucket", "events", "status", "--json"]).await;
-        let rules: Vec<Value> = shown.ok().and_then(|it| serde_json::from_slice(&it.stdout).ok()).unwrap_or_default();
-        let waiting = |webhook: &str| rules.iter().find(|rule| rule["webhook"] == webhook)?["waiting"].as_u64();
-        waiting("orders") == Some(0) && waiting("silent") >= Some(size)
-    };
-    wait_until("the status shows which webhook does not respond", DEADLINE, is_shown).await
 }

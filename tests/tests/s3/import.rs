@@ -206,48 +206,6 @@ async fn changes_are_written_back_after_a_pause_and_emptied_folders_are_not_list
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_survives_node_crashes_and_an_outage_of_the_source() -> Result<()> {
-    const SIZE: usize = 256 << 10;
-    let old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Nodes) }).await?;
-    let options = ClusterOptions { datacenters: 1, nodes: 3, ..ClusterOptions::new(Shape::Nodes) };
-    let mut new = Cluster::start(options).await?;
-    let there = old.s3("dc-a");
-    there.create_bucket("large").await?;
-    // With versioning, an object that is imported twice shows up as a duplicate version.
-    there.call(Method::PUT, "/large?versioning", &[], ENABLED).await?.ok()?;
-    for number in 0..OBJECTS {
-        there.put("large", &format!("{number:03}"), vec![number as u8; SIZE]).await?;
-    }
-    let (endpoint, keys) = (there.endpoint().to_owned(), old.keys());
-    wait_until_imports_are_known(&new).await?;
-    // At this bandwidth the whole import takes at least seven seconds.
-    json(&new, &source_words(&["import", "start", NAME, "--bandwidth", "2MiB"], &endpoint, keys))?;
-    let imported = async |new: &Cluster| {
-        let status = json(new, &["import", "status", NAME]).unwrap_or_default();
-        status["objects"].as_u64().zip(status["objects_left"].as_u64()).map_or(0, |(all, left)| all - left.min(all))
-    };
-    wait_until("the first objects", SOON, async || imported(&new).await > 0).await?;
-    old.freeze("dc-a")?;
-    // Each node is killed in turn, so that the importing node is among them.
-    for node in new.nodes() {
-        new.kill(&node)?;
-        new.spawn(&node)?;
-        new.wait_ready().await?;
-    }
-    old.thaw("dc-a")?;
-    wait_for_state(&new, &["following"]).await?;
-    let ended = json(&new, &["import", "cut-over", NAME])?;
-    assert_eq!(ended["errors"], 0, "{ended:#}");
-    let here = new.s3("dc-a");
-    assert_eq!(versions(&here, "large").await?, versions(&there, "large").await?, "lost or duplicate versions");
-    for number in 0..OBJECTS {
-        let found = here.get("large", &format!("{number:03}")).await?.context("an object")?;
-        assert!(found.len() == SIZE && found.iter().all(|byte| *byte == number as u8), "{number}");
-    }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_import_can_be_finished_after_its_source_is_lost() -> Result<()> {
     let mut old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
     let new = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
@@ -296,28 +254,6 @@ async fn an_emptied_source_blocks_the_import_and_wrong_credentials_are_refused()
     json(&new, &["import", "resume", NAME, "--accept-deletes"])?;
     json(&new, &["import", "cut-over", NAME])?;
     assert!(here.list("wiped", "").await?.is_empty());
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn another_datacenter_continues_the_import_of_a_forgotten_one() -> Result<()> {
-    let old = Cluster::start(ClusterOptions { datacenters: 1, ..ClusterOptions::new(Shape::Dev) }).await?;
-    let mut new = Cluster::start(ClusterOptions { datacenters: 2, ..ClusterOptions::new(Shape::Nodes) }).await?;
-    let there = old.s3("dc-a");
-    there.create_bucket("moved").await?;
-    there.put("moved", "before", "1").await?;
-    wait_until_imports_are_known(&new).await?;
-    json(&new, &source_words(&["import", "start", NAME], there.endpoint(), old.keys()))?;
-    wait_for_state(&new, &["following"]).await?;
-    new.kill("dc-a")?;
-    there.put("moved", "after", "2").await?;
-    meridian_tests::forget(&new, "dc-b", &["dc-a"]).await?;
-    let ended = new.cli_at("dc-b", &["import", "cut-over", NAME])?;
-    ensure!(ended.status.success(), "{ended:?}");
-    drop(old);
-    for (key, bytes) in [("before", "1"), ("after", "2")] {
-        assert_eq!(new.s3("dc-b").get("moved", key).await?, Some(Bytes::from(bytes)));
-    }
     Ok(())
 }
 

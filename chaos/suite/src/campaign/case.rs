@@ -32,7 +32,7 @@ pub struct Case {
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Run this named scenario instead of a random plan
-    #[arg(long)]
+    #[arg(long, conflicts_with = "processes")]
     pub scenario: Option<String>,
     /// Leave out the steps with these numbers
     #[arg(long, value_delimiter = ',')]
@@ -52,7 +52,7 @@ fn planted_bug(name: &str) -> Result<Planted, &'static str> {
     if !cfg!(debug_assertions) {
         return Err("an optimised build has no planted bugs");
     }
-    let mut all = Planted::IN_CORES.iter().chain(Planted::IN_NODES).copied();
+    let mut all = Planted::ALL.iter().copied();
     all.find(|bug| format!("{bug:?}") == name).ok_or("chaos/README.md lists the planted bugs")
 }
 
@@ -62,7 +62,7 @@ impl Case {
             let faults = if self.processes.is_some() { processes::FAULTS } else { Fault::value_variants() };
             return Ok((Plan::draw(self.seed, faults).without(&self.without), None));
         };
-        let scenario = scenarios::all().into_iter().find(|scenario| scenario.name == name);
+        let scenario = scenarios::all().into_iter().find(|scenario| scenario.name == *name);
         let scenario = scenario.with_context(|| format!("there is no scenario {name}; --scenarios runs them all"))?;
         Ok((Plan { settings: scenario.settings, rounds: Vec::new() }, Some(scenario.script)))
     }
@@ -162,6 +162,7 @@ impl Case {
 impl fmt::Display for Case {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.scenario.iter().try_for_each(|name| write!(out, "{name}, "))?;
+        self.plant.iter().try_for_each(|bug| write!(out, "{bug:?}, "))?;
         write!(out, "seed {}", self.seed)
     }
 }

@@ -36,6 +36,7 @@ pub const FAULTS: &[Fault] = &[
     Fault::CutOff,
     Fault::CutOneWay,
     Fault::CutOnePair,
+    Fault::CutOnePort,
     Fault::Flap,
     Fault::Loss,
 ];
@@ -140,6 +141,11 @@ impl Testbed for Processes {
             writeln!(rules, "-A INPUT -p tcp --dport {} -m connmark --mark {} {drop}", ports(to), group(from))?;
             writeln!(rules, "-A INPUT -p tcp --sport {} -m connmark --mark {} {drop}", ports(from), group(to))?;
             writeln!(rules, "-A INPUT -p udp --sport {} --dport {} {drop}", ports(from), ports(to))?;
+        }
+        for (from, port) in links.iter().filter_map(|(from, _, link)| Some((group(from), link.cut_port?))) {
+            for side in ["sport", "dport"] {
+                writeln!(rules, "-A INPUT -p tcp --{side} {port} -m connmark --mark {from} -j DROP")?;
+            }
         }
         std::fs::write("filters", rules + "COMMIT\n")?;
         run(Path::new("."), "iptables-restore -w 5 filters")

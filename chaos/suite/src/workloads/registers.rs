@@ -24,8 +24,10 @@ const EVENTS_MAX: usize = 80;
 const PART_BYTES: usize = 5 << 20;
 /// The sum of all errors of clocks that the faults cause and Meridian tolerates.
 const CLOCK_ERROR_MAX: Duration = Duration::from_secs(3);
-const RULE: &str = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><Tag><Key>expires</Key>\
-    <Value>yes</Value></Tag></Filter><Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>";
+/// Objects with the tag `expires=yes` expire after a day.
+pub const EXPIRY_RULE: &str = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status>\
+    <Filter><Tag><Key>expires</Key><Value>yes</Value></Tag></Filter>\
+    <Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>";
 
 pub struct Registers {
     kind: Workload,
@@ -53,7 +55,7 @@ impl Registers {
         }
         if kind == Workload::ExpiringRegisters {
             Request::s3("PUT", format!("/{bucket}?lifecycle"))
-                .document(RULE)
+                .document(EXPIRY_RULE)
                 .insist(cluster, &cluster.nodes()[0])
                 .await?;
         }

@@ -196,6 +196,24 @@ impl HybridClock {
         self.shared.state.lock().guard.accept_wall();
     }
 
+    /// See `ClockGuard::require_witness`. Call it before the first stamp.
+    pub fn require_witness(&self, days_max: u64) {
+        self.shared.state.lock().guard.require_witness(days_max);
+    }
+
+    /// Records the time that the clock of a witness has shown (time-needs-a-witness).
+    pub fn confirm(&self, theirs: Timestamp) {
+        self.shared.state.lock().guard.confirm(theirs, self.wall(), self.monotonic_ms());
+    }
+
+    /// The time by which Meridian decides that data has expired: one that the clock of a witness has reached too. It is
+    /// zero until a witness has responded, and while this node's clock can't be trusted.
+    pub fn confirmed(&self) -> Timestamp {
+        let (mut state, wall) = (self.shared.state.lock(), self.wall());
+        let trust = self.shared.check_wall(&mut state, wall).and_then(|()| state.guard.check_belief());
+        trust.map_or(Timestamp::ZERO, |()| state.guard.confirmed(wall, self.monotonic_ms()))
+    }
+
     /// Why this node issues no stamps, if its clock is the reason.
     pub fn refusal(&self) -> Option<ClockError> {
         let mut state = self.shared.state.lock();

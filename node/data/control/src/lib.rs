@@ -41,7 +41,7 @@ pub use state::error::ControlError;
 pub use state::expiring_volumes::{TTL_MS_MAX, TTLS_MAX, VolumeExpiry};
 pub use state::group_restart::{GroupRestart, MAP_VERSIONS_SKIPPED, RestartedControl};
 pub use state::kept_volumes::{KeptVolume, kept_by_all};
-pub use state::machine::{ControlMachine, PlantedControl};
+pub use state::machine::ControlMachine;
 pub use state::rebuild::{RebuildRecord, RebuildStage, Renewal, rebuild_record};
 pub use state::records::{
     ControlState, HELD_REASON_LENGTH_MAX, MirrorRecord, NodeInfo, NodeRecord, NodeReport, PeerRecord, VolumeRecord,

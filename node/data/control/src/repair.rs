@@ -166,7 +166,7 @@ impl RepairPlanner {
         if registry.expiries.is_empty() || registry.repair.paused || !self.space.is_level_in_force() {
             return Ok(());
         }
-        let at = self.proposing.stamp().await?;
+        let at = self.proposing.clock().confirmed();
         let is_sealed =
             |volume: VolumeId| registry.volume(volume).is_some_and(|record| record.state == VolumeState::Sealed);
         let over = registry.expiries.values().filter(|expiry| expiry.is_over(at) && is_sealed(expiry.volume));

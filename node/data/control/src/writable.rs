@@ -26,7 +26,7 @@ use meridian_boxed::boxed;
 use meridian_env::stop_point;
 use meridian_replicas::{PeerError, Refusal as PeerRefusal, ReplicaError, Replicas};
 use meridian_topology::{FileCensus, Policy};
-use meridian_types::{Epoch, NodeId, ReplicaCode, VolumeId};
+use meridian_types::{Epoch, NodeId, Planted, ReplicaCode, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet, VolumeStatus};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -582,6 +582,21 @@ impl Writable {
             "no complete replica of a volume is left; sealing it at the length of its longest mirror"
         );
         Ok(length.max(VOLUME_HEADER_SIZE))
+    }
+
+    /// Brings this node's replica of a sealed volume to its final length. Bytes that only lost nodes had are given up.
+    pub(crate) async fn complete(&self, volume: VolumeId) -> Result<(), ControlError> {
+        let Err(error) = self.replicas.copy_here(volume).await else { return Ok(()) };
+        let registry = self.proposing.registry();
+        let holders = registry.volume(volume).into_iter().flat_map(VolumeRecord::replicas);
+        let lost: Vec<NodeId> = holders.filter(|node| registry.lost_nodes.contains(node)).collect();
+        if let Some(known) = self.known.get().filter(|_| !lost.is_empty() && !Planted::LostTailAwaited.is_enabled()) {
+            let mirrored = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
+            if self.replicas.give_up_rest(volume, &lost, mirrored).await.map_err(replica_error)? {
+                return Ok(());
+            }
+        }
+        Err(replica_error(error))
     }
 
     /// The files on this node that belong to volumes of this datacenter. Mirrors are excluded.

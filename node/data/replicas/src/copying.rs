@@ -17,6 +17,8 @@ use tokio::time::Instant;
 use crate::call::Verb;
 use crate::directory::{MirrorReader, Placement, Stage};
 use crate::error::ReplicaError;
+use crate::primary_replica::BATCH_SIZE_MAX;
+use crate::protocol::WINDOW_BYTES_MAX;
 use crate::replicas::{Inner, Replicas};
 
 /// A volume is copied in pieces of at most this size. The largest needle fits into one piece.
@@ -60,6 +62,33 @@ impl Replicas {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Completes the local replica with a gap if only `lost` nodes had the rest of the volume (`lost-node-seals`).
+    /// Returns whether it did. `mirrored` is the length of the longest mirror. Call it after `copy_here` has failed.
+    ///
+    /// A seal that does not reach a replica may include appends that the replica never received. They were not
+    /// acknowledged, because that takes all replicas.
+    ///
+    /// # Errors
+    /// As `copy_here`.
+    pub async fn give_up_rest(&self, volume: VolumeId, lost: &[NodeId], mirrored: u64) -> Result<bool, ReplicaError> {
+        let inner = &self.inner;
+        let placement = inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
+        let Stage::Sealed { length } = placement.stage else { return Err(ReplicaError::NoSuchVolume(volume)) };
+        let end = inner.volumes.state(volume).filter(|status| status.filling).map(|status| status.durable);
+        // A replica that misses more than can be in flight has lost acknowledged bytes, and must stay reported.
+        let end_min = mirrored.max(length.saturating_sub(WINDOW_BYTES_MAX + BATCH_SIZE_MAX as u64));
+        let Some(end) = end.filter(|end| (end_min..length).contains(end)) else { return Ok(false) };
+        for node in inner.others(&placement).into_iter().filter(|node| !lost.contains(node)) {
+            if !inner.piece(Source::Node(node), &placement, end, 1).await.is_ok_and(|more| more.is_empty()) {
+                return Ok(false);
+            }
+        }
+        tracing::warn!(%volume, end, length, "only a lost node had the end of a volume; it is replaced by a gap");
+        inner.volumes.fill_with_gap(volume, end..length).await?;
+        inner.volumes.seal_at(volume, placement.epoch, length).await?;
+        Ok(true)
     }
 
     /// Fetches the volume's deletes from the nodes in `holders` and applies them to the local replica. Nodes that do

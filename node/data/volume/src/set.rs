@@ -30,6 +30,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::VolumeError;
+use crate::format::gap;
+use crate::format::needle::NEEDLE_HEADER_SIZE;
 use crate::format::state::Phase;
 use crate::status::{Appended, FenceReport, ReplicaRole, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus};
 use crate::volume::appender::Appender;
@@ -315,6 +317,19 @@ impl VolumeSet {
         data: Bytes,
     ) -> Result<u64, VolumeError> {
         self.mirror_append(volume, generation, offset, data).await
+    }
+
+    /// Appends a gap to an unfinished copy, in place of whole needles that no longer exist anywhere.
+    ///
+    /// # Errors
+    /// As `fill`.
+    pub async fn fill_with_gap(&self, volume: VolumeId, range: Range<u64>) -> Result<u64, VolumeError> {
+        let identity = self.slot(volume)?.volume.identity;
+        if range.end < range.start + NEEDLE_HEADER_SIZE as u64 {
+            return Err(VolumeError::CorruptNeedle { volume, offset: range.start });
+        }
+        let header = gap::encode(identity, range.start, range.end);
+        self.fill(volume, identity.generation, range.start, Bytes::copy_from_slice(&header)).await
     }
 
     /// Overwrites a damaged range of the local file with `data` from another replica. `data` must consist of complete

@@ -17,9 +17,7 @@ use meridian_env::local_disk;
 use meridian_index::{Comparison, ComparisonReply, CopyPhase, Correction, Difference, IndexMachine, queries};
 use meridian_replication::{Source, reason_of};
 use meridian_store::GroupView;
-use meridian_types::{
-    DatacenterId, PartitionId, RecordError, RecordKind, Sound, VolumeId, decode_record, encode_record,
-};
+use meridian_types::{DatacenterId, PartitionId, RecordError, RecordKind, VolumeId, decode_record, encode_record};
 use meridian_wire::call;
 use meridian_wire::comparison::{CompareRowsRequest, CorrectRowsRequest};
 use meridian_workers::{Next, WorkError, Worker};
@@ -324,7 +322,7 @@ impl ComparisonWorker {
     async fn compare_partition(&self, partition: PartitionId, source: &Source, rest: u32) -> Result<(), String> {
         let comparisons = &self.comparisons;
         let machine = IndexMachine { datacenter: comparisons.local.own(), partition };
-        let mut comparison = Comparison::new(machine, Sound);
+        let mut comparison = Comparison::new(machine);
         let mut rows_before = 0;
         for turn in 0..=REPEATS_MAX {
             loop {
@@ -433,9 +431,9 @@ impl ComparisonWorker {
     }
 }
 
-type Taken = (Comparison<Sound>, Vec<Difference>);
+type Taken = (Comparison, Vec<Difference>);
 
-fn take(mut comparison: Comparison<Sound>, view: &GroupView, reply: &ComparisonReply) -> Result<Taken, String> {
+fn take(mut comparison: Comparison, view: &GroupView, reply: &ComparisonReply) -> Result<Taken, String> {
     let differences = comparison.take(view, reply).map_err(|error| error.to_string())?;
     Ok((comparison, differences))
 }

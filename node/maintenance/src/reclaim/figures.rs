@@ -20,7 +20,7 @@ pub struct ReclaimFigures {
     done: Mutex<u64>,
     unused_bytes: AtomicU64,
     /// The last failure. It is cleared when a whole pass succeeds.
-    pub(super) problem: Mutex<Option<String>>,
+    pub(super) problems: Mutex<BTreeMap<PartitionId, String>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ impl ReclaimFigures {
             let name = source.as_ref().map_or(&local.config.datacenter_name, |source| &source.peer.name);
             return format!("{name} is {} behind", short_duration(behind_ms));
         }
-        let problem = self.problem.lock().clone();
+        let problem = self.problems.lock().values().next().cloned();
         problem.unwrap_or_else(|| "running downloads may still need these bytes".to_owned())
     }
 }

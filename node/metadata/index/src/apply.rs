@@ -31,7 +31,7 @@ mod write_freezes;
 
 use bytes::Bytes;
 use meridian_replicator::{LogEntry, OriginCursor};
-use meridian_types::{DatacenterId, Incarnation, Plant, Stamp, Timestamp, TraceContext};
+use meridian_types::{DatacenterId, Incarnation, Stamp, Timestamp, TraceContext};
 
 use crate::apply::machine::{IndexMachine, MachineError};
 use crate::command::{Command, Response};
@@ -47,16 +47,15 @@ pub use usage::ROWS_COUNTED_MAX;
 pub use write_freezes::ATTEMPTS_MAX;
 
 /// Applies one command and returns its response.
-pub(crate) fn apply<P: Plant>(
+pub(crate) fn apply(
     machine: &IndexMachine,
-    plant: P,
     view: &mut Overlay<'_>,
     command: Command,
 ) -> Result<Response, MachineError> {
     let before = queries::state(view)?;
     let horizon = if let Command::Local(_) = &command { queries::horizon(view)? } else { Timestamp::ZERO };
     let usage = UsageChanges::default();
-    let mut apply = Apply { machine, plant, view, state: before.clone(), usage, horizon, trace: None };
+    let mut apply = Apply { machine, view, state: before.clone(), usage, horizon, trace: None };
     let response = match command {
         Command::Local(proposals) => Response::Local(apply.local(proposals)?),
         Command::Remote(batch) => Response::Remote(apply.remote(&batch)?),
@@ -124,9 +123,8 @@ pub(crate) fn apply<P: Plant>(
 }
 
 /// State of an apply in progress.
-struct Apply<'v, 'b, P: Plant> {
+struct Apply<'v, 'b> {
     machine: &'v IndexMachine,
-    plant: P,
     view: &'v mut Overlay<'b>,
     state: PartitionState,
     usage: UsageChanges,
@@ -137,7 +135,7 @@ struct Apply<'v, 'b, P: Plant> {
     trace: Option<TraceContext>,
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     fn datacenter(&self) -> DatacenterId {
         self.machine.datacenter
     }

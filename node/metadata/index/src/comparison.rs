@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use meridian_replicator::{ComparisonPoint, Fingerprint, KeyRange, ReplicaPosition};
 use meridian_types::{
-    BucketId, DatacenterId, PartitionId, Plant, RecordError, RecordKind, Timestamp, decode_record, encode_record,
+    BucketId, DatacenterId, PartitionId, RecordError, RecordKind, Timestamp, decode_record, encode_record,
 };
 use serde::{Deserialize, Serialize};
 
@@ -149,9 +149,8 @@ pub struct Compared {
 
 /// The comparison of one partition with another datacenter.
 #[derive(Debug)]
-pub struct Comparison<P: Plant> {
+pub struct Comparison {
     machine: IndexMachine,
-    plant: P,
     /// The ranges that remain to be compared. This is a stack: the last element is compared next.
     ranges_left: Vec<KeyRange>,
     /// The ranges that differ and must be divided or listed. This is also a stack.
@@ -247,12 +246,12 @@ impl Difference {
     }
 }
 
-impl<P: Plant> Comparison<P> {
-    pub fn new(machine: IndexMachine, plant: P) -> Self {
+impl Comparison {
+    pub fn new(machine: IndexMachine) -> Self {
         let mut ranges_left = compared_ranges(machine.partition);
         ranges_left.reverse();
         let (differing, again) = (Vec::new(), BTreeSet::new());
-        Self { machine, plant, ranges_left, differing, pending: None, again, compared: Compared::default() }
+        Self { machine, ranges_left, differing, pending: None, again, compared: Compared::default() }
     }
 
     pub fn compared(&self) -> Compared {
@@ -358,7 +357,7 @@ impl<P: Plant> Comparison<P> {
         let mut differences = Vec::new();
         for row in names.into_iter().filter(|row| range.contains(row)) {
             let (one, other) = (Stored::read(row, ours.get(row)), Stored::read(row, theirs.get(row).copied()));
-            let right = match judge(self.plant, (one.clone(), here), (other.clone(), there)) {
+            let right = match judge((one.clone(), here), (other.clone(), there)) {
                 Verdict::Equal => continue,
                 Verdict::InFlight => {
                     self.repeat_key(row);

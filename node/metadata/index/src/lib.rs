@@ -30,8 +30,7 @@ mod testing;
 mod version_convergence_tests;
 
 pub use apply::machine::{
-    CONFLICTS_KEPT_MAX, IndexMachine, Machine, MachineError, PlantedMachine, REQUESTS_REMEMBERED_MAX,
-    UPLOADS_REMEMBERED_MAX,
+    CONFLICTS_KEPT_MAX, IndexMachine, Machine, MachineError, REQUESTS_REMEMBERED_MAX, UPLOADS_REMEMBERED_MAX,
 };
 pub use apply::{ATTEMPTS_MAX, RELEASES_IN_COMMAND_MAX, ROWS_COUNTED_MAX};
 pub use command::{
@@ -50,7 +49,7 @@ pub use queries::copy_rows::{COPY_END, CopiedLog, CopiedPart, CopiedRow, CopyPha
 pub use queries::derived::{copy_of_renamed, directly_after};
 pub use queries::event_rows::{EventMove, EventTarget};
 pub use queries::kms_rows::{KmsKeyChange, KmsKeyRow, is_kms_key_id, kms_key_row, kms_key_rows};
-pub use queries::list::{ListPage, ListQuery, list, list_planted};
+pub use queries::list::{ListPage, ListQuery, list};
 pub use queries::lost_versions::{LostBytes, LostPage, LostVersion, is_needed_for_fall_back, lost_versions};
 pub use queries::lost_writes::{LostWriteRow, VersionSummary, reverted_writes};
 pub use queries::moves::{CopyLoan, DecisionRow, LoanDecision, LoanName, LoanRow, MovedRow, OpenLoan};

@@ -44,12 +44,10 @@ pub use crate::queries::event_rows::event_progress;
 pub use crate::queries::list::{ListPage, ListQuery, list};
 use crate::queries::moves::OldMoves;
 pub use crate::queries::moves::{loan, open_loans};
-pub use crate::queries::old_names::{
-    has_renames_before, old_names, old_names_planted, open_renames, removed_at, removed_names,
-};
+pub use crate::queries::old_names::{has_renames_before, old_names, open_renames, removed_at, removed_names};
 pub use crate::queries::reclaim::{
-    Reclaimable, Superseded, has_separate_tombstones, horizon, reclaimable, reclaimable_after, reclaimable_planted,
-    released, removed_ranges, superseded_after, trimmable, trimmed_count, visit_chunks,
+    Reclaimable, Superseded, has_separate_tombstones, horizon, reclaimable, reclaimable_after, released,
+    removed_ranges, superseded_after, trimmable, trimmed_count, visit_chunks,
 };
 pub use crate::queries::usage::{bucket_usage, is_usage_counted, miscounted, usage};
 pub use crate::queries::version_list::{ListedVersion, VersionListPage, VersionListQuery, list_versions};

@@ -20,7 +20,7 @@ use meridian_replicator::{LogEntry, OriginCursor};
 use meridian_sigv4::{Claim, Credentials, PayloadHash, Scope, SecretKey, Verifier, sign};
 use meridian_types::{
     BucketId, Cookie, DatacenterId, EntryHash, Epoch, Fid, FileGeneration, Incarnation, NeedleKey, ObjectKey,
-    PartitionId, RequestId, Sequence, Sound, Stamp, Timestamp, VolumeId,
+    PartitionId, RequestId, Sequence, Stamp, Timestamp, VolumeId,
 };
 use meridian_volume::{NewNeedle, VolumeHeader, VolumeSet};
 
@@ -150,8 +150,8 @@ fn version(number: u64) -> ObjectVersion {
 fn row_merge() -> Run {
     let (older, newer) = (version(1), version(2));
     Box::new(move || {
-        assert!(matches!(merge(Sound, Some(&older), &newer), Merge::Incoming { .. }));
-        assert!(matches!(merge(Sound, Some(&newer), &older), Merge::Existing { .. }));
+        assert!(matches!(merge(Some(&older), &newer), Merge::Incoming { .. }));
+        assert!(matches!(merge(Some(&newer), &older), Merge::Existing { .. }));
     })
 }
 

@@ -105,12 +105,10 @@ impl Rows {
         self.node.clock.wall()
     }
 
-    /// The time by which Meridian decides that something has expired. It is 0 while the node's clock can't be trusted.
-    /// The refusal to stamp is not enough, because a proposal waits for the clock to be right again.
+    /// The time by which Meridian decides that something has expired (`HybridClock::confirmed`). The refusal to stamp
+    /// is not enough, because a proposal waits for the clock to be right again.
     pub fn trusted_unix_ms(&self) -> u64 {
-        let now_unix_ms = self.now_unix_ms();
-        // Read the clock on both sides of the check, because it may jump in between.
-        if self.node.clock.refusal().is_some() { 0 } else { now_unix_ms.min(self.now_unix_ms()) }
+        self.node.clock.confirmed().unix_ms()
     }
 
     pub fn now_unix_ms(&self) -> u64 {

@@ -29,7 +29,7 @@ use meridian_index::RemoteOutcome;
 use meridian_partitions::MetaError;
 use meridian_replicator::{Batch, Cursor, Effect, Event, HoldReason, Stream, StreamState};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
-use meridian_types::{NodeId, PartitionId, Timestamp};
+use meridian_types::{NodeId, PartitionId, Planted, Timestamp};
 use meridian_wire::replication::{HelloReply, HelloRequest, PartitionBatch, PullLogsReply, PullLogsRequest, Refusal};
 use meridian_wire::{call, fields, is_forgotten};
 use meridian_workers::{Health, Workers};
@@ -194,8 +194,16 @@ impl MetadataLane {
     }
 
     fn needs_greeting(&self) -> bool {
+        // Without a pull, only a hello can show that a failure is over.
+        let is_in_doubt = self.leads_nothing()
+            && self.source.facts.lock().metadata_lane != LaneState::Responding
+            && !Planted::OldPullFailureReported.is_enabled();
         let choice = self.source.choice.lock();
-        !choice.is_forgotten() && (!self.is_introduced || choice.is_silent())
+        !choice.is_forgotten() && (!self.is_introduced || choice.is_silent() || is_in_doubt)
+    }
+
+    fn leads_nothing(&self) -> bool {
+        self.streams.values().all(|stream| *stream.state() == StreamState::Stopped)
     }
 
     fn take_greeting(&mut self, greeting: Greeting) {
@@ -236,8 +244,11 @@ impl MetadataLane {
                 self.step(partition, Event::LeadershipLost);
             }
         }
-        let leads_nothing = self.streams.values().all(|stream| *stream.state() == StreamState::Stopped);
-        if !self.needs_greeting() && (leads_nothing || self.via().is_none()) {
+        let is_relayed = self.source.facts.lock().through.is_some();
+        if is_relayed && self.leads_nothing() && self.via().is_some_and(|via| !self.is_relay(&via)) {
+            self.source.update(|facts| facts.through = None);
+        }
+        if !self.needs_greeting() && (self.leads_nothing() || self.via().is_none()) {
             self.health.succeeded(); // no further call would end a series of failures
         }
     }

@@ -36,6 +36,7 @@ impl Peers {
         let request = StatusRequest { caller: self.local.caller(), node_only: false, age_ms_max: 0, with_files };
         let reply = call(deadline, request, |request| async move { client.status(request).await }).await;
         reply.is_ok_and(|mut reply| {
+            self.local.clock.confirm(Timestamp::from_raw(reply.reported_at));
             let of_ours = reply.sources.iter().find(|known| known.source == u32::from(self.local.own().get()));
             let durable_through = of_ours.map_or(Timestamp::ZERO, |known| Timestamp::from_raw(known.data));
             self.known_copies.report(source.id(), durable_through, self.local.clock.wall());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use meridian_index::queries;
 use meridian_replicator::{LogHead, PullDecision, decide_pull, relayed_head};
 use meridian_types::limits::{LOG_BATCH_ENTRIES_MAX, LOG_BATCH_SIZE_MAX};
-use meridian_types::{DatacenterId, LogPosition, Sound};
+use meridian_types::{DatacenterId, LogPosition};
 use meridian_wire::replication::{PartitionBatch, PartitionCursor, PullLogsReply, PullLogsRequest, Refusal};
 use meridian_wire::{Peer, fields, pack_entries};
 use parking_lot::Mutex;
@@ -141,8 +141,9 @@ fn look(logs: &LogServer, cursor: &PartitionCursor) -> Result<Look, Status> {
     let view = logs.local.meta.local_view(partition).map_err(|error| damaged(&error))?;
     let head = match origin == logs.local.own() {
         true => queries::log_head(&view, origin),
-        false => queries::cursor(&view, origin)
-            .and_then(|applied| Ok(relayed_head(Sound, &applied, queries::state(&view)?.closed))),
+        false => {
+            queries::cursor(&view, origin).and_then(|applied| Ok(relayed_head(&applied, queries::state(&view)?.closed)))
+        }
     };
     let head = head.map_err(|error| damaged(&error))?;
     // By far the most frequent case, decided without reading the log: the caller has everything.

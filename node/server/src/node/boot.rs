@@ -23,7 +23,7 @@ use meridian_env::HybridClock;
 use meridian_replication::{BootKnowledge, BootMemory, PeerReports, query_peers};
 use meridian_store::{GroupId, Store};
 use meridian_topology::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
-use meridian_types::{DatacenterId, Incarnation, NodeId, Sound};
+use meridian_types::{DatacenterId, Incarnation, NodeId};
 use meridian_wire::tls::Identity as TlsIdentity;
 use meridian_wire::{LinkTimings, Members};
 use parking_lot::Mutex;
@@ -187,7 +187,7 @@ fn founding(boot: Boot<'_>, reports: &PeerReports, is_mapped: bool) -> Founding 
     let is_founder = |node| reports.foundings.get(node).is_some_and(|founding| *founding > known);
     let disks = reports.siblings.iter();
     let disks = disks.map(|(node, disk)| (*node, if is_founder(node) { DiskState::Unused } else { *disk })).collect();
-    match judge_lost_disks(Sound, boot, &disks) {
+    match judge_lost_disks(boot, &disks) {
         LostDisks::Own => Founding::No,
         LostDisks::Unknown(nodes) => Founding::Awaits(nodes),
         LostDisks::All => Founding::Again(remembered),
@@ -235,7 +235,7 @@ pub async fn confirm(
         let is_alone = is_empty && is_unheard && matches!(founding, Founding::No);
         let is_lost = matches!(founding, Founding::Awaits(_));
         let awaited = match &founding {
-            Founding::No => awaited_confirmations(Sound, boot, &reports.siblings),
+            Founding::No => awaited_confirmations(boot, &reports.siblings),
             Founding::Awaits(silent) => silent.clone(),
             Founding::Again(_) => {
                 // All nodes must create the same raft groups. So wait while any node has a different version of the

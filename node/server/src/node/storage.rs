@@ -72,7 +72,9 @@ impl Storage {
 fn open_clock(config: &NodeConfig) -> Result<Arc<HybridClock>> {
     let wall = Arc::new(SystemClock::with_offset_ms(config.timing.clock_offset_ms));
     let guard = ClockConfig { skew_ms_max: config.timing.clock_skew_ms_max };
-    Ok(HybridClock::open(&config.data.join("clock.bound"), wall, guard)?)
+    let clock = HybridClock::open(&config.data.join("clock.bound"), wall, guard)?;
+    clock.require_witness(config.timing.unconfirmed_days_max);
+    Ok(clock)
 }
 
 async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Arc<VolumeSet>> {

@@ -100,9 +100,12 @@ impl LocalRepair {
             let waits = self.failed.get(&volume).is_some_and(|(until, _)| now < *until);
             if !waits && !self.running.contains_key(&volume) {
                 let committed = registry.copies.get(&volume).filter(|copy| copy.to == node);
-                let holders = committed.map(|copy| copy.replicas.clone());
-                let copy = copy(self.replicas.clone(), Arc::clone(&self.proposing), volume, holders);
-                self.running.insert(volume, self.copies.spawn(copy));
+                let (proposing, writable) = (Arc::clone(&self.proposing), Arc::clone(&self.writable));
+                let task = match committed.map(|copy| copy.replicas.clone()) {
+                    Some(holders) => self.copies.spawn(copy(self.replicas.clone(), proposing, volume, holders)),
+                    None => self.copies.spawn(async move { (volume, writable.complete(volume).await) }),
+                };
+                self.running.insert(volume, task);
             }
         }
     }
@@ -151,17 +154,15 @@ impl LocalRepair {
     }
 }
 
-/// Brings the local replica to the state in the registry. If the copy was begun by `BeginCopy`, `holders` lists the
-/// nodes that held the volume at that time. Such a copy becomes one of the volume's replicas once it is complete.
-async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, holders: Option<Vec<NodeId>>) -> Ended {
+/// Makes the copy that `BeginCopy` has begun. `holders` lists the nodes that held the volume at that time. The copy
+/// becomes one of the volume's replicas once it is complete.
+async fn copy(replicas: Replicas, proposing: Arc<Proposing>, volume: VolumeId, holders: Vec<NodeId>) -> Ended {
     let copied = async {
         replicas.copy_here(volume).await.map_err(replica_error)?;
-        if let Some(holders) = holders {
-            proposing.propose(Command::FinishCopy { volume, to: proposing.node() }).await?;
-            // Until a node learns of the new replica, it sends deletes only to the old replicas. So this copy may have
-            // missed some deletes. Fetch them from the old replicas.
-            replicas.take_deletes(volume, &holders).await;
-        }
+        proposing.propose(Command::FinishCopy { volume, to: proposing.node() }).await?;
+        // Until a node learns of the new replica, it sends deletes only to the old replicas. So this copy may have
+        // missed some deletes. Fetch them from the old replicas.
+        replicas.take_deletes(volume, &holders).await;
         Ok(())
     };
     (volume, copied.await)

@@ -16,9 +16,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meridian_index::kv::Overlay;
 use meridian_index::{Machine, MachineError};
-use meridian_types::{
-    DatacenterId, Epoch, FeatureLevel, FileGeneration, NeedleKey, NodeId, Plant, Sound, Timestamp, VolumeId,
-};
+use meridian_types::{DatacenterId, Epoch, FeatureLevel, FileGeneration, NeedleKey, NodeId, Timestamp, VolumeId};
 use meridian_volume::VOLUME_HEADER_SIZE;
 
 use super::command::{Command, KEYS_IN_LEASE_MAX, MIRRORS_IN_COMMAND_MAX, Refusal, Response};
@@ -69,21 +67,8 @@ impl From<Refusal> for Failure {
 
 impl Machine for ControlMachine {
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
-        PlantedControl { machine: *self, plant: Sound }.apply(view, command)
-    }
-}
-
-/// A `ControlMachine` in which `plant` can enable deliberate bugs, to check that a simulation finds them.
-#[derive(Debug, Clone, Copy)]
-pub struct PlantedControl<P> {
-    pub machine: ControlMachine,
-    pub plant: P,
-}
-
-impl<P: Plant> Machine for PlantedControl<P> {
-    fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
         let command = Command::decode(command).map_err(MachineError::Command)?;
-        match self.machine.change(self.plant, view, command) {
+        match self.change(view, command) {
             Ok(response) => Ok(response.encode()),
             Err(Failure::Refused(refusal)) => Ok(Response::Refused(refusal).encode()),
             Err(Failure::Row(RowError::Kv(error))) => Err(MachineError::Kv(error)),
@@ -94,7 +79,7 @@ impl<P: Plant> Machine for PlantedControl<P> {
 
 impl ControlMachine {
     /// Applies one command. All checks come before the first write, so a refused command changes nothing.
-    fn change(&self, plant: impl Plant, view: &mut Overlay<'_>, command: Command) -> Result<Response, Failure> {
+    fn change(&self, view: &mut Overlay<'_>, command: Command) -> Result<Response, Failure> {
         let mut state = read_state(view)?;
         match command {
             Command::RegisterNode { node, info, boot_counter, session } => {
@@ -239,8 +224,8 @@ impl ControlMachine {
                 put(view, Row::FeatureLevel(known.max(to)));
                 Ok(Response::FeatureLevelRaised)
             }
-            Command::BeginCopy(copy) => repair_rows::begin_copy(plant, view, state, copy),
-            Command::FinishCopy { volume, to } => repair_rows::finish_copy(plant, view, state, (volume, to)),
+            Command::BeginCopy(copy) => repair_rows::begin_copy(view, state, copy),
+            Command::FinishCopy { volume, to } => repair_rows::finish_copy(view, state, (volume, to)),
             Command::CancelCopy { volume, to } => repair_rows::cancel_copy(view, state, (volume, to)),
             Command::DropFiles { node, volumes } => repair_rows::drop_files(view, state, (node, volumes)),
             Command::FilesDropped { node, volumes } => repair_rows::files_dropped(view, state, (node, volumes)),

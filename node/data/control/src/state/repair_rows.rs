@@ -68,12 +68,7 @@ pub struct RepairSettings {
     pub paused: bool,
 }
 
-pub(crate) fn begin_copy(
-    plant: impl meridian_types::Plant,
-    view: &mut Overlay<'_>,
-    state: ControlState,
-    copy: CopyRecord,
-) -> Result<Response, Failure> {
+pub(crate) fn begin_copy(view: &mut Overlay<'_>, state: ControlState, copy: CopyRecord) -> Result<Response, Failure> {
     let volume = read_volume(view, copy.volume)?;
     match Row::read(view, &copy_key(copy.volume))? {
         Some(Row::Copy(known)) if (known.to, known.replaces) == (copy.to, copy.replaces) => {
@@ -87,7 +82,7 @@ pub(crate) fn begin_copy(
     };
     let is_deleted = read_replaced(view, copy.to, copy.volume)?.is_some_and(|file| file.dropped);
     let is_lost = Row::read(view, &lost_node_key(copy.to))?.is_some();
-    if !is_current(plant, &copy, &volume) || target.draining || is_deleted || is_lost {
+    if !is_current(&copy, &volume) || target.draining || is_deleted || is_lost {
         return Err(Refusal::StalePlan.into());
     }
     view.delete(replaced_file_key(copy.to, copy.volume)); // the node's old file is reused
@@ -96,8 +91,8 @@ pub(crate) fn begin_copy(
 }
 
 /// Whether the plan of a copy is still valid: the volume is sealed, and its epoch and replicas have not changed.
-fn is_current(plant: impl meridian_types::Plant, copy: &CopyRecord, volume: &VolumeRecord) -> bool {
-    if plant.has(meridian_types::Planted::StalePlanCommitted) {
+fn is_current(copy: &CopyRecord, volume: &VolumeRecord) -> bool {
+    if meridian_types::Planted::StalePlanCommitted.is_enabled() {
         return true;
     }
     let is_as_planned = volume.state == VolumeState::Sealed
@@ -110,7 +105,6 @@ fn is_current(plant: impl meridian_types::Plant, copy: &CopyRecord, volume: &Vol
 /// Records that a copy is complete. The new file becomes a replica as planned. If the replicas have changed meanwhile,
 /// the new file is discarded instead.
 pub(crate) fn finish_copy(
-    plant: impl meridian_types::Plant,
     view: &mut Overlay<'_>,
     state: ControlState,
     (id, to): (VolumeId, NodeId),
@@ -120,7 +114,7 @@ pub(crate) fn finish_copy(
         return Ok(Response::RepairCommitted); // the copy has already ended
     };
     view.delete(copy_key(id));
-    if is_current(plant, &copy, &volume) {
+    if is_current(&copy, &volume) {
         let remaining = copy.replicas.iter().copied().filter(|node| *node != copy.replaces).chain([to]);
         volume.secondaries = remaining.filter(|node| *node != copy.primary).collect();
         volume.primary = copy.primary;

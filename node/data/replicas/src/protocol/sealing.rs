@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{Epoch, NodeId, Plant, Planted, Sound};
+use meridian_types::{Epoch, NodeId, Planted};
 
 /// A replica's response to the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,8 +53,7 @@ pub struct Undecided {
 
 /// One attempt to seal a volume.
 #[derive(Debug, Clone)]
-pub struct Sealing<P: Plant = Sound> {
-    plant: P,
+pub struct Sealing {
     epoch: Epoch,
     /// The greatest committed length that a mirror or the registry knows.
     known_committed: u64,
@@ -64,14 +63,7 @@ pub struct Sealing<P: Plant = Sound> {
 
 impl Sealing {
     pub fn new(epoch: Epoch, replicas: impl IntoIterator<Item = NodeId>, known_committed: u64) -> Self {
-        Self::planted(Sound, epoch, replicas, known_committed)
-    }
-}
-
-impl<P: Plant> Sealing<P> {
-    /// Like `new`, but `plant` can enable deliberate bugs, to test that a simulation finds them.
-    pub fn planted(plant: P, epoch: Epoch, replicas: impl IntoIterator<Item = NodeId>, known_committed: u64) -> Self {
-        Self { plant, epoch, known_committed, waiting: replicas.into_iter().collect(), responses: BTreeMap::new() }
+        Self { epoch, known_committed, waiting: replicas.into_iter().collect(), responses: BTreeMap::new() }
     }
 
     /// The replicas whose responses are outstanding.
@@ -103,7 +95,7 @@ impl<P: Plant> Sealing<P> {
                 FenceResponse::Report { epoch, .. } => {
                     decision.failed.push((*node, format!("it is at epoch {epoch}, not {}", self.epoch)));
                 }
-                FenceResponse::Incomplete { .. } if self.plant.has(Planted::WipedReplicaBelieved) => {
+                FenceResponse::Incomplete { .. } if Planted::WipedReplicaBelieved.is_enabled() => {
                     reports.push((*node, 0))
                 }
                 FenceResponse::Incomplete { reason } => decision.failed.push((*node, reason.clone())),
@@ -112,7 +104,7 @@ impl<P: Plant> Sealing<P> {
         }
         for (node, length) in reports {
             // seal-keeps-acknowledged: every replica once had `known` bytes, so a shorter replica has lost data.
-            let known = if self.plant.has(Planted::WipedReplicaBelieved) { 0 } else { known };
+            let known = if Planted::WipedReplicaBelieved.is_enabled() { 0 } else { known };
             if length < known {
                 decision.failed.push((node, format!("it has {length} bytes, and {known} were committed")));
                 short.push(node);

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 
-use meridian_types::{Epoch, Plant, Planted, Sound};
+use meridian_types::{Epoch, Planted};
 use serde::{Deserialize, Serialize};
 
 use super::{Session, WINDOW_BATCHES_MAX};
@@ -102,8 +102,7 @@ struct Held {
 
 /// The state machine of a volume's secondary. It performs no I/O.
 #[derive(Debug, Clone)]
-pub struct Secondary<P: Plant = Sound> {
-    plant: P,
+pub struct Secondary {
     epoch: Epoch,
     fenced: bool,
     session: Option<Session>,
@@ -119,15 +118,7 @@ pub struct Secondary<P: Plant = Sound> {
 
 impl Secondary {
     pub fn new(epoch: Epoch, durable: u64, committed: u64) -> Self {
-        Self::planted(Sound, epoch, durable, committed)
-    }
-}
-
-impl<P: Plant> Secondary<P> {
-    /// Like `new`, but `plant` can enable deliberate bugs, to test that a simulation finds them.
-    pub fn planted(plant: P, epoch: Epoch, durable: u64, committed: u64) -> Self {
         Self {
-            plant,
             epoch,
             fenced: false,
             session: None,
@@ -170,7 +161,7 @@ impl<P: Plant> Secondary<P> {
             Event::Synced => {
                 let Some(written) = self.writing.take() else { return };
                 self.durable = written.to;
-                if !self.plant.has(Planted::AcknowledgedBeforeSync) {
+                if !Planted::AcknowledgedBeforeSync.is_enabled() {
                     response(written.request, Ok(written.to), effects);
                 }
                 self.learn(written.committed, effects);
@@ -194,7 +185,7 @@ impl<P: Plant> Secondary<P> {
     }
 
     fn check(&self, epoch: Epoch, session: Option<Session>) -> Result<(), Refused> {
-        let is_old = (epoch != self.epoch || self.fenced) && !self.plant.has(Planted::FencedReplicaAppends);
+        let is_old = (epoch != self.epoch || self.fenced) && !Planted::FencedReplicaAppends.is_enabled();
         if is_old {
             return Err(Refused::WrongEpoch { current: self.epoch, requested: epoch });
         }
@@ -243,7 +234,7 @@ impl<P: Plant> Secondary<P> {
     fn write(&mut self, batch: Held, effects: &mut Vec<Effect>) {
         self.writing = Some(batch);
         effects.push(Effect::Write { request: batch.request });
-        if self.plant.has(Planted::AcknowledgedBeforeSync) {
+        if Planted::AcknowledgedBeforeSync.is_enabled() {
             response(batch.request, Ok(batch.to), effects);
         }
     }

@@ -4,7 +4,7 @@
 //! Invariants: a batch is durable with one sync; needles that are already deleted are skipped, so that a batch may be
 //! repeated.
 
-use meridian_types::{FileGeneration, NeedleKey, VolumeId};
+use meridian_types::{FileGeneration, NeedleKey, Planted, VolumeId};
 
 use crate::volume::overview::Summary;
 use crate::volume::reader::blocking;
@@ -33,11 +33,16 @@ impl VolumeSet {
         end_offset: u64,
     ) -> Result<(), VolumeError> {
         let volume = self.opened(volume)?;
-        let committed = volume.committed();
-        if committed < end_offset {
-            return Err(VolumeError::Gap { volume: volume.id(), offset: end_offset, committed });
-        }
         blocking(move || {
+            // Only committed needles are deleted. If a secondary has missed the notice of that commit, no other notice
+            // comes until the next append.
+            if volume.committed() < end_offset && !Planted::MissedCommitBlocksDeletes.is_enabled() {
+                volume.learn_commit(end_offset)?;
+            }
+            let committed = volume.committed();
+            if committed < end_offset {
+                return Err(VolumeError::Gap { volume: volume.id(), offset: end_offset, committed });
+            }
             let mut found = Vec::with_capacity(keys.len());
             for key in keys {
                 found.extend(volume.locate(key)?.map(|place| (key, place.offset())));

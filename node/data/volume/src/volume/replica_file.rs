@@ -329,6 +329,17 @@ impl ReplicaFile {
 }
 
 impl Volume {
+    /// Commits a secondary's needles through the one that ends at `end`, if that is pending. The caller must know that
+    /// the primary has committed it. Blocks.
+    pub(crate) fn learn_commit(&self, end: u64) -> Result<(), VolumeError> {
+        let mut journal = self.journal.lock();
+        let is_pending = self.pending.lock().needles.iter().any(|needle| needle.end == end);
+        if is_pending && self.role == ReplicaRole::Secondary {
+            self.commit_pending(&mut journal, end)?;
+        }
+        Ok(())
+    }
+
     /// Commits the pending needles that end at or before `to`; returns the committed length.
     pub(crate) fn commit_pending(&self, journal: &mut Journal, to: u64) -> Result<u64, VolumeError> {
         let (durable, committed) = {

@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use meridian_replicator::{Cursor, OriginCursor};
-use meridian_types::{BucketId, ObjectKey, Plant, Planted, Sequence, Stamp, Timestamp};
+use meridian_types::{BucketId, ObjectKey, Planted, Sequence, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -96,7 +96,7 @@ impl Copied {
     }
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn start_copy(
         &mut self,
         reason: CopyReason,
@@ -153,7 +153,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if copy.began == began && copy.phase == phase {
             match phase {
                 CopyPhase::Rows => {
-                    let may_end = copy.has_all_rows() || self.plant.has(Planted::CursorBeforeCopiedRows);
+                    let may_end = copy.has_all_rows() || Planted::CursorBeforeCopiedRows.is_enabled();
                     if may_end && self.take_logs(&copy)? {
                         copy.phase = CopyPhase::Logs;
                     }
@@ -296,7 +296,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         match copied {
             Copied::Version { bucket, key, row } => {
                 let (stamp, version, is_tombstone) = (row.stamp, row.version, row.kind == VersionKind::Tombstone);
-                if is_tombstone && self.plant.has(Planted::CopyWithoutTombstones) {
+                if is_tombstone && Planted::CopyWithoutTombstones.is_enabled() {
                     return Ok(());
                 }
                 let existing = queries::version_row(self.view, bucket, &key, version)?;

@@ -7,7 +7,7 @@
 //! Invariants: a bucket's id derives from its name and the number of earlier deletions of that name
 //! (bucket-id-from-name); a bucket's row is never removed.
 
-use meridian_types::{BucketId, BucketName, Plant, Stamp};
+use meridian_types::{BucketId, BucketName, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -17,7 +17,7 @@ use crate::rows::merge::{LostSetting, merge_bucket};
 use crate::rows::{ConflictRow, Row, WriteFreezeAttempt};
 use crate::{keys, queries};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn create_bucket(
         &mut self,
         stamp: Stamp,

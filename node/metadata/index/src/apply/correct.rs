@@ -12,7 +12,7 @@
 //!   its tombstone is removed.
 //! - On a replica whose row is right, a correction changes nothing.
 
-use meridian_types::{BucketId, ObjectKey, Plant, Sound, Timestamp};
+use meridian_types::{BucketId, ObjectKey, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -24,7 +24,7 @@ use crate::rows::merge::{Merge, merge};
 use crate::rows::{ObjectVersion, VersionKind};
 use crate::{keys, queries};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn correct(&mut self, corrections: Vec<Correction>) -> Result<(), MachineError> {
         // The corrections come from another datacenter, so they are not trusted.
         let is_catalog = self.machine.partition.is_catalog();
@@ -87,7 +87,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 self.write_version(place.to_vec(), &right, None)?;
             }
             Stored::Row(ComparedRow::Version { version: known, .. }) if known.stamp == right.stamp => {
-                if let Merge::Joined(joined) = merge(Sound, Some(&right), &known) {
+                if let Merge::Joined(joined) = merge(Some(&right), &known) {
                     // Keep the annotations (values changed after the write, such as tags) that this datacenter has
                     // added since the comparison.
                     right = *joined;

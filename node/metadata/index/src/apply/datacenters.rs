@@ -6,7 +6,7 @@
 //! Invariant: a change includes the stamp (the timestamp of the last change) of the row that is to be replaced. The
 //! change is refused if the stored row has a different stamp.
 
-use meridian_types::{Plant, Stamp};
+use meridian_types::Stamp;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -15,7 +15,7 @@ use crate::rows::Row;
 use crate::rows::datacenter_rows::{DatacenterRefusal, DatacenterRow, DatacenterState, merge_datacenter};
 use crate::{keys, queries};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn change_datacenter(
         &mut self,
         stamp: Stamp,

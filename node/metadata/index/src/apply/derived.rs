@@ -7,7 +7,7 @@
 
 use meridian_replicator::OriginCursor;
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
-use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -24,7 +24,7 @@ use crate::rows::{
 };
 use crate::{keys, queries};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Deletes the current object, which must have the stamp `read`.
     pub(super) fn delete_read(
         &mut self,

@@ -4,7 +4,6 @@
 //! has committed.
 
 use meridian_replicator::DeliveryProgress;
-use meridian_types::Plant;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -12,7 +11,7 @@ use crate::queries::event_rows::EventMove;
 use crate::rows::Row;
 use crate::{keys, queries};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn move_events(&mut self, moves: Vec<EventMove>) -> Result<(), MachineError> {
         for EventMove { target, progress } in moves {
             let row = keys::event_progress(target.bucket, &target.id);

@@ -7,7 +7,7 @@
 //!   that version has been replaced since.
 //! - In every datacenter, the write set that restores a version also removes that version from the reclaim queue.
 
-use meridian_types::{BucketId, DatacenterId, ObjectKey, Plant, Planted, Stamp};
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -62,7 +62,7 @@ impl Operation {
     }
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Replaces or deletes a lost version. `lost` is the stamp of that version. `to` names the row in the reclaim queue
     /// that holds the version to restore.
     pub(super) fn fall_back(
@@ -80,7 +80,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let existing = queries::version_row(self.view, bucket, &key, version)?;
         let is_old_name = |row: &ObjectVersion| match to.as_ref().map(|to| to.superseded) {
-            Some(Superseded::Version(old)) => is_end_of_loan(row, old) && !self.plant.has(Planted::OldNameNotRestored),
+            Some(Superseded::Version(old)) => is_end_of_loan(row, old) && !Planted::OldNameNotRestored.is_enabled(),
             Some(Superseded::Part { .. }) | None => false,
         };
         let Some(existing) = existing.filter(|row| row.stamp == lost && (row.kind.is_visible() || is_old_name(row)))

@@ -7,7 +7,7 @@
 //! - A removal by the import itself loses against every client write, even against an older write that arrives after
 //!   the removal.
 
-use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -18,7 +18,7 @@ use crate::queries::lost_versions::replacement;
 use crate::rows::locks::Bypass;
 use crate::rows::{ObjectVersion, Original, VersionId, VersionKind, VersionMode};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Stores an imported version. The outcome is `PreconditionFailed` if the version already exists, or if a client
     /// has changed its row. The row then stays unchanged.
     pub(super) fn import(
@@ -31,7 +31,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     ) -> Result<Outcome, MachineError> {
         let existing = queries::version_row(self.view, bucket, &key, new.mode.version_id(stamp))?;
         let is_taken = existing.is_some_and(|existing| !may_replace(&existing, &new));
-        if is_taken && !self.plant.has(Planted::ImportOverwritesWrites) {
+        if is_taken && !Planted::ImportOverwritesWrites.is_enabled() {
             return Ok(Outcome::PreconditionFailed);
         }
         self.put(stamp, bucket, key, new, condition)
@@ -75,7 +75,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     }
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Removes an imported version that no longer exists at the source. Also removes a delete marker from a bucket
     /// without versioning; such a bucket uses delete markers only during an import. The outcome is `PreconditionFailed`
     /// if a client has changed the row.

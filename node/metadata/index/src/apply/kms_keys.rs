@@ -1,6 +1,6 @@
 //! Creates and changes the rows of KMS keys in the catalog. The outcomes are those of changes of users.
 
-use meridian_types::{Plant, Stamp};
+use meridian_types::Stamp;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -10,7 +10,7 @@ use crate::queries::kms_rows::{KmsKeyChange, KmsKeyRow, kms_key_row};
 use crate::rows::Row;
 use crate::rows::user_rows::UserRefusal;
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn change_kms_key(
         &mut self,
         stamp: Stamp,

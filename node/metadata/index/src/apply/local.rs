@@ -8,7 +8,7 @@
 //!   another datacenter), `Misdirected` (it was sent to the wrong datacenter or raft group) or `TookTooLong` (it is a
 //!   retry, and its first attempt may have been forgotten).
 
-use meridian_types::{Plant, Planted, RequestId, Timestamp, UploadId};
+use meridian_types::{Planted, RequestId, Timestamp, UploadId};
 use serde::{Deserialize, Serialize};
 
 use crate::apply::Apply;
@@ -36,7 +36,7 @@ pub(super) enum Remembered {
 
 row!(Remembered, RememberedRequest, 1);
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn local(&mut self, proposals: Vec<Proposal>) -> Result<Vec<Outcome>, MachineError> {
         if self.state.is_incomplete {
             return Ok(vec![Outcome::Incomplete; proposals.len()]);
@@ -74,7 +74,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         // still checked, because these stamps determine the order of the reclaim queue, in which rows wait until their
         // bytes may be deleted.
         let is_late = stamp.timestamp <= self.state.greatest;
-        if is_late && !self.plant.has(Planted::StampOrderNotChecked) {
+        if is_late && !Planted::StampOrderNotChecked.is_enabled() {
             return Ok(Outcome::Restamp { above: self.state.greatest });
         }
         let outcome = match operation {

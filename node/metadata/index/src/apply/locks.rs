@@ -9,7 +9,7 @@
 //!   superseded it. Its bytes are kept until no concurrent lock can arrive (`StableTimes::reclaimable`).
 //! - Until `Operation::GuardLocks`, rows without guards are treated exactly as feature level 2 treats them.
 
-use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
+use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -23,7 +23,7 @@ use crate::rows::locks::{Bypass, Locks, SHARES_CHUNKS};
 use crate::rows::merge::{Merge, merge, outranks};
 use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// The locks of a version.
     pub(super) fn locks_of(&self, body: &ObjectBody) -> Result<Locks, MachineError> {
         let mut locks = Locks::of(&body.attributes, body.annotations.as_deref());
@@ -73,7 +73,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if incoming.stamp != existing.stamp {
             queued.extend(versions_superseded_by(self.view, bucket, key, id, incoming.stamp)?);
         }
-        let rivals = Rivals::of(self.plant, [existing, incoming].into_iter().chain(queued.iter().filter_map(version)));
+        let rivals = Rivals::of([existing, incoming].into_iter().chain(queued.iter().filter_map(version)));
         if !rivals.rows.iter().any(ObjectVersion::has_guards) {
             return Ok(false);
         }
@@ -81,13 +81,13 @@ impl<P: Plant> Apply<'_, '_, P> {
         if winner.body().is_some() && rivals.rows.iter().any(|row| is_end_of_loan(row, winner.stamp)) {
             self.mark_shared_chunks(bucket);
         }
-        if is_same(self.plant, winner, existing) {
+        if is_same(winner, existing) {
             if winner != existing {
                 self.view.put(place.to_vec(), winner.encode());
             }
         } else {
             self.replace_version((bucket, key), place, winner, Some(existing))?;
-            if !is_same(self.plant, winner, incoming) {
+            if !is_same(winner, incoming) {
                 self.save_tombstone(winner.stamp, place)?;
             }
         }
@@ -114,7 +114,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let place = keys::reclaim_version(winner.max(loser.stamp), bucket, key, loser.stamp);
         let Some(ReclaimRow::Version(queued)) = queries::read(self.view, &place)? else { return Ok(loser) };
-        Ok(match merge(self.plant, Some(&loser), &queued) {
+        Ok(match merge(Some(&loser), &queued) {
             Merge::Joined(joined) => *joined,
             Merge::Incoming { .. } | Merge::Existing { .. } | Merge::Same => loser,
         })
@@ -125,15 +125,15 @@ impl<P: Plant> Apply<'_, '_, P> {
     fn requeue(
         &mut self,
         (bucket, key): (BucketId, &ObjectKey),
-        rivals: &Rivals<P>,
+        rivals: &Rivals,
         queued: &[Reclaimable],
         met: [Stamp; 2],
     ) -> Result<(), MachineError> {
         let winner = rivals.winner();
         for row in &rivals.rows {
             let superseding = winner.stamp.max(row.stamp);
-            let (is_winner, mut is_queued) = (is_same(self.plant, row, winner), false);
-            for found in queued.iter().filter(|found| version(found).is_some_and(|it| is_same(rivals.plant, it, row))) {
+            let (is_winner, mut is_queued) = (is_same(row, winner), false);
+            for found in queued.iter().filter(|found| version(found).is_some_and(|it| is_same(it, row))) {
                 // A row must leave the queue if it has won, and must move if it was superseded by a row that has lost.
                 let successor = rivals.rows.iter().find(|other| other.stamp == found.superseding);
                 let is_orphan = found.superseding != superseding
@@ -160,7 +160,7 @@ impl<P: Plant> Apply<'_, '_, P> {
                 }
             } else if row.version == VersionId::Null
                 && met.contains(&row.stamp)
-                && merge(self.plant, Some(row), winner) == (Merge::Incoming { concurrent: true })
+                && merge(Some(row), winner) == (Merge::Incoming { concurrent: true })
             {
                 self.record_loser(bucket, key, winner.stamp, row)?;
             }
@@ -170,43 +170,42 @@ impl<P: Plant> Apply<'_, '_, P> {
 }
 
 /// The writes and removals that compete for one row, each with all annotations that are known for it.
-struct Rivals<P> {
-    plant: P,
+struct Rivals {
     /// Never empty.
     rows: Vec<ObjectVersion>,
 }
 
-impl<P: Plant> Rivals<P> {
-    fn of<'r>(plant: P, found: impl Iterator<Item = &'r ObjectVersion>) -> Self {
+impl Rivals {
+    fn of<'r>(found: impl Iterator<Item = &'r ObjectVersion>) -> Self {
         let mut rows: Vec<ObjectVersion> = Vec::new();
         for row in found {
-            match rows.iter_mut().find(|known| is_same(plant, known, row)) {
+            match rows.iter_mut().find(|known| is_same(known, row)) {
                 None => rows.push(row.clone()),
                 Some(known) => {
-                    if let Merge::Joined(joined) = merge(plant, Some(&*known), row) {
+                    if let Merge::Joined(joined) = merge(Some(&*known), row) {
                         *known = *joined;
                     }
                 }
             }
         }
-        Self { plant, rows }
+        Self { rows }
     }
 
     /// The version that `row` would replace although it had not seen that version's lock.
     fn outlived_by(&self, row: &ObjectVersion) -> Option<&ObjectVersion> {
-        self.rows.iter().find(|locked| locked.outlives(row) && outranks(self.plant, row, locked))
+        self.rows.iter().find(|locked| locked.outlives(row) && outranks(row, locked))
     }
 
     fn winner(&self) -> &ObjectVersion {
         let standing = self.rows.iter().filter(|row| self.outlived_by(row).is_none());
-        let winner = standing.reduce(|best, row| if outranks(self.plant, row, best) { row } else { best });
+        let winner = standing.reduce(|best, row| if outranks(row, best) { row } else { best });
         winner.expect("the lowest row replaces nothing, so no lock outlives it")
     }
 }
 
 /// Whether both rows come from one write. Equal stamps do not prove this for derived rows.
-fn is_same(plant: impl Plant, one: &ObjectVersion, other: &ObjectVersion) -> bool {
-    !outranks(plant, one, other) && !outranks(plant, other, one)
+fn is_same(one: &ObjectVersion, other: &ObjectVersion) -> bool {
+    !outranks(one, other) && !outranks(other, one)
 }
 
 fn version(found: &Reclaimable) -> Option<&ObjectVersion> {

@@ -12,7 +12,7 @@
 //! a bounded number of entries.
 
 use meridian_replicator::{Cursor, LogEntry, OriginCursor};
-use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Stamp, Timestamp};
+use meridian_types::{DatacenterId, EntryHash, LogPosition, Planted, Sequence, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -24,7 +24,7 @@ use crate::queries::reclaim::ENTRIES_TRIMMED_MAX;
 use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::{FALL_BACK_DATACENTER, Row, VersionKind};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Removes the entries of a log up to `through`, but never the newest entry of the log. Returns true if more
     /// entries remain to be removed.
     pub(super) fn cut_log(&mut self, origin: DatacenterId, through: OriginCursor) -> Result<bool, MachineError> {
@@ -87,7 +87,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         // lost write, although it was logged later. So the timestamp does not show whether every member has the
         // tombstone. The tombstone therefore gets no marker, and is kept.
         let is_dated = stamp.datacenter.get() != FALL_BACK_DATACENTER;
-        if is_there && is_dated && !self.plant.has(Planted::CutTombstonesForgotten) {
+        if is_there && is_dated && !Planted::CutTombstonesForgotten.is_enabled() {
             self.view.put(keys::due_tombstone(stamp, object_row), Vec::new());
         }
         Ok(())

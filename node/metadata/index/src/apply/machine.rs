@@ -5,7 +5,7 @@
 //! response on every node. Invalid input produces a response, not an error. An error means damage and stops the group.
 
 use bytes::Bytes;
-use meridian_types::{DatacenterId, PartitionId, Plant, RecordError, Sound};
+use meridian_types::{DatacenterId, PartitionId, RecordError};
 
 use crate::apply;
 use crate::command::Command;
@@ -65,25 +65,12 @@ pub struct IndexMachine {
 
 impl Machine for IndexMachine {
     fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
-        PlantedMachine { machine: *self, plant: Sound }.apply(view, command)
+        let command = Command::decode(command).map_err(MachineError::Command)?;
+        Ok(apply::apply(self, view, command)?.encode())
     }
 
     fn query(&self, view: &dyn KvRead, query: &[u8]) -> Bytes {
         crate::query::respond(view, query)
-    }
-}
-
-/// An `IndexMachine` with deliberate ("planted") bugs, which a simulation must detect.
-#[derive(Debug, Clone, Copy)]
-pub struct PlantedMachine<P: Plant> {
-    pub machine: IndexMachine,
-    pub plant: P,
-}
-
-impl<P: Plant> Machine for PlantedMachine<P> {
-    fn apply(&self, view: &mut Overlay<'_>, command: &[u8]) -> Result<Bytes, MachineError> {
-        let command = Command::decode(command).map_err(MachineError::Command)?;
-        Ok(apply::apply(&self.machine, self.plant, view, command)?.encode())
     }
 }
 

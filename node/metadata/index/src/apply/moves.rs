@@ -7,7 +7,7 @@
 //! of the old key wins against the tombstone.
 
 use meridian_replicator::OriginCursor;
-use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Stamp, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -24,7 +24,7 @@ use crate::rows::locks::Bypass;
 use crate::rows::{FALL_BACK_DATACENTER, ObjectBody, ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 use crate::{keys, queries};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn lend_chunks(
         &mut self,
         stamp: Stamp,
@@ -103,7 +103,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         old_names: Vec<OldName>,
         body: &ObjectBody,
     ) {
-        if stamp.datacenter == self.datacenter() || !self.plant.has(Planted::OldNamesNotNoted) {
+        if stamp.datacenter == self.datacenter() || !Planted::OldNamesNotNoted.is_enabled() {
             let row = RenameRow { incarnation, bucket, old_names, chunks: body.chunks.clone() };
             self.view.put(keys::rename(stamp), row.to_record());
         }
@@ -117,7 +117,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if name.lent.timestamp <= decisions_forgotten(self.horizon) {
             return Ok(Outcome::LoanDecided(LoanDecision::Forgotten));
         }
-        if !self.plant.has(Planted::LateMoveAccepted) {
+        if !Planted::LateMoveAccepted.is_enabled() {
             self.view.put(decision, DecisionRow { taken: None }.to_record());
         }
         self.stamped(stamp);
@@ -199,7 +199,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         tombstone: ObjectVersion,
         chunks: Vec<ChunkRef>,
     ) -> Result<(), MachineError> {
-        if !self.plant.has(Planted::MovedBytesReclaimed) {
+        if !Planted::MovedBytesReclaimed.is_enabled() {
             self.put_moved(bucket, key, version, &MovedRow { moved, chunks });
         }
         let existing = queries::version_row(self.view, bucket, key, VersionId::Null)?;

@@ -5,7 +5,7 @@
 //! exactly when its row is written.
 
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, MUTATION_SIZE_MAX};
-use meridian_types::{BucketId, ObjectKey, Plant, Stamp};
+use meridian_types::{BucketId, ObjectKey, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -98,7 +98,7 @@ impl Before {
     }
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn put(
         &mut self,
         stamp: Stamp,

@@ -9,7 +9,7 @@
 //! number of entries; the horizon only rises.
 
 use meridian_replicator::{Cursor, LogEntry, OriginCursor};
-use meridian_types::{DatacenterId, EntryHash, LogPosition, Plant, Planted, Sequence, Timestamp};
+use meridian_types::{DatacenterId, EntryHash, LogPosition, Planted, Sequence, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -22,7 +22,7 @@ use crate::queries::{self, LOG_HASH_LENGTH};
 use crate::rows::Row;
 use crate::rows::chunks::ChunkRef;
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn reclaimed(&mut self, rows: &[ReclaimName]) -> Result<(), MachineError> {
         let through = queries::stable(self.view)?.data;
         let has_loans = !queries::open_loans(self.view, 1)?.is_empty();
@@ -52,7 +52,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     /// stamp. Checking that stamp is enough: horizons lie at multiples of `HORIZON_STEP`, and all stamps of a run lie
     /// between the same two multiples. So either all needles of a run are at or below the horizon, or none is.
     pub(super) fn is_behind_horizon(&self, chunks: &[ChunkRef]) -> bool {
-        let has_horizon = self.horizon > Timestamp::ZERO && !self.plant.has(Planted::HorizonIgnored);
+        let has_horizon = self.horizon > Timestamp::ZERO && !Planted::HorizonIgnored.is_enabled();
         has_horizon && chunks.iter().any(|chunk| chunk.stamp <= self.horizon)
     }
 
@@ -67,7 +67,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         };
         let through = through.min(released);
         // events-wait-for-accept: keep the local entries whose events the webhooks have not accepted yet.
-        let hold = match origin == self.datacenter() && !self.plant.has(Planted::EventLogTrimmed) {
+        let hold = match origin == self.datacenter() && !Planted::EventLogTrimmed.is_enabled() {
             true => EventHold::read(self.view, last.sequence)?,
             false => None,
         };

@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use meridian_replicator::{Batch, CheckedBatch, Cursor, LogEntry, LogHead, OriginCursor, check_batch};
-use meridian_types::{BucketId, EntryHash, ObjectKey, Plant, Planted, Stamp};
+use meridian_types::{BucketId, EntryHash, ObjectKey, Planted, Stamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -27,7 +27,7 @@ use crate::queries::{self, LOG_HASH_LENGTH, derived};
 use crate::rows::catalog_rows::StoredBucket;
 use crate::rows::{ObjectVersion, Row, VersionId, VersionKind, VersionMode};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn remote(&mut self, batch: &Batch) -> Result<RemoteOutcome, MachineError> {
         let origin = batch.after.origin;
         // The local log has no stored cursor. A batch of the local log must begin at the log's head instead.
@@ -52,7 +52,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         // This deliberate bug, which the simulation must find, saves the cursor before the rows, so that a crash
         // between the two loses a row.
-        let rows_lost = usize::from(self.plant.has(Planted::CursorBeforeRows));
+        let rows_lost = usize::from(Planted::CursorBeforeRows.is_enabled());
         mutations.truncate(mutations.len().saturating_sub(rows_lost));
         for ((entry, hash, encoded), mutation) in entries.into_iter().zip(mutations) {
             self.keep_entry(&entry, hash, &encoded);
@@ -182,7 +182,7 @@ impl<P: Plant> Apply<'_, '_, P> {
     fn merge_mutation(&mut self, entry: LogEntry, mutation: Mutation) -> Result<(), MachineError> {
         let (stamp, origin) = (entry.stamp, entry.cursor());
         // stamps-only-rise: a later local write must get a greater stamp than every row that can be read here.
-        if !self.plant.has(Planted::RemoteStampNotMerged) {
+        if !Planted::RemoteStampNotMerged.is_enabled() {
             self.state.greatest = self.state.greatest.max(stamp.timestamp);
         }
         if let Mutation::Renamed { bucket, body, old_names, .. } = &mutation {

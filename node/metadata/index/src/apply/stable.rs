@@ -14,7 +14,7 @@
 //! the entry of its latest change; one command releases a bounded number of rows.
 
 use meridian_replicator::{LogEntry, StableTimes};
-use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Plant, Planted, Stamp, Timestamp};
+use meridian_types::{BucketId, BucketName, DatacenterId, ObjectKey, Planted, Stamp, Timestamp};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -60,7 +60,7 @@ enum Target {
     Nothing,
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Records the stable times and releases the rows that are stamped up to them. Returns true if more rows may be
     /// due.
     ///
@@ -73,7 +73,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         }
         let before = queries::stable_row(self.view)?;
         let mut row = StableRow { times: before.times.max(times), released: before.released.clone() };
-        let through = if self.plant.has(Planted::TombstoneDroppedEarly) {
+        let through = if Planted::TombstoneDroppedEarly.is_enabled() {
             self.state.closed
         } else {
             row.times.settled // reclaim-after-all-members: only rows that all members have seen

@@ -8,7 +8,7 @@
 //! - Each loser of concurrent writes is recorded as a conflict (concurrency-without-clocks).
 //! - A part of a multipart upload moves either to the reclaim queue or to an object, never to both.
 
-use meridian_types::{BucketId, ObjectKey, Plant, Stamp, UploadId};
+use meridian_types::{BucketId, ObjectKey, Stamp, UploadId};
 
 use crate::apply::Apply;
 use crate::apply::machine::{CONFLICTS_KEPT_MAX, MachineError};
@@ -19,7 +19,7 @@ use crate::queries::guards_locks;
 use crate::rows::merge::{Merge, merge};
 use crate::rows::{ConflictRow, LostWrite, ObjectVersion, Part, ReclaimRow, Row, VersionId, VersionKind};
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Merges a version, local or remote, into its row; `existing` is the current content of that row.
     pub(super) fn place(
         &mut self,
@@ -39,7 +39,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         if self.place_under_locks((bucket, key), &row, &incoming, existing.as_ref())? {
             return Ok(());
         }
-        let (winner, loser, concurrent) = match (merge(self.plant, existing.as_ref(), &incoming), existing) {
+        let (winner, loser, concurrent) = match (merge(existing.as_ref(), &incoming), existing) {
             (Merge::Same, _) => return Ok(()),
             (Merge::Joined(joined), _) => {
                 self.view.put(row, joined.encode());

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use md5::{Digest, Md5};
 use meridian_types::limits::{CHUNKS_IN_ROW_MAX, PART_NUMBER_MAX, PART_SIZE_MIN};
-use meridian_types::{BucketId, ObjectKey, Plant, Planted, Stamp, UploadId};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp, UploadId};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -31,7 +31,7 @@ pub(super) struct Choice {
     pub(super) checksums: Vec<Checksum>,
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn create_upload(
         &mut self,
         stamp: Stamp,
@@ -116,7 +116,7 @@ impl<P: Plant> Apply<'_, '_, P> {
             return Ok(Outcome::PreconditionFailed);
         }
         let used: Vec<(u16, u64)> = chosen.iter().map(|(number, part)| (*number, part.size)).collect();
-        let also_queued = if self.plant.has(Planted::CompletedPartsReclaimed) { chosen.clone() } else { Vec::new() };
+        let also_queued = if Planted::CompletedPartsReclaimed.is_enabled() { chosen.clone() } else { Vec::new() };
         let body = match assemble(chosen, row.attributes, checksums) {
             Ok(body) => body,
             Err(outcome) => return Ok(outcome),

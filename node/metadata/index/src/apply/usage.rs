@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use meridian_types::{BucketId, ObjectKey, Plant, Planted};
+use meridian_types::{BucketId, ObjectKey, Planted};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -27,7 +27,7 @@ pub(super) struct UsageChanges {
     buckets: BTreeMap<BucketId, Usage>,
 }
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Continues the initial count, which adds up the rows that were written before the partition kept usage counts.
     /// Returns true if more rows are left.
     pub(super) fn count_usage(&mut self, rows_max: u32) -> Result<bool, MachineError> {
@@ -91,7 +91,7 @@ impl<P: Plant> Apply<'_, '_, P> {
         version: (Option<u64>, Option<u64>),
         current: (Option<u64>, Option<u64>),
     ) -> Result<(), MachineError> {
-        let forgets = self.plant.has(Planted::OverwrittenBytesCounted) && version.1.is_some();
+        let forgets = Planted::OverwrittenBytesCounted.is_enabled() && version.1.is_some();
         let replaced = version.0.filter(|_| !forgets);
         if replaced != version.1 && self.is_counted(row)? {
             replace(&mut self.usage_of(bucket)?.versions, replaced, version.1);

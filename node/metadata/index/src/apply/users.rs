@@ -7,7 +7,7 @@
 //! - An access key is refused if, as far as this datacenter knows, another user already has it.
 //! - Every change of a row increments `USER_CHANGES`. Caches use this counter to detect that they are outdated.
 
-use meridian_types::{Plant, Stamp};
+use meridian_types::Stamp;
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -22,7 +22,7 @@ use crate::{keys, queries};
 
 type Refused<T> = Result<Result<T, UserRefusal>, MachineError>;
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     pub(super) fn change_user(
         &mut self,
         stamp: Stamp,

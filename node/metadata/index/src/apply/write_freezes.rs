@@ -14,7 +14,7 @@
 //!   marker. The search for abandoned freezes (those that a coordinator failed to lift) uses the markers, and so skips
 //!   deleted buckets.
 
-use meridian_types::{BucketId, Plant, Planted};
+use meridian_types::{BucketId, Planted};
 
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
@@ -28,7 +28,7 @@ use crate::{keys, queries};
 /// freezes within seconds, so a greater number means that something is wrong.
 pub const ATTEMPTS_MAX: usize = 64;
 
-impl<P: Plant> Apply<'_, '_, P> {
+impl Apply<'_, '_> {
     /// Sets (`raised` is true) or lifts one attempt's write freeze. Returns false if the freeze could not be set
     /// because `ATTEMPTS_MAX` other attempts have already frozen the bucket.
     pub(super) fn write_freeze(
@@ -150,11 +150,11 @@ impl<P: Plant> Apply<'_, '_, P> {
         let Some(row) = queries::read::<WriteFreezeRow>(self.view, &keys::write_freeze(bucket))? else {
             return Ok(None);
         };
-        if !row.attempts.is_empty() && !self.plant.has(Planted::WriteFreezeIgnored) {
+        if !row.attempts.is_empty() && !Planted::WriteFreezeIgnored.is_enabled() {
             return Ok(Some(Outcome::Frozen));
         }
         let home = row.home.and_then(|home| home.datacenter).filter(|home| *home != self.datacenter());
-        Ok(home.filter(|_| !self.plant.has(Planted::HomeIgnored)).map(|home| Outcome::HomeElsewhere { home }))
+        Ok(home.filter(|_| !Planted::HomeIgnored.is_enabled()).map(|home| Outcome::HomeElsewhere { home }))
     }
 
     /// Whether an attempt still holds its write freeze here.

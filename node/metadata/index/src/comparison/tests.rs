@@ -2,7 +2,6 @@
 //! reported as a difference. Every row that was changed outside `apply` must be found and corrected.
 
 use meridian_replicator::StableTimes;
-use meridian_types::Sound;
 use proptest::prelude::*;
 
 use super::*;
@@ -17,7 +16,7 @@ const DATACENTERS: u8 = 3;
 
 /// Compares a partition of two datacenters, and then compares again those keys for which a change was in transit.
 fn compare(here: &Group, there: &Group) -> Vec<Difference> {
-    let mut comparison = Comparison::new(here.machine, Sound);
+    let mut comparison = Comparison::new(here.machine);
     let mut found: Vec<Difference> = Vec::new();
     for _ in 0..2 {
         while let Some(request) = comparison.next(&here.kv).unwrap() {
@@ -214,7 +213,7 @@ fn one_row_among_many_is_found_with_few_requests() {
     here.pull(&there);
     let row = keys::object_null(BUCKET, &key("key 3777"));
     spoil(&mut there, &row, 2);
-    let mut comparison = Comparison::new(here.machine, Sound);
+    let mut comparison = Comparison::new(here.machine);
     let (mut requests, mut found) = (0, Vec::new());
     while let Some(request) = comparison.next(&here.kv).unwrap() {
         requests += 1;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use meridian_replicator::{LogEntry, OriginCursor};
-use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Sound, Timestamp};
+use meridian_types::{BucketId, DatacenterId, ObjectKey, Sequence, Timestamp};
 
 use crate::command::Mutation;
 use crate::error::IndexError;
@@ -45,7 +45,7 @@ pub(crate) fn logged_row(
             };
             written.map(|mut written| {
                 for known in [version, second] {
-                    if let Merge::Joined(joined) = merge(Sound, Some(&written), &known) {
+                    if let Merge::Joined(joined) = merge(Some(&written), &known) {
                         written = *joined;
                     }
                 }
@@ -117,7 +117,7 @@ pub(crate) fn newest_kept(
             let change = version_in(entry(row, value)?).filter(|(of, at, _)| (*of, at) == (bucket, key));
             let change = change.filter(|(_, _, change)| change.version == version.version);
             if let Some((_, _, change)) = change {
-                match merge(Sound, Some(&last), &change) {
+                match merge(Some(&last), &change) {
                     Merge::Incoming { .. } => last = change,
                     Merge::Joined(joined) => last = *joined,
                     Merge::Existing { .. } | Merge::Same => {}

@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use meridian_replicator::{ComparisonPoint, ReplicaPosition};
-use meridian_types::{BucketId, ObjectKey, Plant, Planted, Sound, Stamp};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -166,7 +166,7 @@ impl ComparedRow {
     fn join(&self, other: &Self) -> Option<Self> {
         let joined = |one: &Self, other: &Self| match (one, other) {
             (Self::Version { bucket, key, version }, Self::Version { version: incoming, .. }) => {
-                let version = match merge(Sound, Some(version), incoming) {
+                let version = match merge(Some(version), incoming) {
                     Merge::Incoming { .. } => incoming.clone(),
                     Merge::Existing { .. } | Merge::Same => version.clone(),
                     Merge::Joined(joined) => joined,
@@ -204,7 +204,6 @@ impl Stored {
 /// Compares the values that two datacenters store under the same key. Each value comes with the position up to which
 /// its datacenter had applied the logs.
 pub(crate) fn judge(
-    plant: impl Plant,
     (one, one_at): (Stored, &ReplicaPosition),
     (other, other_at): (Stored, &ReplicaPosition),
 ) -> Verdict {
@@ -214,7 +213,7 @@ pub(crate) fn judge(
         row.tombstone().is_some_and(|stamp| stamp.timestamp <= one_at.settled.max(other_at.settled))
     };
     let is_missing_in = |row: &ComparedRow, at: &ReplicaPosition| {
-        let is_expected = plant.has(Planted::FlightIsDifference);
+        let is_expected = Planted::FlightIsDifference.is_enabled();
         !is_expected && row.stamps().into_iter().any(|stamp| !at.has(stamp))
     };
     match (one, other) {

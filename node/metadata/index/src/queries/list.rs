@@ -10,7 +10,7 @@
 //! Invariants: a common prefix is listed only if there is a visible object under it; after finding that object, the
 //! scan skips the other keys under the prefix; tombstones, delete markers and older versions are never listed.
 
-use meridian_types::{BucketId, ObjectKey, Plant, Planted, Sound, Stamp};
+use meridian_types::{BucketId, ObjectKey, Planted, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -48,21 +48,7 @@ pub struct ListPage {
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<ListPage, IndexError> {
-    list_planted(Sound, kv, bucket, query)
-}
-
-/// Like `list`, but `plant` can enable deliberate bugs, to check that a simulation finds them.
-///
-/// # Errors
-/// As `list`.
-pub fn list_planted(
-    plant: impl Plant,
-    kv: &dyn KvRead,
-    bucket: BucketId,
-    query: &ListQuery,
-) -> Result<ListPage, IndexError> {
     let mut listing = Listing {
-        plant,
         bucket,
         prefix: &query.prefix,
         delimiter: query.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty()),
@@ -88,12 +74,7 @@ pub fn list_planted(
 
 /// Lists a bucket with versions. The current version of a key is either the null version or the newest version that has
 /// a version id. The rows of these two versions sort first among the rows of the key.
-fn list_versioned<P: Plant>(
-    kv: &dyn KvRead,
-    start: &[u8],
-    end: &[u8],
-    listing: &mut Listing<'_, P>,
-) -> Result<(), IndexError> {
+fn list_versioned(kv: &dyn KvRead, start: &[u8], end: &[u8], listing: &mut Listing<'_>) -> Result<(), IndexError> {
     let bucket = listing.bucket;
     // A null version that is not listed yet, because a newer version of its key may follow.
     let mut pending: Option<(ObjectKey, Current)> = None;
@@ -182,8 +163,7 @@ impl Current {
 }
 
 /// A page that is being assembled.
-struct Listing<'q, P: Plant> {
-    plant: P,
+struct Listing<'q> {
     bucket: BucketId,
     prefix: &'q str,
     delimiter: Option<&'q str>,
@@ -191,12 +171,12 @@ struct Listing<'q, P: Plant> {
     page: ListPage,
 }
 
-impl<P: Plant> Listing<'_, P> {
+impl Listing<'_> {
     /// The row key at which the scan starts, if the page begins after the item `after`.
     fn start_after(&self, after: &str) -> Vec<u8> {
         match common_prefix(self.prefix, self.delimiter, after) {
             Some(common_prefix) => self.behind(common_prefix),
-            None if self.plant.has(Planted::ListLosesRange) => self.behind(after),
+            None if Planted::ListLosesRange.is_enabled() => self.behind(after),
             None => keys::objects_after(self.bucket, after),
         }
     }

@@ -20,7 +20,7 @@
 //! `RenameRow` from an earlier incarnation of that log still exists.
 
 use meridian_replicator::OriginCursor;
-use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Plant, Planted, Sound, Stamp, Timestamp};
+use meridian_types::{BucketId, DatacenterId, Incarnation, ObjectKey, Planted, Stamp, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
@@ -80,20 +80,6 @@ pub fn old_names(
     key: &ObjectKey,
     version: &ObjectVersion,
 ) -> Result<Option<Vec<OldName>>, IndexError> {
-    old_names_planted(Sound, kv, own, key, version)
-}
-
-/// `old_names`, with the deliberate bugs that `plant` enables. A simulation must find these bugs.
-///
-/// # Errors
-/// As `old_names`.
-pub fn old_names_planted(
-    plant: impl Plant,
-    kv: &dyn KvRead,
-    own: DatacenterId,
-    key: &ObjectKey,
-    version: &ObjectVersion,
-) -> Result<Option<Vec<OldName>>, IndexError> {
     let Some(body) = version.body().filter(|_| version.version == VersionId::Null) else { return Ok(None) };
     // Bytes are deleted only by the datacenter that owns their volume. So only that datacenter can ensure that the
     // bytes belong to a single key. A version from an earlier incarnation may have been renamed already, and some log
@@ -103,7 +89,7 @@ pub fn old_names_planted(
         return Ok(None);
     }
     let earlier = read::<RenameRow>(kv, &keys::rename(version.stamp))?;
-    let earlier = earlier.filter(|_| !plant.has(Planted::EarlierNamesForgotten));
+    let earlier = earlier.filter(|_| !Planted::EarlierNamesForgotten.is_enabled());
     let mut names = earlier.map_or_else(Vec::new, |row| row.old_names);
     // A name from before a copy shares no bytes with this object, and may be in another bucket.
     names.retain(|name| !is_derived(name.version));

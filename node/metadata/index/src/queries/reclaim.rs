@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use meridian_replicator::{Cursor, OriginCursor};
-use meridian_types::{BucketId, DatacenterId, NeedleKey, ObjectKey, Plant, Planted, Sequence, Sound, Stamp};
+use meridian_types::{BucketId, DatacenterId, NeedleKey, ObjectKey, Sequence, Stamp};
 use meridian_types::{Timestamp, UploadId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -110,17 +110,7 @@ impl Reclaimable {
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn reclaimable(kv: &dyn KvRead, limit: usize) -> Result<Vec<Reclaimable>, IndexError> {
-    reclaimable_planted(Sound, kv, limit)
-}
-
-/// `reclaimable`, with deliberate bugs that `plant` can enable, to test that a simulation finds them.
-///
-/// # Errors
-/// As `reclaimable`.
-pub fn reclaimable_planted(plant: impl Plant, kv: &dyn KvRead, limit: usize) -> Result<Vec<Reclaimable>, IndexError> {
-    let times = stable(kv)?;
-    let through = if plant.has(Planted::ReclaimedAtStableMeta) { times.meta } else { times.data };
-    superseded_after(kv, None, through, limit)
+    superseded_after(kv, None, stable(kv)?.data, limit)
 }
 
 /// Like `reclaimable`, but starts after a row, and returns only rows whose successors are stamped at or below

@@ -10,7 +10,7 @@
 use std::cmp::Ordering;
 
 use meridian_replicator::{CursorVector, OriginCursor, Precedence, is_concurrent, precedence};
-use meridian_types::{Plant, Planted, Stamp};
+use meridian_types::{Planted, Stamp};
 
 use crate::rows::catalog_rows::{BucketRow, SettingName, StoredBucket};
 use crate::rows::user_rows::{GroupRow, UserRow, join};
@@ -43,7 +43,7 @@ pub enum Merge {
 ///
 /// A row also loses against a version with a lock that it had not seen (locks-outlive-unseen-removals). For such rows,
 /// the result of several merges depends on their order. So `apply` considers all rows of such a version at once.
-pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &ObjectVersion) -> Merge {
+pub fn merge(existing: Option<&ObjectVersion>, incoming: &ObjectVersion) -> Merge {
     let Some(existing) = existing else { return Merge::Incoming { concurrent: false } };
     let lost = |winner: &ObjectVersion, loser: &ObjectVersion| {
         let deletes = !winner.kind.is_visible() && !loser.kind.is_visible();
@@ -52,7 +52,7 @@ pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &Obj
             && !loser.is_imported()
             && were_concurrent((winner.stamp, &winner.cursors), (loser.stamp, loser.origin))
     };
-    match rank(plant, existing, incoming) {
+    match rank(existing, incoming) {
         Precedence::Incoming if existing.outlives(incoming) => Merge::Existing { concurrent: true },
         Precedence::Existing if incoming.outlives(existing) => Merge::Incoming { concurrent: true },
         Precedence::Incoming => Merge::Incoming { concurrent: lost(incoming, existing) },
@@ -62,12 +62,12 @@ pub fn merge(plant: impl Plant, existing: Option<&ObjectVersion>, incoming: &Obj
 }
 
 /// Whether `row` wins against `other` if no lock is involved.
-pub(crate) fn outranks(plant: impl Plant, row: &ObjectVersion, other: &ObjectVersion) -> bool {
-    matches!(rank(plant, other, row), Precedence::Incoming)
+pub(crate) fn outranks(row: &ObjectVersion, other: &ObjectVersion) -> bool {
+    matches!(rank(other, row), Precedence::Incoming)
 }
 
-fn rank(plant: impl Plant, existing: &ObjectVersion, incoming: &ObjectVersion) -> Precedence {
-    let by_stamp = match precedence(plant, existing.stamp, incoming.stamp) {
+fn rank(existing: &ObjectVersion, incoming: &ObjectVersion) -> Precedence {
+    let by_stamp = match precedence(existing.stamp, incoming.stamp) {
         // Two datacenters may derive different rows from one version, and these rows have the same stamp.
         Precedence::Same if is_derived(incoming.stamp) => match derived_rank(incoming).cmp(&derived_rank(existing)) {
             Ordering::Greater => Precedence::Incoming,
@@ -77,7 +77,7 @@ fn rank(plant: impl Plant, existing: &ObjectVersion, incoming: &ObjectVersion) -
         other => other,
     };
     match (existing.is_imported(), incoming.is_imported()) {
-        _ if plant.has(Planted::ImportOverwritesWrites) => by_stamp,
+        _ if Planted::ImportOverwritesWrites.is_enabled() => by_stamp,
         (true, false) => Precedence::Incoming,
         (false, true) => Precedence::Existing,
         (true, true) | (false, false) => by_stamp,

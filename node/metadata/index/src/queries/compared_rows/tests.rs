@@ -1,7 +1,5 @@
 //! Tests of `judge`: two datacenters compare one key after applying different parts of the logs.
 
-use meridian_types::Sound;
-
 use super::*;
 use crate::testing::{BUCKET, body, dc, key, stamp, time, version};
 
@@ -28,8 +26,8 @@ fn winner(stored: Stored) -> Verdict {
 }
 
 fn compare(one: (Stored, &ReplicaPosition), other: (Stored, &ReplicaPosition)) -> Verdict {
-    let verdict = judge(Sound, one.clone(), other.clone());
-    assert_eq!(verdict, judge(Sound, other, one), "the verdict depends on which datacenter compares");
+    let verdict = judge(one.clone(), other.clone());
+    assert_eq!(verdict, judge(other, one), "the verdict depends on which datacenter compares");
     verdict
 }
 

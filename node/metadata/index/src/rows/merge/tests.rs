@@ -1,6 +1,6 @@
 //! Tests that merges are commutative, associative and idempotent. Also tests which writes count as concurrent.
 
-use meridian_types::{BucketId, BucketName, Sound, Stamp};
+use meridian_types::{BucketId, BucketName, Stamp};
 use proptest::prelude::{Just, Strategy, prop_assert_eq, prop_oneof, proptest};
 
 use super::{Merge, merge, merge_bucket, merge_group, merge_user};
@@ -50,7 +50,7 @@ fn any_annotated() -> impl Strategy<Value = ObjectVersion> {
 }
 
 fn join(existing: Option<ObjectVersion>, incoming: ObjectVersion) -> ObjectVersion {
-    match (merge(Sound, existing.as_ref(), &incoming), existing) {
+    match (merge(existing.as_ref(), &incoming), existing) {
         (Merge::Joined(joined), _) => *joined,
         (Merge::Incoming { .. }, _) | (_, None) => incoming,
         (Merge::Existing { .. } | Merge::Same, Some(existing)) => existing,
@@ -178,7 +178,7 @@ proptest! {
             Merge::Incoming { concurrent } | Merge::Existing { concurrent } => concurrent,
             Merge::Same | Merge::Joined(_) => false,
         };
-        prop_assert_eq!(concurrent(merge(Sound, Some(&a), &b)), concurrent(merge(Sound, Some(&b), &a)));
+        prop_assert_eq!(concurrent(merge(Some(&a), &b)), concurrent(merge(Some(&b), &a)));
     }
 
     #[test]
@@ -237,13 +237,13 @@ fn writes_conflict_only_if_the_winner_had_not_seen_the_loser() {
     let existing = version(stamp(10, 1), 7, &[], object());
     let knew = version(stamp(20, 2), 1, &[(1, 7)], object());
     let did_not = version(stamp(20, 2), 1, &[(1, 6)], object());
-    assert_eq!(merge(Sound, Some(&existing), &knew), Merge::Incoming { concurrent: false });
-    assert_eq!(merge(Sound, Some(&existing), &did_not), Merge::Incoming { concurrent: true });
-    assert_eq!(merge(Sound, Some(&knew), &existing), Merge::Existing { concurrent: false });
-    assert_eq!(merge(Sound, Some(&did_not), &existing), Merge::Existing { concurrent: true });
+    assert_eq!(merge(Some(&existing), &knew), Merge::Incoming { concurrent: false });
+    assert_eq!(merge(Some(&existing), &did_not), Merge::Incoming { concurrent: true });
+    assert_eq!(merge(Some(&knew), &existing), Merge::Existing { concurrent: false });
+    assert_eq!(merge(Some(&did_not), &existing), Merge::Existing { concurrent: true });
     let same_origin = version(stamp(20, 1), 8, &[], object());
-    assert_eq!(merge(Sound, Some(&existing), &same_origin), Merge::Incoming { concurrent: false });
+    assert_eq!(merge(Some(&existing), &same_origin), Merge::Incoming { concurrent: false });
     let delete = |raw, dc| version(stamp(raw, dc), 1, &[], VersionKind::Tombstone);
-    assert_eq!(merge(Sound, Some(&delete(1, 1)), &delete(2, 2)), Merge::Incoming { concurrent: false });
-    assert_eq!(merge(Sound, Some(&existing), &delete(11, 2)), Merge::Incoming { concurrent: true });
+    assert_eq!(merge(Some(&delete(1, 1)), &delete(2, 2)), Merge::Incoming { concurrent: false });
+    assert_eq!(merge(Some(&existing), &delete(11, 2)), Merge::Incoming { concurrent: true });
 }

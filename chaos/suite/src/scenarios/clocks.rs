@@ -1,0 +1,178 @@
+//! Wrong clocks. They must destroy nothing, stop no other node, and leave no trace when they are right again.
+
+use anyhow::{Context, Result};
+use meridian_simulator::{ClockFault, Link};
+
+use super::scene::{SIZES, Scene, pass, put, request};
+use super::{Scenario, scenario, shape};
+use crate::requests::Request;
+
+const DAY_MS: i64 = 86_400_000;
+const YEAR_MS: i64 = 365 * DAY_MS;
+/// Objects expire after 1000 of the short days of lifecycle rules, which is less than two hours.
+const RULE: &str = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter></Filter>\
+    <Expiration><Days>1000</Days></Expiration></Rule></LifecycleConfiguration>";
+
+pub fn all() -> Vec<Scenario> {
+    vec![
+        scenario!(reclaim_after_a_clock_jump, shape(3, 1)),
+        scenario!(expiry_during_a_clock_jump, shape(2, 1)),
+        scenario!(start_decades_ahead, shape(2, 1), UnconfirmedTimeTrusted, WallClockStamped),
+        scenario!(expiry_after_a_start_hours_ahead, shape(2, 1), UnconfirmedTimeTrusted),
+        scenario!(time_server_a_year_ahead, shape(2, 3), UnconfirmedTimeTrusted),
+        scenario!(start_after_a_month, shape(2, 1)),
+        scenario!(one_fast_clock_of_three, shape(1, 3).partitions(4)),
+        scenario!(write_after_a_read_from_a_fast_clock, shape(2, 1), RemoteStampNotMerged, WallClockWins),
+    ]
+}
+
+/// Sets clocks ahead by a year, and back after some seconds.
+async fn jump_for(scene: Scene<'_>, places: &str, seconds: u64) {
+    scene.jump(places, YEAR_MS);
+    pass(seconds).await;
+    scene.jump(places, -YEAR_MS);
+}
+
+/// Moves the clocks of some nodes and that of the clients, whose signatures would otherwise be refused.
+fn jump_with_clients(scene: Scene<'_>, places: &str, ms: i64) {
+    scene.jump(places, ms);
+    scene.simulator().change_clock(0, ClockFault::Jump(ms));
+}
+
+/// Stores an object and a blob that expire within two hours. Returns the requests that read them.
+async fn begin_with_expiring_data(scene: Scene<'_>) -> Result<[Request; 2]> {
+    scene.begin().await?;
+    pass(10).await;
+    scene.insist("dc-a", Request::s3("PUT", "/bucket?lifecycle").document(RULE)).await?;
+    scene.put("dc-a", "key", 1).await?;
+    let assigned = scene.insist("dc-a", Request::rest("GET", "/dir/assign?ttl=1h")).await?.json();
+    let blob = format!("/{}", assigned["fid"].as_str().context("a fid")?);
+    scene.call("dc-a", Request::rest("PUT", &blob).body("a blob"), 201).await?;
+    scene.settle().await?;
+    Ok([request("GET", "key"), Request::rest("GET", blob)])
+}
+
+async fn check_unharmed(scene: Scene<'_>, reads: [Request; 2]) -> Result<()> {
+    scene.settle().await?;
+    for read in reads {
+        scene.insist("dc-a", read).await?;
+    }
+    Ok(())
+}
+
+/// Reclaim must not wait until the time that a wrong clock has once shown.
+async fn reclaim_after_a_clock_jump(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    for place in ["dc-a", "dc-b", "dc-c"] {
+        jump_for(scene, place, 8).await;
+        pass(5).await;
+    }
+    scene.insist("dc-a", put("key", 1)).await?;
+    scene.put("dc-a", "key", 2).await.map(drop)
+}
+
+/// An expiry that was decided by a wrong clock must not be committed when the clock is right again.
+async fn expiry_during_a_clock_jump(scene: Scene<'_>) -> Result<()> {
+    let reads = begin_with_expiring_data(scene).await?;
+    for seconds in [2, 3, 5, 8, 11] {
+        pass(5).await;
+        jump_for(scene, "dc-a", seconds).await;
+    }
+    check_unharmed(scene, reads).await
+}
+
+/// Seventy years ahead, all certificates look expired, so no peer can contradict the node. One year ahead, its only
+/// peer is no majority.
+async fn start_decades_ahead(scene: Scene<'_>) -> Result<()> {
+    let reads = begin_with_expiring_data(scene).await?;
+    for ms in [70 * YEAR_MS, YEAR_MS] {
+        scene.kill("dc-a").await?;
+        scene.jump("dc-a", ms);
+        scene.start("dc-a");
+        pass(20).await;
+        scene.put("dc-b", "beside", 2).await?;
+        scene.jump("dc-a", -ms);
+        check_unharmed(scene, reads.clone()).await?;
+    }
+    Ok(())
+}
+
+/// A node can't distinguish a wrong time zone from a long stop. It serves, but lets nothing expire until another
+/// datacenter has the same time.
+async fn expiry_after_a_start_hours_ahead(scene: Scene<'_>) -> Result<()> {
+    begin_with_expiring_data(scene).await?;
+    scene.kill("dc-a").await?;
+    jump_with_clients(scene, "dc-a", DAY_MS / 4);
+    scene.start("dc-a");
+    scene.insist("dc-a", put("later", 2)).await?;
+    pass(90).await;
+    scene.expect("dc-a", "key", Some(1)).await?;
+    scene.jump("dc-b", DAY_MS / 4);
+    let status = async || scene.send("dc-a", request("GET", "key")).await.status;
+    scene.until(status, |status| *status == 404).await.map(drop)
+}
+
+/// All nodes of a datacenter follow the same wrong time server, and so agree with each other.
+async fn time_server_a_year_ahead(scene: Scene<'_>) -> Result<()> {
+    let reads = begin_with_expiring_data(scene).await?;
+    jump_for(scene, "dc-a", 20).await;
+    check_unharmed(scene, reads).await
+}
+
+/// After a long stop, the date is confirmed by another datacenter or by the operator. The last datacenter needs
+/// neither.
+async fn start_after_a_month(scene: Scene<'_>) -> Result<()> {
+    let stop_for_a_month = async |places| {
+        scene.kill(places).await?;
+        jump_with_clients(scene, places, 30 * DAY_MS);
+        scene.start(places);
+        anyhow::Ok(())
+    };
+    scene.begin().await?;
+    scene.put("dc-a", "key", 1).await?;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    scene.node("dc-b").machine.set(("timing", "unconfirmed_days_max", 31))?;
+    stop_for_a_month("dc-a,dc-b").await?;
+    scene.insist("dc-b", put("other", 2)).await?;
+    scene.not_ready("dc-a", "timing.unconfirmed_days_max").await?;
+    scene.expect("dc-a", "key", Some(1)).await?;
+    scene.heal_links(cut)?;
+    scene.settle().await?;
+    scene.forget("dc-a", "dc-b").await?;
+    stop_for_a_month("dc-a").await
+}
+
+async fn one_fast_clock_of_three(scene: Scene<'_>) -> Result<()> {
+    let write_beside = async || {
+        for (size, place) in SIZES.zip(["dc-a-2", "dc-a-3"].into_iter().cycle()) {
+            scene.insist(place, put(&size.to_string(), size)).await?;
+        }
+        anyhow::Ok(())
+    };
+    scene.begin().await?;
+    scene.kill("dc-a-1").await?;
+    scene.jump("dc-a-1", 600_000);
+    scene.start("dc-a-1");
+    scene.not_ready("dc-a-1", "clock").await?;
+    write_beside().await?;
+    scene.kill("dc-a-1").await?;
+    write_beside().await?;
+    scene.jump("dc-a-1", -600_000);
+    scene.start("dc-a-1");
+    scene.settle().await?;
+    scene.put_all("dc-a-1", "again", SIZES).await
+}
+
+/// A write wins against what its client has read, although that has a later time by the wall clocks.
+async fn write_after_a_read_from_a_fast_clock(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.jump("dc-a", 400);
+    for key in ["a", "b", "c", "d"] {
+        let first = scene.put("dc-a", key, 1).await?;
+        scene.call("dc-b", request("GET", key).after(&first), 200).await?;
+        scene.put("dc-b", key, 2).await?;
+        pass(2).await;
+        scene.expect("dc-a,dc-b", key, Some(2)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! Datacenters that lose all disks and are rebuilt, that return to an old disk, that leave, or that are forgotten.
+
+use anyhow::{Context, Result, ensure};
+use meridian_simulator::Link;
+use serde_json::Value as Json;
+
+use super::scene::{SIZES, Scene, mentions, pass, put, row, rows};
+use super::{Scenario, scenario, shape};
+use crate::testbed::{BULK_CUT, DiskChange};
+
+pub fn all() -> Vec<Scenario> {
+    vec![
+        scenario!(rebuild_without_a_peer, shape(3, 1)),
+        scenario!(rebuild_until_a_peer_is_forgotten, shape(3, 1)),
+        scenario!(rebuild_after_lost_bytes, shape(2, 1), LostWritesNotReverted),
+        scenario!(rebuild_after_deletes, shape(2, 1), LogsPulledBeforeCopy),
+        scenario!(rebuild_of_three_nodes, shape(2, 3)),
+        scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
+        scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
+    ]
+}
+
+async fn begin_with_objects(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a", "before", SIZES).await?;
+    scene.settle().await
+}
+
+/// dc-a has an empty disk and reaches no other datacenter. It must not conclude that it is new. Its configuration still
+/// names dc-c, for which it must not wait.
+async fn rebuild_without_a_peer(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.forget("dc-b", "dc-c").await?;
+    scene.put("dc-a", "late", 1).await?;
+    scene.settle().await?;
+    scene.kill("dc-b").await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    pass(60).await;
+    ensure!(!scene.send("dc-a", put("alone", 1)).await.is_definite(), "dc-a responds as if it were new");
+    scene.start("dc-b");
+    scene.insist("dc-a", put("after", 2)).await?;
+    scene.settle().await?;
+    scene.expect_all("dc-a", "before", SIZES).await?;
+    scene.expect("dc-a", "late", Some(1)).await?;
+    scene.expect("dc-b", "after", Some(2)).await
+}
+
+async fn rebuild_until_a_peer_is_forgotten(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.kill("dc-c").await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    scene.not_ready("dc-a", "dc-c").await?;
+    scene.forget("dc-b", "dc-c").await?;
+    scene.settle().await?;
+    scene.expect_all("dc-a", "before", SIZES).await
+}
+
+/// The rows of the last writes of dc-a reach dc-b, but their bytes do not. These writes are reverted and listed.
+async fn rebuild_after_lost_bytes(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put("dc-a", "overwritten", 50_000).await?;
+    scene.settle().await?;
+    let cut = scene.impair("dc-a", "dc-b", BULK_CUT)?;
+    scene.put("dc-a", "overwritten", 50_001).await?;
+    scene.put("dc-a", "created", 50_002).await?;
+    pass(5).await;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.heal_links(cut)?;
+    scene.start("dc-a");
+    scene.settle().await?;
+    scene.expect("dc-a,dc-b", "overwritten", Some(50_000)).await?;
+    scene.expect("dc-a,dc-b", "created", None).await?;
+    let lost = scene.json("dc-a", "dc lost-writes dc-a").await;
+    let listed: Vec<_> = rows(&lost).map(|write| (write["key"].as_str(), write["now"]["size"].as_u64())).collect();
+    ensure!(listed == [(Some("created"), None), (Some("overwritten"), Some(50_000))], "{lost}");
+    Ok(())
+}
+
+/// The log of dc-b still has the writes that dc-a has deleted, and the tombstones are gone.
+async fn rebuild_after_deletes(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    for round in 0..3 {
+        let key = format!("deleted/{round}");
+        scene.put("dc-b", &key, 50_000).await?;
+        scene.settle().await?;
+        scene.delete("dc-a", &key).await?;
+        pass(30).await;
+        scene.change_disks("dc-a", DiskChange::Wipe).await?;
+        scene.start("dc-a");
+        scene.settle().await?;
+        scene.expect("dc-a,dc-b", &key, None).await?;
+    }
+    Ok(())
+}
+
+/// Two nodes must wait for the third, because they can't know whether its disk has survived.
+async fn rebuild_of_three_nodes(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a-1,dc-a-2");
+    pass(20).await;
+    ensure!(scene.send("dc-a-1", put("early", 1)).await.status == 0, "two nodes have begun without the third");
+    scene.start("dc-a-3");
+    scene.settle().await?;
+    scene.expect_all("dc-a", "before", SIZES).await?;
+    for node in ["dc-a-1", "dc-a-2", "dc-a-3"] {
+        scene.put(node, node, 30_000).await?;
+        scene.settle().await?;
+        scene.expect("dc-b-2", node, Some(30_000)).await?;
+    }
+    // Each volume has two replicas again.
+    scene.kill("dc-a-2").await?;
+    scene.expect_all("dc-a-1", "before", SIZES).await?;
+    scene.start("dc-a-2");
+    Ok(())
+}
+
+/// dc-a returns to an old disk while it is cut off, and its log grows past the cursor of dc-b. The two histories must
+/// not be mixed, and the status must say why.
+async fn old_disk_during_a_cut(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.change_disks("dc-a", DiskChange::Backup).await?;
+    scene.start("dc-a");
+    scene.insist("dc-a", put("forgotten", 1)).await?;
+    scene.settle().await?;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    scene.change_disks("dc-a", DiskChange::Restore).await?;
+    scene.start("dc-a");
+    scene.insist("dc-a", put("alone/0", 0)).await?;
+    scene.put_all("dc-a", "alone", 1..5).await?;
+    scene.heal_links(cut)?;
+    scene.shown("dc-b", "replication status", |status| mentions(&status["links"], "another history")).await?;
+    ensure!(scene.list("dc-b", "").await?.keys().eq(["forgotten"]), "two histories were mixed");
+    ensure!(scene.call("dc-a", put("late", 1), 503).await?.text().contains("went back in time"));
+    scene.forget("dc-b", "dc-a").await
+}
+
+/// dc-a is forgotten. The datacenter that has the only mirror of its objects is then removed.
+async fn removal_of_an_heir(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    let volumes = scene.json("dc-a", "volume list").await;
+    let filled = rows(&volumes).find(|volume| volume["committed"].as_u64() > Some(10_000)).context("a volume")?;
+    let is_in_b = *row(&filled["copies"], "datacenter", "dc-b") != Json::Null;
+    let (heir, last) = if is_in_b { ("dc-b", "dc-c") } else { ("dc-c", "dc-b") };
+    scene.forget(last, "dc-a").await?;
+    scene.run(last, &format!("dc remove {heir}")).await?;
+    scene.retire(&scene.at(heir)).await?;
+    scene.expect_all(last, "before", SIZES).await
+}

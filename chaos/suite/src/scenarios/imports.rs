@@ -1,0 +1,72 @@
+//! Imports from another store, which is a second cluster of one node.
+
+use anyhow::{Result, ensure};
+
+use super::scene::{SIZES, Scene, pass, put};
+use super::{Scenario, scenario, shape};
+use crate::cluster::Node;
+use crate::requests::Request;
+use crate::testbed::Stop;
+
+pub fn all() -> Vec<Scenario> {
+    vec![
+        scenario!(import_through_crashes, shape(1, 3).partitions(2)),
+        scenario!(import_of_a_forgotten_datacenter, shape(2, 1)),
+    ]
+}
+
+/// Fills the other store, and starts the import, which takes about 15 seconds. With versioning, an object that is
+/// imported twice shows up as a second version.
+async fn begin(scene: Scene<'_>) -> Result<Node> {
+    let source = scene.start_other_store().await?;
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    let bucket = [Request::s3("PUT", "/bucket"), Request::s3("PUT", "/bucket?versioning").document(versioning)];
+    for request in bucket.into_iter().chain(SIZES.map(|size| put(&format!("old/{size}"), size))) {
+        request.insist(scene.0, &source).await?;
+    }
+    pass(15).await;
+    let (port, keys) = (source.machine.port, crate::cluster::key_options()?);
+    scene.run("dc-a", &format!("import start old --bandwidth 20KiB --from http://127.0.0.1:{port} {keys}")).await?;
+    Ok(source)
+}
+
+async fn versions(scene: Scene<'_>, node: &Node) -> Result<Vec<[String; 4]>> {
+    let listing = Request::s3("GET", "/bucket?versions").insist(scene.0, node).await?.xml();
+    let fields = ["Key", "ETag", "LastModified", "IsLatest"];
+    Ok(listing.all("Version").map(|version| fields.map(|field| version.text_of(field).to_owned())).collect())
+}
+
+/// Ends the import, switches the other store off, and compares the two.
+async fn cut_over(scene: Scene<'_>, place: &str, source: &Node) -> Result<()> {
+    scene.run(place, "import cut-over old").await?;
+    let (expected, status) = (versions(scene, source).await?, scene.json(place, "import status old").await);
+    ensure!(status["errors"] == 0, "{status}");
+    scene.testbed.stop(&source.machine, Stop::Kill).await?;
+    ensure!(versions(scene, &scene.node(place)).await? == expected, "versions are lost or doubled");
+    scene.expect_all(place, "old", SIZES).await
+}
+
+/// The other store stands still, and each node is killed in turn, so that the importing one is among them.
+async fn import_through_crashes(scene: Scene<'_>) -> Result<()> {
+    let source = begin(scene).await?;
+    pass(6).await;
+    let status = scene.json("dc-a", "import status old").await;
+    ensure!(status["state"] != "following", "the import has ended before the faults: {status}");
+    scene.simulator().pause(source.machine.number, std::time::Duration::from_secs(20));
+    for node in ["dc-a-1", "dc-a-2", "dc-a-3"] {
+        scene.restart(node).await?;
+        pass(6).await;
+    }
+    scene.shown("dc-a", "import status old", |status| status["state"] == "following").await?;
+    cut_over(scene, "dc-a", &source).await
+}
+
+async fn import_of_a_forgotten_datacenter(scene: Scene<'_>) -> Result<()> {
+    let source = begin(scene).await?;
+    scene.shown("dc-a", "import status old", |status| status["state"] == "following").await?;
+    scene.kill("dc-a").await?;
+    put("later", 1).insist(scene.0, &source).await?;
+    scene.forget("dc-b", "dc-a").await?;
+    cut_over(scene, "dc-b", &source).await?;
+    scene.expect("dc-b", "later", Some(1)).await
+}

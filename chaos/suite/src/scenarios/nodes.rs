@@ -1,0 +1,118 @@
+//! Faults and commands that concern single nodes of a datacenter.
+
+use anyhow::{Context, Result, ensure};
+use meridian_env::disk::Fault;
+
+use super::scene::{Scene, pass, put, request, row, rows};
+use super::{Scenario, scenario, shape};
+use crate::testbed::{BULK_CUT, LOGS_CUT, Stop};
+
+pub fn all() -> Vec<Scenario> {
+    let small_volumes = shape(2, 3).with("limits", "volume_size_mib", 1).with("timing", "silent_after_ms", 900_000);
+    vec![
+        scenario!(node_commands, shape(2, 3).code([1, 0, 0])),
+        scenario!(session_on_a_failed_disk, shape(2, 1)),
+        scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
+        scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
+        scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
+        scenario!(delete_after_a_missed_commit, shape(1, 3), MissedCommitBlocksDeletes),
+        scenario!(link_failure_at_a_former_leader, shape(2, 3), OldPullFailureReported),
+    ]
+}
+
+/// The commands find a node of any datacenter, and a removal ends even if it is about the first node of the ready file.
+async fn node_commands(scene: Scene<'_>) -> Result<()> {
+    scene.settle().await?;
+    for line in ["node drain dc-b-2", "node drain --undo dc-b-2", "node remove dc-a-1", "node remove dc-a-1"] {
+        scene.eventually("C17", "", async || scene.command(None, line).await).await?;
+    }
+    scene.retire(&scene.at("dc-a-1")).await
+}
+
+/// A request that waits for a causal token must end, even if the node's raft groups have stopped.
+async fn session_on_a_failed_disk(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.simulator().disk_faults(scene.node("dc-b").machine.number).plan(Fault::Write, ".log", 0);
+    pass(15).await;
+    let stored = scene.put("dc-a", "key", 1).await?;
+    ensure!(scene.send("dc-b", request("GET", "key").after(&stored)).await.status != 0, "there is no response");
+    scene.restart("dc-b").await
+}
+
+/// Only one node can sync its volumes, so no write can have the two copies that the code demands.
+async fn failed_sync_of_the_second_copy(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    pass(5).await;
+    scene.put("dc-a-1", "before", 50_000).await?;
+    let others = scene.at("dc-a-2,dc-a-3");
+    others.iter().for_each(|node| scene.simulator().disk_faults(node.machine.number).plan(Fault::Sync, ".data", 0));
+    ensure!(!scene.send("dc-a-1", put("key", 50_001)).await.call.is_done(), "it is acknowledged with one copy");
+    scene.hold(&others, Stop::PowerCut).await?;
+    scene.release(&others);
+    scene.expect("dc-a", "before", Some(50_000)).await
+}
+
+/// The mirror of a sealed volume stays on its node. While that node is down, the status shows the writes at risk.
+async fn dead_node_with_a_mirror(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a", "large", 400_000..400_008).await?;
+    pass(20).await;
+    let volumes = scene.json("dc-a", "volume list").await;
+    let sealed = rows(&volumes).find(|it| it["state"] == "sealed" && it["committed"].as_u64() > Some(400_000));
+    let dead =
+        row(&sealed.context("a sealed volume")?["copies"], "role", "mirror")["node"].as_str().context("a node")?;
+    scene.kill(dead).await?;
+    pass(40).await;
+    let status = scene.json("dc-a", "replication status").await;
+    ensure!(row(&status["exposure"], "datacenter", "dc-a")["writes_without_copy"].as_u64() > Some(0), "{status}");
+    scene.start(dead);
+    Ok(())
+}
+
+/// The primary seals a volume with an append that its secondary never received, and is then lost. The earlier object
+/// must get its second copy again.
+async fn node_lost_after_a_seal_without_the_other_replica(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put("dc-a-2", "kept", 50_000).await?;
+    pass(5).await;
+    scene.impair("dc-a-2", "dc-a-1,dc-a-3", BULK_CUT)?;
+    ensure!(!scene.send("dc-a-2", put("failed", 50_001)).await.call.is_done(), "it is acknowledged with one copy");
+    pass(20).await;
+    scene.retire(&scene.at("dc-a-2")).await?;
+    pass(30).await;
+    scene.run("dc-a", "node replace dc-a-2 dc-a-4").await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    for node in ["dc-a-1", "dc-a-3"] {
+        scene.kill(node).await?;
+        scene.expect("dc-a-4", "kept", Some(50_000)).await?;
+        scene.start(node);
+        scene.settle().await?;
+    }
+    Ok(())
+}
+
+/// The secondary does not learn that the last append of a volume was committed. Its bytes must still be reclaimed.
+async fn delete_after_a_missed_commit(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    pass(5).await;
+    scene.put("dc-a-1", "key", 50_000).await?;
+    let cut = scene.impair("dc-a-1", "dc-a-2,dc-a-3", BULK_CUT)?;
+    scene.simulator().reset_connections(scene.node("dc-a-1").machine.number);
+    pass(5).await;
+    scene.heal_links(cut)?;
+    scene.delete("dc-a-2", "key").await.map(drop)
+}
+
+/// A node leads for a while, fails to pull, and returns its leaderships. The status must show the link as healed.
+async fn link_failure_at_a_former_leader(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.kill("dc-b-1").await?;
+    pass(5).await;
+    scene.start("dc-b-1");
+    // The leaderships return after eight seconds. Only one node of dc-a fails, so dc-a does not count as silent.
+    pass(7).await;
+    let cut = scene.impair("dc-a-1", "dc-b", LOGS_CUT)?;
+    pass(10).await;
+    scene.heal_links(cut)
+}
