@@ -224,7 +224,7 @@ struct Response {
     sibling: Option<NodeId>,
 }
 
-/// Queries `nodes` in turn until one replies. If this node's disk is unused, also queries each remaining node once.
+/// Queries `nodes` until one replies. If this node's disk is unused, also queries each remaining node once.
 /// There are two reasons: a remaining node may remember a later boot than the first node does, and every node must
 /// learn that a disk was lost.
 async fn query_peer(
@@ -238,12 +238,16 @@ async fn query_peer(
         config.dialer.channel(&node.grpc, identity, &name, &config.timings)
     });
     let channels = channels.collect::<Result<Vec<_>, _>>()?;
-    loop {
-        for (index, channel) in channels.iter().enumerate() {
+    let channels = &channels;
+    // Each node is retried by itself. Over a long link, a first request times out while its connection is being made,
+    // so trying the nodes in turn could use up the whole wait.
+    let query = |index: usize| async move {
+        tokio::time::sleep(RETRY_PAUSE * index as u32).await;
+        loop {
             let requested_at = clock.wall();
             let (caller, unused_disk) = (config.local.caller(), disk == DiskState::Unused);
             let request = BootRequest { caller, unused_disk };
-            match boot(channel, request.clone()).await {
+            match boot(&channels[index], request.clone()).await {
                 Ok(reply) => {
                     let offset_ms = offset_ms(requested_at, clock.wall(), Timestamp::from_raw(reply.wall));
                     let others = channels.iter().enumerate().filter(|(other, _)| unused_disk && *other != index);
@@ -261,8 +265,12 @@ async fn query_peer(
                 }
                 Err(_) => {}
             }
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+    match (0..channels.len()).map(query).collect::<FuturesUnordered<_>>().next().await {
+        Some(outcome) => outcome,
+        None => std::future::pending().await, // a datacenter without nodes never responds
     }
 }
 

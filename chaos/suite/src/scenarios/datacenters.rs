@@ -1,4 +1,4 @@
-//! Datacenters that lose all disks and are rebuilt, that return to an old disk, that leave, or that are forgotten.
+//! Datacenters that join, lose all disks and are rebuilt, return to an old disk, leave, or are forgotten.
 
 use anyhow::{Context, Result, ensure};
 use meridian_simulator::Link;
@@ -6,6 +6,7 @@ use serde_json::Value as Json;
 
 use super::scene::{SIZES, Scene, mentions, pass, put, row, rows};
 use super::{Scenario, scenario, shape};
+use crate::plan::Settings;
 use crate::testbed::{BULK_CUT, DiskChange};
 
 pub fn all() -> Vec<Scenario> {
@@ -17,6 +18,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
+        scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5) }),
     ]
 }
 
@@ -148,4 +150,13 @@ async fn removal_of_an_heir(scene: Scene<'_>) -> Result<()> {
     scene.run(last, &format!("dc remove {heir}")).await?;
     scene.retire(&scene.at(heir)).await?;
     scene.expect_all(last, "before", SIZES).await
+}
+
+/// A new connection takes longer than one request of a booting node may. The node must still reach the others.
+async fn joining_five_distant_nodes(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-b --nodes 1").await).await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    scene.expect_all("dc-b", "before", SIZES).await
 }
