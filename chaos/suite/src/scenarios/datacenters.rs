@@ -18,7 +18,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
-        scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5) }),
+        scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
     ]
 }
 
