@@ -279,7 +279,8 @@ async fn a_node_restarts_in_place_after_its_metadata_store_runs_out_of_space() -
     s3.create_bucket(BUCKET).await?;
     cluster.kill("dc-a")?;
     let metadata = cluster.node_directory("dc-a").join("data/meta").canonicalize()?;
-    let inject = "inject=write:error=ENOSPC:when=200";
+    // During the delay, other writers queue up. They get an error without the cause, and often report it first.
+    let inject = "inject=write:error=ENOSPC:delay_enter=1500ms:when=200";
     let words = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", "trace=write", "-e", inject];
     // Inject the fault only into the store's write-ahead log. The number of the next log file is unknown, so pass all
     // likely file names to strace.
@@ -303,7 +304,7 @@ async fn a_node_restarts_in_place_after_its_metadata_store_runs_out_of_space() -
         }
         cluster.log("dc-a").contains("starting again in place")
     };
-    wait_until("a restart in place", RETURNED, has_restarted).await?;
+    wait_until("a restart in place", RETURNED, has_restarted).await.with_context(|| cluster.log("dc-a"))?;
     let is_back = async || s3.get(BUCKET, "none").await.is_ok_and(|found| found.is_none());
     wait_until("the node being back", NOTICE_DEADLINE, is_back).await?;
     ensure!(cluster.pid("dc-a") == process, "the process was replaced");

@@ -11,9 +11,10 @@
 
 pub(crate) mod batch;
 pub(crate) mod damage;
+mod failure;
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_env::DiskRoom;
@@ -25,6 +26,7 @@ use crate::database::{Database, Family, Seek};
 use crate::empty_ranges::Known;
 use crate::engine::batch::{Column, Writes};
 use crate::engine::damage::Damage;
+use crate::engine::failure::Failure;
 use crate::group::{GroupId, SLOT_BIT};
 
 /// Called before each sync; an `Err` counts as a sync that failed. For tests that inject disk faults.
@@ -92,7 +94,7 @@ pub(crate) struct Engine {
     pub(crate) database: Database,
     slots: RwLock<HashMap<GroupId, Slot>>,
     pub(crate) empty: Known,
-    failure: OnceLock<String>,
+    failure: Failure,
     pub(crate) damage: Damage,
     /// The last sequence number that a finished sync covers.
     synced: Mutex<u64>,
@@ -107,7 +109,7 @@ impl Engine {
         damage: Damage,
         (hook, room): (Option<SyncHook>, Option<Arc<DiskRoom>>),
     ) -> Result<Self, StoreError> {
-        let (slots, empty, failure, synced) = (RwLock::default(), Known::default(), OnceLock::new(), Mutex::new(0));
+        let (slots, empty, failure, synced) = (RwLock::default(), Known::default(), Failure::default(), Mutex::new(0));
         let engine = Self { database, slots, empty, failure, damage, synced, hook, room };
         engine.load_slots()?;
         engine.drop_unfinished_installs()?;
@@ -185,7 +187,7 @@ impl Engine {
     }
 
     pub(crate) fn check(&self) -> Result<(), StoreError> {
-        match self.failure.get() {
+        match self.failure.reason() {
             Some(reason) => Err(StoreError::Failed { reason: reason.clone() }),
             None => Ok(()),
         }
@@ -193,8 +195,7 @@ impl Engine {
 
     fn fail(&self, reason: String) -> StoreError {
         tracing::error!(%reason, "the store has failed");
-        let reason = self.failure.get_or_init(|| reason).clone();
-        StoreError::Failed { reason }
+        StoreError::Failed { reason: self.failure.record(reason).clone() }
     }
 
     /// In one atomic batch, makes `slot` the group's state, deletes the rows of the other slot, and applies `writes`.
