@@ -77,6 +77,8 @@ impl Replication {
         peers.follow_own_state(local.state_of(local.own()));
         full_copy.look_at_completeness();
         for peer in &local.config.peers {
+            // The peer's clock has reached this time, even if the peer is cut off now (time-needs-a-witness).
+            local.clock.confirm(local.meta_watermark(peer.id));
             replication.start_source(peer, committed.get(&peer.id).copied().unwrap_or(Timestamp::ZERO))?;
         }
         workers.spawn(PeriodicClosing::new(&progress.closing));
