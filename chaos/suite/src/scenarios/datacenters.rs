@@ -19,6 +19,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
         scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
+        scenario!(joining_with_too_few_nodes, shape(1, 2).code([0, 0, 1])),
     ]
 }
 
@@ -159,4 +160,15 @@ async fn joining_five_distant_nodes(scene: Scene<'_>) -> Result<()> {
     scene.adopt_new_nodes()?;
     scene.settle().await?;
     scene.expect_all("dc-b", "before", SIZES).await
+}
+
+/// A datacenter that can't meet the replica code would never become ready. Its refusal leaves nothing behind.
+async fn joining_with_too_few_nodes(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    for shape in ["--nodes 1", "--nodes 2 --racks 2"] {
+        let outcome = scene.command(None, &format!("dc add dc-b {shape}")).await;
+        ensure!(outcome.as_ref().is_err_and(|error| error.contains("--nodes or --racks")), "{outcome:?}");
+    }
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-b --nodes 2").await).await?;
+    scene.adopt_new_nodes()
 }
