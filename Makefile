@@ -127,6 +127,10 @@ chaos-processes: build ## run the same clients, faults and checkers against real
 	    $(if $(SEED),--seed $(SEED),--minutes $(MINUTES)) --report "$$CARGO_TARGET_DIR/chaos-report.txt" $(ARGS)
 	echo "wrote $$CARGO_TARGET_DIR/chaos-report.txt"
 
+chaos-coverage: install ## show which lines of the node the scenarios and some seeds run: SEEDS=n
+	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
+	bash .ci/coverage.sh $(SEEDS)
+
 chaos-cores: SEEDS = 500
 chaos-cores: install ## run the models of the pure cores, and test the repair planner: SEEDS=n [SEED=k]
 	. .ci/env.sh; build_rocksdb_archive; use_rocksdb_archive
@@ -162,4 +166,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test chaos-planted chaos-processes chaos-cores
+    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores
