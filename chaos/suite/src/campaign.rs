@@ -53,6 +53,9 @@ struct Arguments {
     /// Also write the summary to this file
     #[arg(long)]
     report: Option<PathBuf>,
+    /// Only print the settings and the steps of each seed
+    #[arg(long, conflicts_with = "minutes")]
+    dry_run: bool,
     /// Run one case in this process and directory, and print its report as JSON
     #[arg(long, hide = true)]
     child: bool,
@@ -77,8 +80,14 @@ fn campaign(arguments: &Arguments) -> Result<bool> {
         Some(minutes) => began.elapsed().as_secs() < minutes * 60,
         None => seed - first.seed < arguments.seeds,
     });
-    let cases = Mutex::new(seeds.flat_map(|seed| variants.iter().map(move |variant| Case { seed, ..variant.clone() })));
-    let results = Mutex::new(Vec::<(Case, Report)>::new());
+    let cases = seeds.flat_map(|seed| variants.iter().map(move |variant| Case { seed, ..variant.clone() }));
+    if arguments.dry_run {
+        for case in cases {
+            println!("== {case}\n{}", case.plan()?.0);
+        }
+        return Ok(true);
+    }
+    let (cases, results) = (Mutex::new(cases), Mutex::new(Vec::<(Case, Report)>::new()));
     let work = || -> Result<()> {
         let has_failed = || results.lock().expect("no panic").iter().any(|(_, report)| report.violation.is_some());
         let next = || cases.lock().expect("no panic").next();

@@ -59,6 +59,8 @@ pub struct Cluster {
     pub losses: RefCell<Vec<Loss>>,
     /// Locked while the clock of a node is far off.
     pub wrong_clock: Mutex<()>,
+    /// The skew that Meridian allows, plus all faults of clocks so far.
+    pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
     pub has_shrunk: Cell<bool>,
     /// Whether new nodes have the newest feature level, whatever the settings say.
@@ -94,6 +96,7 @@ impl Cluster {
             connections,
             losses,
             wrong_clock,
+            clock_error: Cell::new(Duration::from_millis(meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT)),
             has_shrunk,
             is_upgraded: Cell::new(false),
             began,

@@ -98,6 +98,7 @@ async fn inject_simulated(
     let sign = *pick(random, &[1, -1]);
     let change_clocks = async |change: fn(i64) -> ClockFault, amount: i64| {
         cluster.note(format!("{:?}", change(amount)));
+        cluster.clock_error.update(|error| error + Duration::from_millis(amount.unsigned_abs()));
         hosts().for_each(|host| simulator.change_clock(host, change(amount)));
         sleep(lasts).await;
         hosts().for_each(|host| simulator.change_clock(host, change(-amount)));

@@ -3,6 +3,7 @@
 //! The writes of a key have one order for the whole cluster. If a request has written or read X, and a later request
 //! in the same site or session writes or reads Y, then X comes before Y. The history is correct if these constraints
 //! have no cycle. Within one site, that is linearizability (Gibbons and Korach: "Testing shared memories", 1997).
+//! A write also comes before every write of any site that begins later by more than the error of the clocks.
 //!
 //! A read that finds no object does not say which delete it has seen. It needs one that fits.
 //!
@@ -42,10 +43,11 @@ impl Event {
         matches!(self.access, Access::Put { .. } | Access::Delete)
     }
 
-    /// Whether `later` must see what this event has written or seen.
-    fn precedes(&self, later: &Self) -> bool {
+    /// Whether `later` must see or replace what this event has written or seen.
+    fn precedes(&self, later: &Self, clock_error: Duration) -> bool {
         let is_related = (self.call.site.is_some() && self.call.site == later.call.site)
             || (self.session.is_some() && self.session == later.session)
+            || (later.is_write() && self.call.ended + clock_error < later.call.began)
             || matches!(later.access, Access::FinalRead(_));
         self.call.is_done() && self.call.ended <= later.call.began && is_related
     }
@@ -71,7 +73,8 @@ impl Order {
 }
 
 /// Returns an event that no order of the writes explains. `is_excused` says whether a write may have been lost.
-pub fn unexplained(events: &[Event], is_excused: impl Fn(&Call) -> bool) -> Option<&Event> {
+/// No two clocks have differed by more than `clock_error`.
+pub fn unexplained(events: &[Event], clock_error: Duration, is_excused: impl Fn(&Call) -> bool) -> Option<&Event> {
     let writes: Vec<(&Event, usize)> =
         events.iter().filter(|it| it.is_write() && it.call.may_be_done()).zip(1..).collect();
     assert!(writes.len() <= WRITES_MAX, "the history is too long");
@@ -101,8 +104,8 @@ pub fn unexplained(events: &[Event], is_excused: impl Fn(&Call) -> bool) -> Opti
             let mut fitting = candidates.iter().filter_map(|&write| {
                 let mut order = order.clone();
                 let fits = placed.iter().all(|&(other, theirs)| {
-                    (!other.precedes(event) || !is_kept(theirs) || order.add(theirs, write))
-                        && (!event.precedes(other) || !is_kept(write) || order.add(write, theirs))
+                    (!other.precedes(event, clock_error) || !is_kept(theirs) || order.add(theirs, write))
+                        && (!event.precedes(other, clock_error) || !is_kept(write) || order.add(write, theirs))
                 });
                 fits.then_some((write, order))
             });
@@ -147,7 +150,7 @@ mod tests {
             let call = Call { began, ended, outcome, site, is_remote: false };
             Event { call, access, session: word.contains('s').then_some(1) }
         });
-        unexplained(&events.collect::<Vec<_>>(), |write| write.site == Some(2)).is_none()
+        unexplained(&events.collect::<Vec<_>>(), Duration::from_secs(1), |write| write.site == Some(2)).is_none()
     }
 
     #[test]
@@ -171,6 +174,8 @@ mod tests {
             "aW1 bW0? aR0 aR1",
             "aW1x bR1 bW2 aF0",
             "aW1 cW2 aF0",
+            "aW1 bR0 bW2 aF1",
+            "aW1x bR0 bW2 aF0",
         ] {
             assert!(!is_correct(history), "{history}");
         }

@@ -235,7 +235,7 @@ impl Plan {
         groups.push(groups.concat());
         groups.retain(|group| !group.is_empty());
         let group = pick(random, &groups);
-        let operated_per_mille = *pick(random, &[300, 700, 1000]);
+        let operated_per_mille = *pick(random, &[400, 1000, 1000]);
         let upgrade_round = random.chance(80).then(|| random.below(2));
         plan.settings.options.extend(upgrade_round.map(|_| PREVIOUS_RELEASE));
         let (workloads, mut faults) = (some_of(random, Workload::value_variants(), 4), some_of(random, possible, 5));

@@ -244,13 +244,13 @@ impl Model for Registers {
             let keys = self.keys.borrow().clone();
             for (key, mut events) in keys.into_iter().enumerate() {
                 let (path, is_excused) = (self.path(key), |write: &Call| self.is_excused(cluster, write));
-                let wrong = unexplained(&events, is_excused);
+                let wrong = unexplained(&events, cluster.clock_error.get(), is_excused);
                 check!(cluster, "C1", &path, wrong.is_none(), "no order of the writes explains {wrong:?}");
                 let response = Request::s3("GET", &path).insist(cluster, node).await?;
                 let (value, listed) = (response.value(cluster, 0)?, listed.get(&name(key)).copied());
                 check!(cluster, "C7", &path, listed == value, "it is {value:?}, and is listed as {listed:?}");
                 events.push(Event { call: response.call, access: Access::FinalRead(value), session: None });
-                let is_last = unexplained(&events, is_excused).is_none();
+                let is_last = unexplained(&events, cluster.clock_error.get(), is_excused).is_none();
                 check!(cluster, "C2", &path, is_last, "it ends as {value:?}, so a later write or delete is lost");
                 contents.insert(path, format!("{value:?} {}", response.header("etag")));
             }
