@@ -19,6 +19,7 @@ use crate::directory::{MirrorReader, Placement, Stage};
 use crate::error::ReplicaError;
 use crate::primary_replica::BATCH_SIZE_MAX;
 use crate::protocol::WINDOW_BYTES_MAX;
+use crate::protocol::sealing::FenceResponse;
 use crate::replicas::{Inner, Replicas};
 
 /// A volume is copied in pieces of at most this size. The largest needle fits into one piece.
@@ -68,7 +69,8 @@ impl Replicas {
     /// Returns whether it did. `mirrored` is the length of the longest mirror. Call it after `copy_here` has failed.
     ///
     /// A seal that does not reach a replica may include appends that the replica never received. They were not
-    /// acknowledged, because that takes all replicas.
+    /// acknowledged, because that takes all replicas. This holds only for the file that took the appends, and not for
+    /// an unfinished copy, which can end anywhere.
     ///
     /// # Errors
     /// As `copy_here`.
@@ -76,16 +78,21 @@ impl Replicas {
         let inner = &self.inner;
         let placement = inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
         let Stage::Sealed { length } = placement.stage else { return Err(ReplicaError::NoSuchVolume(volume)) };
-        let end = inner.volumes.state(volume).filter(|status| status.filling).map(|status| status.durable);
+        let end = inner.volumes.state(volume).filter(|status| status.fenced).map(|status| status.durable);
         // A replica that misses more than can be in flight has lost acknowledged bytes, and must stay reported.
         let end_min = mirrored.max(length.saturating_sub(WINDOW_BYTES_MAX + BATCH_SIZE_MAX as u64));
         let Some(end) = end.filter(|end| (end_min..length).contains(end)) else { return Ok(false) };
         for node in inner.others(&placement).into_iter().filter(|node| !lost.contains(node)) {
-            if !inner.piece(Source::Node(node), &placement, end, 1).await.is_ok_and(|more| more.is_empty()) {
+            let has_no_more = match inner.fence_at(&placement, node).await {
+                FenceResponse::Report { length, .. } => length <= end,
+                _ => inner.piece(Source::Node(node), &placement, end, 1).await.is_ok_and(|more| more.is_empty()),
+            };
+            if !has_no_more {
                 return Ok(false);
             }
         }
         tracing::warn!(%volume, end, length, "only a lost node had the end of a volume; it is replaced by a gap");
+        inner.begin_filling(&placement).await?;
         inner.volumes.fill_with_gap(volume, end..length).await?;
         inner.volumes.seal_at(volume, placement.epoch, length).await?;
         Ok(true)
@@ -106,23 +113,55 @@ impl Replicas {
 }
 
 impl Inner {
+    /// Returns the offset of the first missing byte.
+    async fn begin_filling(&self, placement: &Placement) -> Result<u64, VolumeError> {
+        let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
+        let begun = meridian_env::spawn_blocking(move || volumes.begin_filling(header)).await;
+        begun.map_err(|_| VolumeError::ShuttingDown)?
+    }
+
+    /// Fails unless a source has bytes after `end`, where the fenced local replica ends. Until then, the replica stays
+    /// fenced, which is how `give_up_rest` recognises the file that took the appends.
+    async fn check_rest(&self, placement: &Placement, end: u64, length: u64) -> Result<(), ReplicaError> {
+        let (volumes, volume, mut reasons) = (Arc::clone(&self.volumes), placement.volume, Vec::new());
+        let committed = meridian_env::spawn_blocking(move || volumes.commit_prefix(volume, length)).await;
+        committed.map_err(|_| VolumeError::ShuttingDown)??;
+        for source in self.sources(placement) {
+            match self.piece(source, placement, end, (length - end).min(PIECE_SIZE_MAX as u64)).await {
+                Ok(bytes) if !bytes.is_empty() => return Ok(()),
+                Ok(_) => reasons.push(format!("{source:?} has only {end} bytes")),
+                Err(reason) => reasons.push(reason),
+            }
+        }
+        Err(ReplicaError::Unreadable { volume, reason: reasons.join("; ") })
+    }
+
     /// Copies a sealed volume to this node, starting at the end of the local replica.
     async fn copy(&self, placement: &Placement, length: u64) -> Result<(), ReplicaError> {
         let Placement { volume, epoch, generation, .. } = *placement;
-        let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
-        let begun = meridian_env::spawn_blocking(move || volumes.begin_filling(header)).await;
-        let mut offset = begun.map_err(|_| VolumeError::ShuttingDown)??;
+        if let Some(status) = self.volumes.state(volume).filter(|status| status.fenced && status.durable < length) {
+            self.check_rest(placement, status.durable, length).await?;
+        }
+        let mut offset = self.begin_filling(placement).await?;
         self.fenced(volume, epoch);
         if offset < length {
             tracing::info!(%volume, from = offset, length, "copying a replica from the others");
             self.take_deletes(placement).await?;
         }
-        let mut reasons = Vec::new();
+        let (mut reasons, mut previous) = (Vec::new(), None);
         let mut sources = self.sources(placement).into_iter().peekable();
         while offset < length {
             let Some(source) = sources.peek().copied() else {
                 return Err(ReplicaError::Unreadable { volume, reason: reasons.join("; ") });
             };
+            // The deletes must come from where the bytes come from. Other sources may be as empty as this copy.
+            if previous.replace(source) != Some(source)
+                && let Err(reason) = self.take_deletes_of(source, placement).await?
+            {
+                reasons.push(reason);
+                sources.next();
+                continue;
+            }
             let (size, began) = ((length - offset).min(PIECE_SIZE_MAX as u64), Instant::now());
             let progress = match self.piece(source, placement, offset, size).await {
                 Ok(bytes) => self.volumes.fill(volume, generation, offset, bytes).await.map_err(|e| e.to_string()),

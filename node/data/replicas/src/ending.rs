@@ -94,7 +94,7 @@ impl Replicas {
 }
 
 impl Inner {
-    async fn fence_at(&self, placement: &Placement, node: NodeId) -> FenceResponse {
+    pub(crate) async fn fence_at(&self, placement: &Placement, node: NodeId) -> FenceResponse {
         let is_live = self.peers.directory().is_none_or(|directory| directory.is_live(node));
         // Waiting for a dead node delays the seal. Until the volume is sealed, the data watermark (W_data, the time up
         // to which object bytes are replicated) can't advance (closed-before-watermark). So a node that gossip

@@ -213,6 +213,14 @@ impl VolumeSet {
         repair::begin_filling(&self.slot(header.volume)?.volume, header.epoch)
     }
 
+    /// Makes all bytes of a fenced replica readable, if the volume is sealed at a greater `length`. Blocks on the disk.
+    ///
+    /// # Errors
+    /// `NoSuchVolume`; `Disk`.
+    pub fn commit_prefix(&self, volume: VolumeId, length: u64) -> Result<(), VolumeError> {
+        repair::commit_prefix(&self.slot(volume)?.volume, length)
+    }
+
     /// Creates the empty mirror of another datacenter's volume. In other respects it behaves like `create`.
     ///
     /// # Errors

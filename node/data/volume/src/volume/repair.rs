@@ -131,6 +131,21 @@ pub(crate) fn recheck(volume: &Volume) {
     }
 }
 
+/// Commits all durable bytes of a fenced replica that is shorter than the volume's sealed `length`. Blocks.
+pub(crate) fn commit_prefix(volume: &Volume, length: u64) -> Result<(), VolumeError> {
+    let _lifecycle = volume.locks.lifecycle.lock();
+    let mut journal = volume.journal.lock();
+    let (phase, committed, durable) = {
+        let tail = volume.tail.lock();
+        (tail.phase, tail.committed, tail.durable)
+    };
+    if phase == Phase::Fenced && committed < durable && durable < length {
+        volume.commit_pending(&mut journal, durable)?;
+        journal.blocks.sync()?;
+    }
+    Ok(())
+}
+
 /// Prepares a replica to receive its missing bytes. Used when the replica is shorter than the volume's sealed length.
 /// Returns the offset of the first missing byte. Blocks.
 pub(crate) fn begin_filling(volume: &Volume, epoch: Epoch) -> Result<u64, VolumeError> {
