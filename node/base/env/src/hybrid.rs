@@ -37,6 +37,8 @@ const RESTART_WAIT_SKEWS_MAX: u64 = 2;
 pub struct HybridClock {
     shared: Arc<Shared>,
     config: ClockConfig,
+    /// The bound that the previous process has left.
+    earlier_bound: Timestamp,
     thread: Option<Thread>,
 }
 
@@ -99,7 +101,7 @@ impl HybridClock {
         });
         let thread = Thread::spawn("clock-bound".to_owned(), Arc::clone(&shared).persist(file));
         let thread = thread.map_err(|error| crate::DiskError::io("start the thread of", path, error))?;
-        Ok(Arc::new(Self { shared, config, thread: Some(thread) }))
+        Ok(Arc::new(Self { shared, config, earlier_bound: bound.unwrap_or(Timestamp::ZERO), thread: Some(thread) }))
     }
 
     /// Returns a stamp above everything issued or observed.
@@ -216,8 +218,10 @@ impl HybridClock {
 
     /// Why this node issues no stamps, if its clock is the reason.
     pub fn refusal(&self) -> Option<ClockError> {
-        let mut state = self.shared.state.lock();
-        self.shared.check_wall(&mut state, self.shared.clock.wall()).and_then(|()| state.guard.check_belief()).err()
+        let (mut state, wall) = (self.shared.state.lock(), self.wall());
+        let wait = ClockError::RestartWait { until: self.earlier_bound, wait_ms: self.earlier_bound.ms_since(wall) };
+        let distrust = self.shared.check_wall(&mut state, wall).and_then(|()| state.guard.check_belief()).err();
+        distrust.or_else(|| self.retry_after(&wait).is_none().then_some(wait))
     }
 
     /// The wall clock.

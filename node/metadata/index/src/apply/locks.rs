@@ -14,14 +14,49 @@ use meridian_types::{BucketId, ObjectKey, Stamp};
 use crate::apply::Apply;
 use crate::apply::machine::MachineError;
 use crate::apply::moves::is_end_of_loan;
+use crate::command::Operation;
 use crate::keys;
 use crate::kv::KvRead;
 use crate::queries::lost_versions::versions_superseded_by;
 use crate::queries::reclaim::Reclaimable;
 use crate::queries::{self, guards_locks};
+use crate::rows::attributes::Change;
 use crate::rows::locks::{Bypass, Locks, SHARES_CHUNKS};
 use crate::rows::merge::{Merge, merge, outranks};
 use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind};
+
+impl Operation {
+    /// The version that this operation removes permanently, or whose retention it changes. `None` in place of the id
+    /// means the current version.
+    pub fn endangered_version(&self) -> Option<(BucketId, &ObjectKey, Option<VersionId>)> {
+        match self {
+            Self::DeleteVersion { bucket, key, version, .. }
+            | Self::RemoveImported { bucket, key, version, .. }
+            | Self::RemoveRead { bucket, key, version, .. } => Some((*bucket, key, Some(*version))),
+            Self::Annotate { bucket, key, version, change: Change::Retention(_), .. }
+            | Self::AnnotateRead { bucket, key, version, change: Change::Retention(_), .. } => {
+                Some((*bucket, key, *version))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the locks of `row`, which is the `endangered_version`, forbid this operation at the given time.
+    pub fn is_locked_at(&self, row: &ObjectVersion, unix_ms: u64) -> bool {
+        let Some(body) = row.body() else { return false };
+        let locks = Locks::of(&body.attributes, body.annotations.as_deref());
+        !match self {
+            Self::Annotate { change: Change::Retention(new), bypass_governance, .. }
+            | Self::AnnotateRead { change: Change::Retention(new), bypass_governance, .. } => {
+                locks.allow_retention(*new, unix_ms, Bypass::governance_if(*bypass_governance))
+            }
+            Self::DeleteVersion { bypass_governance, .. } | Self::RemoveImported { bypass_governance, .. } => {
+                locks.allow_removal(unix_ms, Bypass::governance_if(*bypass_governance))
+            }
+            _ => locks.allow_removal(unix_ms, Bypass::Nothing),
+        }
+    }
+}
 
 impl Apply<'_, '_> {
     /// The locks of a version.

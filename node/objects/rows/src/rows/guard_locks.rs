@@ -20,6 +20,8 @@ use crate::error::{ObjectError, meta_error};
 /// with an older release must not delay every lock.
 const LEVEL_WAIT_MAX: Duration = Duration::from_secs(10);
 const LEVEL_PAUSE: Duration = Duration::from_millis(50);
+/// The confirmed time may be this far behind a correct wall clock, because of skew and the delay of links.
+const UNCONFIRMED_MS_MAX: u64 = 5_000;
 const UNKNOWN_LEVEL: &str = "a datacenter has not been reached since the cluster was created or upgraded, so a lock \
     might not hold there; retry when `meridian replication status` shows all datacenters";
 
@@ -37,6 +39,18 @@ pub(super) fn changes_locks(operation: &Operation) -> bool {
 }
 
 impl Rows {
+    /// Whether a lock forbids the operation at the confirmed time (time-needs-a-witness). The partition judges by the
+    /// stamp of the operation, which is too late if all clocks of the datacenter are ahead.
+    pub(super) async fn is_still_locked(&self, operation: &Operation) -> Result<bool, ObjectError> {
+        let confirmed = self.trusted_unix_ms();
+        let is_in_doubt = self.now_unix_ms() > confirmed + UNCONFIRMED_MS_MAX;
+        let Some((bucket, key, version)) = operation.endangered_version().filter(|_| is_in_doubt) else {
+            return Ok(false);
+        };
+        let row = self.row(bucket, key, version.map_or(query::Which::Current, query::Which::Version)).await?;
+        Ok(row.is_some_and(|row| operation.is_locked_at(&row, confirmed)))
+    }
+
     /// Proposes `Operation::GuardLocks` if the partition has not applied it and all datacenters understand it.
     ///
     /// # Errors

@@ -55,6 +55,12 @@ impl Rows {
         {
             return Proposed { outcome: Err(failure), certain: true };
         }
+        if operation.endangered_version().is_some() {
+            match Box::pin(self.is_still_locked(&operation)).await {
+                Ok(false) => {}
+                refused => return Proposed { outcome: refused.map(|_| Outcome::Locked), certain: true },
+            }
+        }
         let span = self.trace.parent().child("commit");
         span.set_number("meridian.partition", partition.0.into());
         let operation = match span.trace_context() {
