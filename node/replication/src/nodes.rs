@@ -132,6 +132,9 @@ impl Nodes {
         let control = &self.local.control;
         // The command may be repeated after the node has left.
         if let Some(node) = self.in_state(name, NodeState::Removed) {
+            if control.is_lost(node) {
+                return Err(ReplicationError::Nodes(meridian_control::ControlError::NodeRemoved { node }));
+            }
             return Ok(self.content(node, name.to_owned()));
         }
         if let Some(node) = self.in_state(name, NodeState::Joining) {

@@ -114,6 +114,11 @@ impl Control {
         self.inner.config.node
     }
 
+    /// Whether a node was removed as lost, and so has not moved its data away.
+    pub fn is_lost(&self, node: NodeId) -> bool {
+        self.inner.proposing.registry().lost_nodes.contains(&node)
+    }
+
     /// Whether gossip receives heartbeats of a node.
     pub fn is_live(&self, node: NodeId) -> bool {
         self.inner.config.liveness.is_live(node)
