@@ -30,7 +30,7 @@ pub use reports::REPORT_DEADLINE;
 pub(crate) use reports::{ReportFetch, census_of};
 pub use siblings::Sibling;
 pub(crate) use siblings::{NodeVolume, listed_volumes};
-pub(crate) use sources::{ClockOffset, LaneState, SourceFacts};
+pub(crate) use sources::{ClockOffset, LaneState, STANDSTILL_MAX, SourceFacts};
 pub use sources::{Link, Source};
 pub(crate) use survivors::remains_to_wire;
 

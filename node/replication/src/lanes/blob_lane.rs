@@ -21,16 +21,17 @@ use std::time::Duration;
 
 use meridian_control::DatacenterMap;
 use meridian_replicator::{RegistryReport, VolumeReport};
-use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, Epoch, FileGeneration, NodeId, PartitionId, ReplicaCode, Timestamp, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeHeader};
 use meridian_wire::replication::{VolumeInfo, VolumesReply, VolumesRequest};
 use meridian_wire::{call, fields};
 use meridian_workers::{Health, Workers};
+use tokio::time::Instant;
 
 use crate::lanes::Lanes;
 use crate::lanes::mirror_fetch::{MirrorFetch, Reached, Targets};
 use crate::lanes::sealed_volumes::SealedVolumes;
-use crate::peers::{LaneState, MirrorRelay, RELAY_WAIT, Source, SourceFacts, Way};
+use crate::peers::{LaneState, MirrorRelay, RELAY_WAIT, STANDSTILL_MAX, Source, SourceFacts, Way};
 
 /// A snapshot of the lengths of this node's volume files.
 type Lengths = BTreeMap<VolumeId, u64>;
@@ -70,13 +71,30 @@ impl RemoteVolume {
 /// The pause between requests for a forgotten datacenter's volume list. That list changes only when a mirror changes.
 const ADOPTED_PAUSE: Duration = Duration::from_secs(5);
 
+/// The greatest closed timestamp of the source's registry, and when it has arrived.
+struct Advance {
+    closed: u64,
+    at: Instant,
+}
+
+impl Advance {
+    /// Takes the timestamp of a response. Returns true once for each `STANDSTILL_MAX` in which it has not advanced.
+    fn is_overdue(&mut self, closed: u64) -> bool {
+        let is_overdue = closed <= self.closed && self.at.elapsed() >= STANDSTILL_MAX;
+        if is_overdue || closed > self.closed {
+            *self = Self { closed: closed.max(self.closed), at: Instant::now() };
+        }
+        is_overdue
+    }
+}
+
 /// Follows one source's volumes until it is stopped.
 pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers, health: Health) {
     let limits = lanes.local.config.limits.clone();
     let targets = Targets::default();
 
     let (mut known_version, mut sealed) = (0, SealedVolumes::default());
-    let mut previous_via = source.id();
+    let (mut previous_via, mut advance) = (source.id(), Advance { closed: 0, at: Instant::now() });
     let mut backoff = limits.backoff().with_jitter();
     loop {
         let via = match lanes.peers.way_to(&source) {
@@ -129,6 +147,9 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
                     source.set_mirror_relay(Some(relay.and(source.mirror_relay().as_deref())));
                 }
                 let queried_node = (!is_relayed).then_some(link.node);
+                if advance.is_overdue(reply.registry_closed) && !is_relayed {
+                    source.not_served(PartitionId::CATALOG);
+                }
                 match take_report(&lanes, &source, &targets, &reply, (queried_node, &had, sealed_known)).await {
                     Ok((volumes, is_whole)) => {
                         via.responded(&link);

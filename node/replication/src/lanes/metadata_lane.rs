@@ -36,7 +36,9 @@ use meridian_workers::{Health, Workers};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::lanes::Lanes;
-use crate::peers::{ClockOffset, LaneState, RELAY_WAIT, Source, Way, cursor_message, open_batch, request_id_of};
+use crate::peers::{
+    ClockOffset, LaneState, RELAY_WAIT, STANDSTILL_MAX, Source, Way, cursor_message, open_batch, request_id_of,
+};
 
 /// How often this node checks which partitions it leads.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(500);
@@ -104,6 +106,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
         streams: BTreeMap::new(),
         wanted: BTreeMap::new(),
         calls: BTreeMap::new(),
+        advanced_at: BTreeMap::new(),
         last_call: 0,
         pulls: 0,
         proposed_bytes: 0,
@@ -132,6 +135,8 @@ struct MetadataLane {
     wanted: BTreeMap<PartitionId, Cursor>,
     /// The id of the call that carries each stream's pull. A stream ignores responses to older calls.
     calls: BTreeMap<PartitionId, u64>,
+    /// When each stream has last received something new, or has turned to another node because it had not.
+    advanced_at: BTreeMap<PartitionId, Instant>,
     last_call: u64,
     /// Calls in flight.
     pulls: usize,
@@ -431,7 +436,9 @@ impl MetadataLane {
             }
         });
         for partition in requested {
-            match batches.remove(&u32::from(partition.0)) {
+            let batch = batches.remove(&u32::from(partition.0));
+            self.leave_standstill(via, partition, batch.as_ref());
+            match batch {
                 Some(batch) => {
                     let event = self.batch_event(via, batch);
                     let event = if event == Event::NeedsFullSync { self.outdated(partition, via) } else { event };
@@ -445,6 +452,19 @@ impl MetadataLane {
                 }
             }
         }
+    }
+
+    /// Turns to another node if the responses have not advanced the partition for `STANDSTILL_MAX`.
+    fn leave_standstill(&mut self, via: &Source, partition: PartitionId, batch: Option<&PartitionBatch>) {
+        let is_behind = batch.is_none_or(|batch| batch.refusal == Refusal::AheadOfSource as i32) && !self.is_relay(via);
+        let advanced_at = self.advanced_at.entry(partition).or_insert_with(Instant::now);
+        if is_behind {
+            if advanced_at.elapsed() < STANDSTILL_MAX {
+                return;
+            }
+            via.not_served(partition);
+        }
+        *advanced_at = Instant::now();
     }
 
     /// Schedules a full copy of the partition, because the source's log does not reach back to the cursor. If the

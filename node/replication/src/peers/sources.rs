@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use meridian_env::{Backoff, HybridClock};
 use meridian_replicas::PeerClient;
@@ -22,6 +23,7 @@ use meridian_wire::tls::{Identity, server_name};
 use meridian_wire::{Dialer, LinkTimings, comparison_client, replication_client};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::config::{PeerDatacenter, PeerNode, ReplicationLimits};
@@ -29,6 +31,13 @@ use crate::error::ReplicationError;
 use crate::peers::MirrorRelay;
 use crate::peers::link_limits::{LinkBudget, LinkRate};
 use crate::peers::relay::KnownVolumes;
+
+/// How long a node that has failed is avoided while the others refuse. An election ends sooner.
+const AVOIDANCE_MAX: Duration = Duration::from_secs(15);
+
+/// Even an idle datacenter advances its closed timestamps several times within this time. A node that has nothing new
+/// for so long may be cut off from its siblings, or have a stalled disk. The lanes then turn to another node.
+pub(crate) const STANDSTILL_MAX: Duration = Duration::from_secs(9);
 
 /// One node of another datacenter.
 pub struct Link {
@@ -39,8 +48,8 @@ pub struct Link {
     pub bulk: Arc<PeerClient>,
     /// Separate connections for mirror fetches. A fetch may wait at the remote node, and must not delay client reads.
     pub mirrors: Arc<PeerClient>,
-    /// Set if the last call got no response. Nodes without this flag are tried first.
-    failing: AtomicBool,
+    /// When the last call ended, if it got no response. The other nodes are tried first.
+    failed_at: Mutex<Option<Instant>>,
 }
 
 impl Link {
@@ -53,11 +62,11 @@ impl Link {
     }
 
     pub fn responded(&self) {
-        self.failing.store(false, Ordering::Relaxed);
+        *self.failed_at.lock() = None;
     }
 
     fn is_failing(&self) -> bool {
-        self.failing.load(Ordering::Relaxed)
+        self.failed_at.lock().is_some()
     }
 }
 
@@ -120,7 +129,7 @@ impl Dialing {
             channel,
             bulk: Arc::new(bulk()?),
             mirrors: Arc::new(bulk()?),
-            failing: AtomicBool::new(false),
+            failed_at: Mutex::default(),
         })
     }
 }
@@ -384,8 +393,12 @@ impl Source {
         self.link().client()
     }
 
-    /// Records that a node refused a pull because it does not serve the partition. The next pull goes to another node.
+    /// Records that a node does not serve the partition, or no longer advances it. The next pull goes to another node.
     pub fn not_served(&self, partition: PartitionId) {
+        // All nodes that serve the partition may have failed once. Only a call can show that they are back.
+        for link in &self.nodes().links {
+            link.failed_at.lock().take_if(|at| at.elapsed() >= AVOIDANCE_MAX);
+        }
         if partition.is_catalog() {
             self.prefer_another();
         } else {
@@ -402,7 +415,7 @@ impl Source {
     pub fn failed(&self, node: NodeId) {
         let nodes = self.nodes();
         if let Some(link) = nodes.links.iter().find(|link| link.node == node) {
-            link.failing.store(true, Ordering::Relaxed);
+            *link.failed_at.lock() = Some(Instant::now());
         }
         if nodes.links.iter().all(|link| link.is_failing()) {
             self.choice.lock().origin_silent();
