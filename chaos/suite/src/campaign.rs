@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Parser;
 
-use self::case::Case;
+use self::case::{Case, NO_REPORT};
 use crate::journal::{Report, Violation};
 use crate::scenarios;
 
@@ -30,7 +30,7 @@ struct Arguments {
     #[arg(long)]
     minutes: Option<u64>,
     /// Run all named scenarios instead of random plans
-    #[arg(long, conflicts_with_all = ["scenario", "processes"])]
+    #[arg(long, conflicts_with_all = ["scenario", "processes", "without"])]
     scenarios: bool,
     /// Run each scenario with the bugs that it must catch. Only a run that does not fail is a violation
     #[arg(long, requires = "scenarios", conflicts_with = "plant")]
@@ -111,7 +111,8 @@ fn campaign(arguments: &Arguments) -> Result<bool> {
         let (case, report) = shrink(case.clone(), report.clone(), Duration::from_secs(arguments.shrink_seconds))?;
         let (plan, timeline, violation) =
             (case.plan()?.0, report.timeline.join("\n"), report.violation.expect("it has failed"));
-        summary += &format!("\n== {case}\n{plan}\n{timeline}\nVIOLATION {violation}\nRepeat it: {}\n", case.command());
+        let command = case.command(if violation.check == "determinism" { "--twice" } else { "--log" });
+        summary += &format!("\n== {case}\n{plan}\n{timeline}\nVIOLATION {violation}\nRepeat it: {command}\n");
     }
     print!("{summary}");
     arguments.report.iter().try_for_each(|path| std::fs::write(path, &summary))?;
@@ -143,9 +144,10 @@ fn run(case: &Case, arguments: &Arguments) -> Result<Report> {
     }
     let verdict = report.violation.as_ref().map_or_else(|| "ok".to_owned(), |violation| format!("FAILED {violation}"));
     let (Report { seconds, trace_hash, .. }, verdict) = (&report, verdict.lines().next().unwrap_or_default());
-    let verdict = if arguments.planted { verdict.replacen("FAILED", "caught by", 1) } else { verdict.to_owned() };
+    let must_fail = arguments.planted && report.violation.as_ref().is_none_or(|it| it.check != NO_REPORT);
+    let verdict = if must_fail { verdict.replacen("FAILED", "caught by", 1) } else { verdict.to_owned() };
     println!("{case}: {seconds} s in {:.1} s, trace {trace_hash:016x}, {verdict:.200}", began.elapsed().as_secs_f64());
-    if arguments.planted && report.violation.take().is_none() {
+    if must_fail && report.violation.take().is_none() {
         report.violation = Some(Violation::new("planted", "", "the bug was not caught".to_owned()));
     }
     Ok(report)

@@ -30,7 +30,9 @@ pub async fn inject(cluster: &Cluster, fault: Fault, lasts: Duration, random: &m
         Fault::Loss | Fault::Corruption | Fault::Delay | Fault::Throttle => 1,
         _ => 0,
     };
-    if others.len() < others_min {
+    // Two wrong clocks could confirm each other.
+    let only_wrong_clock = (fault == Fault::ClockJump).then(|| cluster.wrong_clock.try_lock());
+    if others.len() < others_min || only_wrong_clock.as_ref().is_some_and(Result::is_err) {
         return Ok(());
     }
     cluster.journal.count(&format!("fault {fault:?}"));
@@ -117,10 +119,7 @@ async fn inject_simulated(
         Fault::ClockJump => {
             const YEAR_MS: i64 = 365 * 86_400_000;
             let amount = *pick(random, &[sign * 2000, sign * 60_000, sign * 600_000, 70 * YEAR_MS]);
-            // Two wrong clocks could confirm each other.
-            if let Ok(_only) = cluster.wrong_clock.try_lock() {
-                change_clocks(ClockFault::Jump, amount).await;
-            }
+            change_clocks(ClockFault::Jump, amount).await;
         }
         Fault::DiskFull => {
             let free = *pick(random, &[100 << 20, 300 << 20]);

@@ -17,7 +17,7 @@ use crate::history::Loss;
 use crate::journal::check;
 use crate::plan::{NEWEST_RELEASE, Operation, Workload, pick};
 use crate::requests::Request;
-use crate::testbed::{BULK_CUT, DiskChange, LOGS_CUT, Stop};
+use crate::testbed::{BULK_CUT, CLEAN_STOP_MAX, DiskChange, LOGS_CUT, Stop};
 use crate::workloads::{HOME_BUCKET, Workloads};
 
 /// No nodes are added to a cluster of this size.
@@ -245,7 +245,33 @@ impl<'o> Operator<'o> {
             let read = Request::s3("GET", &path).insist(cluster, &node).await?.value(cluster, 0)?;
             check!(cluster, "C8", &path, read == Some(value), "it is {read:?} during the cut");
         }
-        cluster.heal_links(cut)
+        cluster.heal_links(cut)?;
+        cluster.settle().await?;
+        self.replicate_without_a_node().await
+    }
+
+    /// A node that reaches only other datacenters must not stop the replication of its siblings (C8). Afterwards, it
+    /// must stop cleanly when it is asked to (C17).
+    async fn replicate_without_a_node(&mut self) -> Result<()> {
+        let (cluster, alone, mut siblings) = (self.cluster, [Rc::clone(&self.node)], self.inside());
+        siblings.retain(|node| !Rc::ptr_eq(node, &self.node));
+        if siblings.len() >= 2 && cluster.settings.local_copies() > 1 && cluster.settings.code[0] > 0 {
+            let cut = cluster.impair_links(&alone, &siblings, true, Link::CUT)?;
+            let write = Request::put("/archive/minority", cluster.new_value(&mut self.random));
+            write.header("x-meridian-ack", "remote").insist(cluster, &siblings[0]).await?;
+            cluster.heal_links(cut)?;
+        }
+        let began = cluster.now();
+        stop_for(cluster, &alone, Stop::Clean, Duration::ZERO).await?;
+        check!(
+            cluster,
+            "C17",
+            "",
+            cluster.now() < began + CLEAN_STOP_MAX,
+            "{} had to be killed",
+            alone[0].machine.name
+        );
+        Ok(())
     }
 
     /// Stops a node elsewhere, if one can be spared. If the status then shows that the datacenter has no write without

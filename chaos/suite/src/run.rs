@@ -22,6 +22,18 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// After this time, no request that has timed out can take effect any more.
 const QUIET_TIME: Duration = Duration::from_secs(15);
 
+/// The result of a script that has passed, and has destroyed all copies of some data. The final checks are left out.
+#[derive(Debug)]
+pub struct Unrepairable;
+
+impl std::fmt::Display for Unrepairable {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("the cluster can't heal")
+    }
+}
+
+impl std::error::Error for Unrepairable {}
+
 /// Returns the first violation. `script` runs first, while the nodes start.
 pub async fn run(
     plan: &Plan,
@@ -45,7 +57,10 @@ pub async fn run(
 
 async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Result<()> {
     if let Some(script) = script {
-        script(cluster).await?;
+        match script(cluster).await {
+            Err(error) if error.is::<Unrepairable>() => return Ok(()),
+            outcome => outcome?,
+        }
     }
     cluster.settle().await?;
     let kinds = plan.steps().filter_map(|step| if let Action::Client(kind) = step.action { Some(kind) } else { None });

@@ -62,6 +62,9 @@ pub enum DiskChange {
     Restore,
 }
 
+/// After this time, a node that should stop by itself is killed.
+pub const CLEAN_STOP_MAX: Duration = Duration::from_secs(30);
+
 /// An error means that the testbed itself has failed.
 pub trait Testbed {
     /// Prepares a machine with an empty disk.

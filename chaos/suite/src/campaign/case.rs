@@ -8,7 +8,7 @@ use std::process::Command;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use meridian_env::Random;
 use meridian_simulator::{Simulator, Timing};
@@ -21,6 +21,8 @@ use crate::scenarios::{self, Script};
 use crate::testbed::processes::{self, Processes};
 use crate::testbed::simulated::{NodeLogs, Simulated};
 
+/// The check of a run that has hung, was killed, or could not start. It proves nothing about a planted bug.
+pub const NO_REPORT: &str = "no report";
 /// A run that takes longer in real time hangs.
 const RUN_TIME_MAX: Duration = Duration::from_secs(900);
 /// The futures of the commands are large without optimisation.
@@ -35,7 +37,7 @@ pub struct Case {
     #[arg(long, conflicts_with = "processes")]
     pub scenario: Option<String>,
     /// Leave out the steps with these numbers
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', conflicts_with = "scenario")]
     pub without: Vec<usize>,
     /// Enable this planted bug
     #[arg(long, value_parser = planted_bug, conflicts_with = "processes")]
@@ -60,7 +62,10 @@ impl Case {
     pub fn plan(&self) -> Result<(Plan, Option<Script>)> {
         let Some(name) = &self.scenario else {
             let faults = if self.processes.is_some() { processes::FAULTS } else { Fault::value_variants() };
-            return Ok((Plan::draw(self.seed, faults).without(&self.without), None));
+            let plan = Plan::draw(self.seed, faults);
+            let steps = plan.steps().count();
+            ensure!(self.without.iter().all(|step| *step < steps), "--without: the steps are 0 to {}", steps - 1);
+            return Ok((plan.without(&self.without), None));
         };
         let scenario = scenarios::all().into_iter().find(|scenario| scenario.name == *name);
         let scenario = scenario.with_context(|| format!("there is no scenario {name}; --scenarios runs them all"))?;
@@ -78,13 +83,13 @@ impl Case {
         options.into_iter().flatten().collect()
     }
 
-    /// The command that repeats this case.
-    pub fn command(&self) -> String {
+    /// The command that repeats this case, with one more option.
+    pub fn command(&self, option: &str) -> String {
         let target = if self.processes.is_some() { "chaos-processes" } else { "chaos" };
         format!(
             "make {target} SEED={} ARGS='{}'",
             self.seed,
-            [self.options(), vec!["--log".to_owned()]].concat().join(" ")
+            [self.options(), vec![option.to_owned()]].concat().join(" ")
         )
     }
 
@@ -113,7 +118,7 @@ impl Case {
         }
         child.kill()?;
         let ending = format!("the run has ended after {} s with {}", began.elapsed().as_secs(), child.wait()?);
-        let crashed = |_| Report { violation: Some(Violation::new("crash", "", ending)), ..Report::default() };
+        let crashed = |_| Report { violation: Some(Violation::new(NO_REPORT, "", ending)), ..Report::default() };
         let mut report = serde_json::from_slice(&std::fs::read(output)?).unwrap_or_else(crashed);
         if self.processes.is_some() && report.violation.is_some() {
             report.timeline.push(format!("The logs and the disks of the nodes are in {}", directory.keep().display()));

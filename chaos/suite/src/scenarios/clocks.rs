@@ -19,6 +19,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(expiry_during_a_clock_jump, shape(2, 1)),
         scenario!(start_decades_ahead, shape(2, 1), UnconfirmedTimeTrusted, WallClockStamped),
         scenario!(expiry_after_a_start_hours_ahead, shape(2, 1), UnconfirmedTimeTrusted),
+        scenario!(retention_after_a_start_days_ahead, shape(2, 1), UnconfirmedTimeTrusted),
         scenario!(time_server_a_year_ahead, shape(2, 3), UnconfirmedTimeTrusted),
         scenario!(start_after_a_month, shape(2, 1)),
         scenario!(one_fast_clock_of_three, shape(1, 3).partitions(4)),
@@ -109,6 +110,40 @@ async fn expiry_after_a_start_hours_ahead(scene: Scene<'_>) -> Result<()> {
     scene.expect("dc-a", "key", Some(1)).await?;
     scene.jump("dc-b", DAY_MS / 4);
     let status = async || scene.send("dc-a", request("GET", "key")).await.status;
+    scene.until(status, |status| *status == 404).await.map(drop)
+}
+
+/// Neither a client nor a lifecycle rule can end a retention by a clock that no other datacenter confirms. When the
+/// clock is set back, the node must say why it can't write.
+async fn retention_after_a_start_days_ahead(scene: Scene<'_>) -> Result<()> {
+    let rule = RULE.replace("Expiration>", "NoncurrentVersionExpiration>").replace("Days>", "NoncurrentDays>");
+    scene.insist("dc-a", Request::s3("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true")).await?;
+    scene.insist("dc-a", Request::s3("PUT", "/bucket?lifecycle").document(&rule.replace("1000", "5"))).await?;
+    let version = format!("key?versionId={}", scene.put("dc-a", "key", 1).await?.header("x-amz-version-id"));
+    let retain = |mode: &str, days: i64| {
+        let until = jiff::Timestamp::now() + jiff::SignedDuration::from_millis(days * DAY_MS);
+        let text = format!("<Retention><Mode>{mode}</Mode><RetainUntilDate>{until:.0}</RetainUntilDate></Retention>");
+        request("PUT", &format!("{version}&retention")).document(&text)
+    };
+    let restart = async |days: i64| {
+        scene.kill("dc-a").await?;
+        jump_with_clients(scene, "dc-a", days * DAY_MS);
+        scene.start("dc-a");
+        pass(90).await;
+        anyhow::Ok(())
+    };
+    scene.insist("dc-a", retain("COMPLIANCE", 2)).await?;
+    scene.put("dc-a", "key", 2).await?;
+    scene.settle().await?;
+    restart(3).await?;
+    scene.call("dc-a", retain("GOVERNANCE", 1), 403).await?;
+    scene.call("dc-a", request("DELETE", &version), 403).await?;
+    restart(-3).await?;
+    scene.not_ready("dc-a", "earlier boot").await?;
+    scene.expect("dc-a,dc-b", &version, Some(1)).await?;
+    scene.jump("dc-b", 3 * DAY_MS);
+    restart(3).await?;
+    let status = async || scene.send("dc-a", request("GET", &version)).await.status;
     scene.until(status, |status| *status == 404).await.map(drop)
 }
 

@@ -7,6 +7,7 @@ use serde_json::Value as Json;
 use super::scene::{SIZES, Scene, mentions, pass, put, row, rows};
 use super::{Scenario, scenario, shape};
 use crate::plan::Settings;
+use crate::requests::Request;
 use crate::testbed::{BULK_CUT, DiskChange};
 
 pub fn all() -> Vec<Scenario> {
@@ -16,6 +17,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_after_lost_bytes, shape(2, 1), LostWritesNotReverted),
         scenario!(rebuild_after_deletes, shape(2, 1), LogsPulledBeforeCopy),
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
+        scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
         scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
@@ -94,6 +96,32 @@ async fn rebuild_after_deletes(scene: Scene<'_>) -> Result<()> {
         scene.start("dc-a");
         scene.settle().await?;
         scene.expect("dc-a,dc-b", &key, None).await?;
+    }
+    Ok(())
+}
+
+/// Both new replicas are empty, so only the mirror knows what was deleted.
+async fn rebuild_of_two_replicas_after_a_delete(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let mut blobs = Vec::new();
+    for _ in 0..8 {
+        let assigned = scene.insist("dc-a", Request::rest("GET", "/dir/assign")).await?.json();
+        let blob = format!("/{}", assigned["fid"].as_str().context("a fid")?);
+        scene.call("dc-a", Request::rest("PUT", &blob).body("a blob"), 201).await?;
+        blobs.push(blob);
+    }
+    scene.settle().await?;
+    for blob in &blobs[..3] {
+        scene.insist("dc-a", Request::rest("DELETE", blob)).await?;
+    }
+    pass(5).await;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    scene.settle().await?;
+    pass(10).await;
+    for (number, blob) in blobs.iter().enumerate() {
+        let status = Request::rest("GET", blob).insist(&scene, &scene.node("dc-a")).await?.status;
+        ensure!(status == if number < 3 { 404 } else { 200 }, "blob {number} has the status {status}");
     }
     Ok(())
 }

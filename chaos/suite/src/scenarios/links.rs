@@ -28,6 +28,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(cut_longer_than_the_logs, short_logs, CopyWithoutTombstones),
         scenario!(loss_budget_during_a_cut, shape(2, 1)),
         scenario!(wait_for_the_bytes, shape(2, 1)),
+        scenario!(first_healed_link_leads_to_no_replica, shape(1, 4).code([0, 0, 0])),
+        scenario!(source_node_cut_off_from_its_siblings, shape(2, 3)),
     ]
 }
 
@@ -201,4 +203,40 @@ async fn wait_for_the_bytes(scene: Scene<'_>) -> Result<()> {
     let waited = scene.command(None, "replication wait --from dc-a --in dc-b --timeout 20s").await;
     ensure!(waited.is_err(), "the wait has ended without the bytes");
     scene.heal_links(cut)
+}
+
+/// One of four nodes has no replica of a partition. If it is the first to respond after a cut, the nodes that have
+/// failed must still be tried again.
+async fn first_healed_link_leads_to_no_replica(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.eventually("C17", "", async || scene.command(None, "dc add dc-b").await).await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    // Without a leader, the last replica stands still. From then on, dc-b also tries the node without one.
+    scene.kill("dc-a-1,dc-a-2").await?;
+    pass(30).await;
+    scene.start("dc-a-1,dc-a-2");
+    scene.settle().await?;
+    let (long, short) =
+        (scene.impair("dc-a-1,dc-a-2,dc-a-3", "dc-b", Link::CUT)?, scene.impair("dc-a-4", "dc-b", Link::CUT)?);
+    for cut in [short, long] {
+        pass(30).await;
+        scene.heal_links(cut)?;
+    }
+    scene.put("dc-a", "key", 1).await?;
+    scene.settle().await?;
+    scene.expect("dc-b", "key", Some(1)).await
+}
+
+/// The node still responds to dc-b, but has nothing new. dc-b must turn to another one.
+async fn source_node_cut_off_from_its_siblings(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    for (alone, others) in [("dc-a-1", "dc-a-2,dc-a-3"), ("dc-a-2", "dc-a-1,dc-a-3"), ("dc-a-3", "dc-a-1,dc-a-2")] {
+        let cut = scene.impair(alone, others, Link::CUT)?;
+        scene.insist(others, put(alone, 50_000).header("x-meridian-ack", "remote")).await?;
+        scene.expect("dc-b", alone, Some(50_000)).await?;
+        scene.heal_links(cut)?;
+        scene.settle().await?;
+    }
+    Ok(())
 }

@@ -1,6 +1,7 @@
 //! Faults and commands that concern single nodes of a datacenter.
 
 use anyhow::{Context, Result, ensure};
+use meridian_env::Disk;
 use meridian_env::disk::Fault;
 
 use super::scene::{Scene, pass, put, request, row, rows};
@@ -15,6 +16,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
         scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
+        scenario!(node_lost_during_the_copy_of_a_volume, shape(1, 3).with("limits", "volume_size_mib", 1)),
         scenario!(delete_after_a_missed_commit, shape(1, 3), MissedCommitBlocksDeletes),
         scenario!(link_failure_at_a_former_leader, shape(2, 3), OldPullFailureReported),
     ]
@@ -90,6 +92,33 @@ async fn node_lost_after_a_seal_without_the_other_replica(scene: Scene<'_>) -> R
         scene.settle().await?;
     }
     Ok(())
+}
+
+/// Two nodes lose the files of their volumes, and the third is lost before it has sent anything. No command may then
+/// claim that all is well, or that the third node's disk can be deleted.
+async fn node_lost_during_the_copy_of_a_volume(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put_all("dc-a-2", "lost", 300_000..300_012).await?;
+    pass(10).await;
+    let volumes = scene.json("dc-a", "volume list").await;
+    let sealed = rows(&volumes).find(|volume| volume["state"] == "sealed").with_context(|| volumes.to_string())?;
+    scene.kill("dc-a").await?;
+    for node in scene.at("dc-a-1,dc-a-3") {
+        let (disk, directory) = (scene.simulator().disk(node.machine.number), node.machine.home.join("data/volumes"));
+        for name in disk.list(&directory)?.iter().filter(|name| name.starts_with(&format!("{}-", sealed["volume"]))) {
+            disk.remove(&directory.join(name))?;
+        }
+    }
+    scene.retire(&scene.at("dc-a-2")).await?;
+    scene.start("dc-a");
+    pass(30).await;
+    scene.run("dc-a", "node remove --lost dc-a-2").await?;
+    pass(30).await;
+    for line in ["repair status", "node remove dc-a-2"] {
+        let outcome = scene.run("dc-a", line).await;
+        ensure!(outcome.is_err(), "{line}: {outcome:?}");
+    }
+    Err(crate::run::Unrepairable.into())
 }
 
 /// The secondary does not learn that the last append of a volume was committed. Its bytes must still be reclaimed.

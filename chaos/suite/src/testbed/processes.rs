@@ -22,7 +22,7 @@ use meridian_simulator::{Link, Simulator};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 
-use super::{DiskChange, Machine, Stop, Testbed, change_files, position_of};
+use super::{CLEAN_STOP_MAX, DiskChange, Machine, Stop, Testbed, change_files, position_of};
 use crate::journal::Violation;
 use crate::plan::Fault;
 
@@ -47,8 +47,6 @@ pub const NAMESPACES: [&str; 5] = ["--net", "--pid", "--fork", "--kill-child", "
 const IMAGE_BYTES: u64 = 4 << 30;
 /// A node's group id is this number plus the number of its machine.
 const GROUP_BASE: u32 = 61_000;
-/// After this time, a node that should stop by itself is killed.
-const CLEAN_STOP_MAX: Duration = Duration::from_secs(30);
 
 pub struct Processes {
     program: PathBuf,

@@ -22,11 +22,9 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::filter::Targets;
 
-use super::{DiskChange, Machine, Stop, Testbed, change_files, position_of};
+use super::{CLEAN_STOP_MAX, DiskChange, Machine, Stop, Testbed, change_files, position_of};
 use crate::journal::Journal;
 
-/// After these times, a node that should stop by itself, or crash in a write, is killed.
-const CLEAN_STOP_MAX: Duration = Duration::from_secs(30);
 const CRASH_WAIT_MAX: Duration = Duration::from_millis(300);
 
 thread_local! {

@@ -191,6 +191,20 @@ impl Registers {
         }
     }
 
+    async fn list_in_pages(&self, cluster: &Cluster, node: &Node) -> Result<BTreeMap<String, Value>> {
+        let mut all = BTreeMap::new();
+        loop {
+            let after = all.keys().last().map_or("", String::as_str);
+            let request =
+                Request::s3("GET", format!("/{}?prefix=key&delimiter=x&max-keys=7&marker={after}", self.bucket));
+            let page = request.insist(cluster, node).await?;
+            all.extend(page.listed());
+            if page.xml().text_of("IsTruncated") != "true" {
+                return Ok(all);
+            }
+        }
+    }
+
     /// A write to a bucket with a home is stored there, whichever site has received it.
     fn is_excused(&self, cluster: &Cluster, write: &Call) -> bool {
         cluster.is_excused(&Call { site: write.site.filter(|_| self.kind != Workload::HomeRegisters), ..*write })
@@ -241,6 +255,8 @@ impl Model for Registers {
                 }
             };
             let (listed, mut contents) = (cluster.eventually("C8", "", expired).await?, Contents::new());
+            let paged = self.list_in_pages(cluster, node).await?;
+            check!(cluster, "C7", "", paged == listed, "the pages have {paged:?}, and one listing has {listed:?}");
             let keys = self.keys.borrow().clone();
             for (key, mut events) in keys.into_iter().enumerate() {
                 let (path, is_excused) = (self.path(key), |write: &Call| self.is_excused(cluster, write));

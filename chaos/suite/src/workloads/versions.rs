@@ -136,9 +136,12 @@ impl Model for Versions {
                         "no write explains {id}, {value:?}"
                     );
                     found.push(value);
+                    if !response.header("x-amz-tagging-count").is_empty() {
+                        let tags = Request::s3("GET", format!("{path}?tagging&versionId={id}"));
+                        description += &tags.insist(cluster, node).await?.text();
+                    }
                     description.extend(
-                        ["x-amz-tagging-count", "x-amz-object-lock-mode", "x-amz-object-lock-legal-hold"]
-                            .map(|name| response.header(name)),
+                        ["x-amz-object-lock-mode", "x-amz-object-lock-legal-hold"].map(|name| response.header(name)),
                     );
                 }
                 for Version { id, value, put, locks, removals, .. } in versions {
