@@ -115,7 +115,7 @@ async fn node_lost_during_the_copy_of_a_volume(scene: Scene<'_>) -> Result<()> {
     scene.run("dc-a", "node remove --lost dc-a-2").await?;
     pass(30).await;
     for line in ["repair status", "node remove dc-a-2"] {
-        let outcome = scene.run("dc-a", line).await;
+        let outcome = scene.command(Some(&scene.node("dc-a")), line).await;
         ensure!(outcome.is_err(), "{line}: {outcome:?}");
     }
     Err(crate::run::Unrepairable.into())
