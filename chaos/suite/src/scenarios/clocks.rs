@@ -1,6 +1,7 @@
 //! Wrong clocks. They must destroy nothing, stop no other node, and leave no trace when they are right again.
 
 use anyhow::{Context, Result};
+use meridian_env::{Clock, SystemClock};
 use meridian_simulator::{ClockFault, Link};
 
 use super::scene::{SIZES, Scene, pass, put, request};
@@ -121,7 +122,8 @@ async fn retention_after_a_start_days_ahead(scene: Scene<'_>) -> Result<()> {
     scene.insist("dc-a", Request::s3("PUT", "/bucket?lifecycle").document(&rule.replace("1000", "5"))).await?;
     let version = format!("key?versionId={}", scene.put("dc-a", "key", 1).await?.header("x-amz-version-id"));
     let retain = |mode: &str, days: i64| {
-        let until = jiff::Timestamp::now() + jiff::SignedDuration::from_millis(days * DAY_MS);
+        let until_ms = SystemClock::new().wall().unix_ms() as i64 + days * DAY_MS;
+        let until = jiff::Timestamp::from_millisecond(until_ms).expect("a date of this century");
         let text = format!("<Retention><Mode>{mode}</Mode><RetainUntilDate>{until:.0}</RetainUntilDate></Retention>");
         request("PUT", &format!("{version}&retention")).document(&text)
     };
