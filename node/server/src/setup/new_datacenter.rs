@@ -245,7 +245,7 @@ mod tests {
     }
 
     fn plan() -> DatacenterPlan {
-        DatacenterPlan { name: "dc-d".into(), nodes: 2, racks: 2, address: None, wan_address: None, port_base: None }
+        DatacenterPlan { name: "dc-d".into(), nodes: 2, racks: 1, address: None, wan_address: None, port_base: None }
     }
 
     #[test]
@@ -278,7 +278,7 @@ mod tests {
         let named = DatacenterPlan { address: Some("{node}.example".into()), ..plan() };
         let entry = files.entry(&named).unwrap();
         assert_eq!(entry.nodes[0].grpc, "dc-d-1.example:9002");
-        for (nodes, racks) in [(0, 1), (11, 1), (2, 3)] {
+        for (nodes, racks) in [(0, 1), (11, 1), (2, 3), (2, 2)] {
             assert!(files.entry(&DatacenterPlan { nodes, racks, ..named.clone() }).is_err());
         }
     }
