@@ -23,20 +23,40 @@ use crate::queries::{self, guards_locks};
 use crate::rows::attributes::Change;
 use crate::rows::locks::{Bypass, Locks, SHARES_CHUNKS};
 use crate::rows::merge::{Merge, merge, outranks};
-use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind};
+use crate::rows::{ObjectBody, ObjectVersion, ReclaimRow, Row, VersionId, VersionKind, VersionMode};
 
 impl Operation {
-    /// The version that this operation removes permanently, or whose retention it changes. `None` in place of the id
-    /// means the current version.
+    /// The version that this operation removes or replaces permanently, or whose retention or metadata it changes.
+    /// `None` in place of the id means the current version.
     pub fn endangered_version(&self) -> Option<(BucketId, &ObjectKey, Option<VersionId>)> {
         match self {
             Self::DeleteVersion { bucket, key, version, .. }
             | Self::RemoveImported { bucket, key, version, .. }
+            | Self::Withdraw { bucket, key, version, .. }
             | Self::RemoveRead { bucket, key, version, .. } => Some((*bucket, key, Some(*version))),
-            Self::Annotate { bucket, key, version, change: Change::Retention(_), .. }
-            | Self::AnnotateRead { bucket, key, version, change: Change::Retention(_), .. } => {
-                Some((*bucket, key, *version))
+            Self::Annotate { bucket, key, version, change, .. }
+            | Self::AnnotateRead { bucket, key, version, change, .. } => {
+                matches!(change, Change::Retention(_) | Change::Metadata(_)).then_some((*bucket, key, *version))
             }
+            Self::Put { bucket, key, mode, .. }
+            | Self::Delete { bucket, key, mode, .. }
+            | Self::CompleteUpload { bucket, key, mode, .. }
+            | Self::Import { bucket, key, mode, .. }
+            | Self::TakeCopy { bucket, key, mode, .. }
+            | Self::DeleteRead { bucket, key, mode, .. }
+            | Self::ReplaceRead { bucket, key, mode, .. }
+            | Self::ClaimName { bucket, key, mode, .. } => match mode {
+                // An import never replaces a version that has an id.
+                VersionMode::Versioned | VersionMode::At(_) => None,
+                VersionMode::Null | VersionMode::Suspended => Some((*bucket, key, Some(VersionId::Null))),
+            },
+            Self::TakeChunks { bucket, key, .. } | Self::TakeChunksV1 { bucket, key, .. } => {
+                Some((*bucket, key, Some(VersionId::Null)))
+            }
+            Self::LendChunks { bucket, key, .. } => Some((*bucket, key, None)),
+            Self::UnderWriteFreeze { operation, .. }
+            | Self::Traced { operation, .. }
+            | Self::Repeated { operation, .. } => operation.endangered_version(),
             _ => None,
         }
     }
@@ -53,6 +73,10 @@ impl Operation {
             Self::DeleteVersion { bypass_governance, .. } | Self::RemoveImported { bypass_governance, .. } => {
                 locks.allow_removal(unix_ms, Bypass::governance_if(*bypass_governance))
             }
+            Self::Withdraw { .. } => locks.allow_removal(unix_ms, Bypass::GovernanceAndHold),
+            Self::UnderWriteFreeze { operation, .. }
+            | Self::Traced { operation, .. }
+            | Self::Repeated { operation, .. } => !operation.is_locked_at(row, unix_ms),
             _ => locks.allow_removal(unix_ms, Bypass::Nothing),
         }
     }

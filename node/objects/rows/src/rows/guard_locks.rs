@@ -39,16 +39,17 @@ pub(super) fn changes_locks(operation: &Operation) -> bool {
 }
 
 impl Rows {
-    /// Whether a lock forbids the operation at the confirmed time (time-needs-a-witness). The partition judges by the
-    /// stamp of the operation, which is too late if all clocks of the datacenter are ahead.
+    /// Whether the wall clock is ahead of the time that another datacenter has confirmed (time-needs-a-witness).
+    pub(super) fn is_time_in_doubt(&self) -> bool {
+        self.now_unix_ms() > self.trusted_unix_ms() + UNCONFIRMED_MS_MAX
+    }
+
+    /// Whether a lock forbids the operation at the confirmed time. The partition judges by the stamp of the
+    /// operation, which is too late if all clocks of the datacenter are ahead.
     pub(super) async fn is_still_locked(&self, operation: &Operation) -> Result<bool, ObjectError> {
-        let confirmed = self.trusted_unix_ms();
-        let is_in_doubt = self.now_unix_ms() > confirmed + UNCONFIRMED_MS_MAX;
-        let Some((bucket, key, version)) = operation.endangered_version().filter(|_| is_in_doubt) else {
-            return Ok(false);
-        };
+        let Some((bucket, key, version)) = operation.endangered_version() else { return Ok(false) };
         let row = self.row(bucket, key, version.map_or(query::Which::Current, query::Which::Version)).await?;
-        Ok(row.is_some_and(|row| operation.is_locked_at(&row, confirmed)))
+        Ok(row.is_some_and(|row| operation.is_locked_at(&row, self.trusted_unix_ms())))
     }
 
     /// Proposes `Operation::GuardLocks` if the partition has not applied it and all datacenters understand it.

@@ -55,7 +55,7 @@ impl Rows {
         {
             return Proposed { outcome: Err(failure), certain: true };
         }
-        if operation.endangered_version().is_some() {
+        if operation.endangered_version().is_some() && self.is_time_in_doubt() {
             match Box::pin(self.is_still_locked(&operation)).await {
                 Ok(false) => {}
                 refused => return Proposed { outcome: refused.map(|_| Outcome::Locked), certain: true },

@@ -281,3 +281,34 @@ fn a_version_that_outlives_its_rename_is_known_to_share_its_chunks() {
         assert!(queries::may_share_chunks(&group.kv, BUCKET).unwrap());
     }
 }
+
+/// The proposer repeats the check at the confirmed time. It must know each way to change a locked version.
+#[test]
+fn the_proposer_recognises_what_a_retention_forbids() {
+    let [mut group, ..] = datacenters();
+    let (bucket, mode, version) = (BUCKET, VersionMode::Null, VersionId::Null);
+    let import = |number| {
+        let mut body = Box::new(body(number));
+        body.attributes.retention = retention(RetentionMode::Compliance);
+        let original = Box::new(crate::Original { modified_ms: Some(number), version_id: None });
+        Operation::Import { bucket, key: key("a"), mode, body: Some(body), original, condition: Condition::None }
+    };
+    stored(&mut group, import(1));
+    let row = group.object("a").unwrap();
+    for operation in [
+        import(2),
+        put("a", 2),
+        delete("a"),
+        bypass(version),
+        annotate("a", None, Change::Retention(None)),
+        annotate("a", None, Change::Metadata(Vec::new())),
+        Operation::Withdraw { bucket, key: key("a"), version, stamp: row.stamp },
+        Operation::DeleteRead { bucket, key: key("a"), mode, read: row.stamp },
+        Operation::LendChunks { bucket, key: key("a"), version: row.stamp, to: key("b") },
+    ] {
+        let end_ms = Timestamp::ZERO.unix_ms() + HOUR_MS;
+        assert!(operation.endangered_version().is_some(), "{operation:?}");
+        assert!(operation.is_locked_at(&row, end_ms - 1) && !operation.is_locked_at(&row, end_ms), "{operation:?}");
+        assert_eq!(group.propose(operation), Outcome::Locked);
+    }
+}
