@@ -78,7 +78,9 @@ impl Replicas {
         let inner = &self.inner;
         let placement = inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
         let Stage::Sealed { length } = placement.stage else { return Err(ReplicaError::NoSuchVolume(volume)) };
-        let end = inner.volumes.state(volume).filter(|status| status.fenced).map(|status| status.durable);
+        // A file that has lost committed bytes counts as failed.
+        let intact = inner.volumes.state(volume).filter(|status| status.fenced && status.failed.is_none());
+        let end = intact.map(|status| status.durable);
         // A replica that misses more than can be in flight has lost acknowledged bytes, and must stay reported.
         let end_min = mirrored.max(length.saturating_sub(WINDOW_BYTES_MAX + BATCH_SIZE_MAX as u64));
         let Some(end) = end.filter(|end| (end_min..length).contains(end)) else { return Ok(false) };

@@ -347,3 +347,20 @@ async fn failed_sync_on_any_replica() {
         cluster.check().await;
     }
 }
+
+/// A gap would hide that acknowledged needles are lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_truncated_replica_is_not_completed_with_a_gap() {
+    let mut cluster = started().await;
+    let before = cluster.replicas(P).state(volume(1)).unwrap().committed;
+    cluster.append(P, 1, 50, 9000).await.unwrap();
+    cluster.kill(P).await;
+    std::fs::OpenOptions::new().write(true).open(cluster.file(P, volume(1))).unwrap().set_len(before).unwrap();
+    cluster.seal(S, 1).await.unwrap();
+    cluster.kill(S).await;
+    cluster.kill(T).await;
+    cluster.boot(P).await;
+    cluster.replicas(P).copy_here(volume(1)).await.unwrap_err();
+    let given_up = cluster.replicas(P).give_up_rest(volume(1), &[S, T], 0).await;
+    assert!(matches!(given_up, Ok(false)), "{given_up:?}");
+}
