@@ -24,6 +24,7 @@ use meridian_types::{DatacenterId, DatacenterName, Incarnation, NodeId, Timestam
 use meridian_wire::replication::{BootReply, BootRequest};
 use meridian_wire::tls::{Identity, server_name};
 use meridian_wire::{call, is_forgotten, replication_client};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -33,8 +34,8 @@ use crate::error::ReplicationError;
 
 /// The longest that a boot waits for other nodes.
 const QUERY_WAIT_MAX: Duration = Duration::from_secs(3);
-/// The deadline of one request. A reading of a peer's clock is wrong by at most half of this time.
-const BOOT_DEADLINE: Duration = Duration::from_millis(600);
+/// A slower response is not used to compare clocks. A reading of a peer's clock is wrong by at most half of this time.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(600);
 /// The pause before a node that did not respond is queried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -154,13 +155,15 @@ pub async fn query_peers(
     disk: DiskState,
 ) -> Result<PeerReports, ReplicationError> {
     let until = Instant::now() + QUERY_WAIT_MAX;
+    let slow = Mutex::default();
+    let caller = (config, identity, clock, disk);
     let mut requests = FuturesUnordered::new();
     for peer in &config.peers {
-        requests.push(query_peer((config, identity, clock, disk), &peer.name, &peer.nodes, None));
+        requests.push(query_peer(caller, &peer.name, &peer.nodes, None, &slow));
     }
     for sibling in &config.siblings {
         let nodes = std::slice::from_ref(sibling);
-        requests.push(query_peer((config, identity, clock, disk), &config.datacenter_name, nodes, Some(sibling.node)));
+        requests.push(query_peer(caller, &config.datacenter_name, nodes, Some(sibling.node), &slow));
     }
     let (mut reports, mut siblings_ms, mut others_ms) = (PeerReports::default(), Vec::new(), Vec::new());
     // Use the responses that arrive within the time limit, and cancel the remaining requests.
@@ -191,6 +194,7 @@ pub async fn query_peers(
         }
         if sibling.is_some() { &mut siblings_ms } else { &mut others_ms }.push(offset_ms);
     }
+    reports.add_earlier(&slow.lock());
     reports.clocks = siblings_ms.len() + others_ms.len();
     if config.peers.is_empty() && config.siblings.is_empty() {
         clock.confirm(clock.wall());
@@ -226,12 +230,13 @@ struct Response {
 
 /// Queries `nodes` until one replies. If this node's disk is unused, also queries each remaining node once.
 /// There are two reasons: a remaining node may remember a later boot than the first node does, and every node must
-/// learn that a disk was lost.
+/// learn that a disk was lost. A reply that takes too long is added to `slow`, and the node is queried again.
 async fn query_peer(
     (config, identity, clock, disk): (&ReplicationConfig, &Identity, &HybridClock, DiskState),
     datacenter: &DatacenterName,
     nodes: &[PeerNode],
     sibling: Option<NodeId>,
+    slow: &Mutex<PeerReports>,
 ) -> Result<QueryOutcome, ReplicationError> {
     let channels = nodes.iter().map(|node| {
         let name = server_name(&node.name, datacenter);
@@ -239,19 +244,24 @@ async fn query_peer(
     });
     let channels = channels.collect::<Result<Vec<_>, _>>()?;
     let channels = &channels;
-    // Each node is retried by itself. Over a long link, a first request times out while its connection is being made,
+    // Each node is retried by itself. Over a long link, a first request is slow because its connection is being made,
     // so trying the nodes in turn could use up the whole wait.
     let query = |index: usize| async move {
         tokio::time::sleep(RETRY_PAUSE * index as u32).await;
         loop {
-            let requested_at = clock.wall();
+            let (requested_at, began) = (clock.wall(), Instant::now());
             let (caller, unused_disk) = (config.local.caller(), disk == DiskState::Unused);
             let request = BootRequest { caller, unused_disk };
-            match boot(&channels[index], request.clone()).await {
+            match boot(&channels[index], request.clone(), QUERY_WAIT_MAX).await {
+                Ok(reply) if began.elapsed() > ROUND_TRIP_MAX => {
+                    slow.lock().add(&reply);
+                    continue;
+                }
                 Ok(reply) => {
                     let offset_ms = offset_ms(requested_at, clock.wall(), Timestamp::from_raw(reply.wall));
                     let others = channels.iter().enumerate().filter(|(other, _)| unused_disk && *other != index);
-                    let others = join_all(others.map(|(_, channel)| boot(channel, request.clone()))).await;
+                    let others =
+                        join_all(others.map(|(_, channel)| boot(channel, request.clone(), ROUND_TRIP_MAX))).await;
                     let replies = std::iter::once(reply).chain(others.into_iter().flatten()).collect();
                     return Ok(QueryOutcome::Response(Box::new(Response { replies, offset_ms, sibling })));
                 }
@@ -274,9 +284,9 @@ async fn query_peer(
     }
 }
 
-async fn boot(channel: &Channel, request: BootRequest) -> Result<BootReply, Status> {
+async fn boot(channel: &Channel, request: BootRequest, deadline: Duration) -> Result<BootReply, Status> {
     let mut client = replication_client(channel.clone());
-    call(BOOT_DEADLINE, request, |request| async move { client.boot(request).await }).await
+    call(deadline, request, |request| async move { client.boot(request).await }).await
 }
 
 /// Returns the peer's clock minus this node's clock. The peer read its clock at some time between the request and the

@@ -19,6 +19,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
+        scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
         scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
         scenario!(joining_with_too_few_nodes, shape(1, 2).code([0, 0, 1])),
@@ -165,6 +166,22 @@ async fn old_disk_during_a_cut(scene: Scene<'_>) -> Result<()> {
     scene.shown("dc-b", "replication status", |status| mentions(&status["links"], "another history")).await?;
     ensure!(scene.list("dc-b", "").await?.keys().eq(["forgotten"]), "two histories were mixed");
     ensure!(scene.call("dc-a", put("late", 1), 503).await?.text().contains("went back in time"));
+    scene.forget("dc-b", "dc-a").await
+}
+
+/// The peer responds too slowly for a comparison of clocks. dc-a must still learn at its start that its disk is old.
+async fn old_disk_with_a_slow_peer(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.change_disks("dc-a", DiskChange::Backup).await?;
+    scene.start("dc-a");
+    scene.insist("dc-a", put("forgotten", 1)).await?;
+    scene.settle().await?;
+    let slow = scene.impair("dc-a", "dc-b", Link { delay_us: 320_000, ..Link::default() })?;
+    scene.change_disks("dc-a", DiskChange::Restore).await?;
+    scene.start("dc-a");
+    pass(30).await;
+    scene.heal_links(slow)?;
+    scene.insist("dc-a", put("late", 1)).await?;
     scene.forget("dc-b", "dc-a").await
 }
 
