@@ -9,7 +9,7 @@ use meridian_simulator::Link;
 use serde_json::Value as Json;
 use tokio::time::sleep;
 
-use super::scene::{SIZES, Scene, mentions, pass, put, row, rows};
+use super::scene::{SIZES, Scene, mentions, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
 use crate::testbed::{BULK_CUT, LOGS_CUT};
 
@@ -30,6 +30,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(wait_for_the_bytes, shape(2, 1)),
         scenario!(first_healed_link_leads_to_no_replica, shape(1, 4).code([0, 0, 0])),
         scenario!(source_node_cut_off_from_its_siblings, shape(2, 3)),
+        scenario!(relay_node_cut_off_from_its_siblings, shape(3, 3)),
     ]
 }
 
@@ -226,6 +227,25 @@ async fn first_healed_link_leads_to_no_replica(scene: Scene<'_>) -> Result<()> {
     scene.put("dc-a", "key", 1).await?;
     scene.settle().await?;
     scene.expect("dc-b", "key", Some(1)).await
+}
+
+/// The node still responds to dc-c, but receives nothing new from dc-a. dc-c must turn to another one.
+async fn relay_node_cut_off_from_its_siblings(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let direct = scene.impair("dc-a", "dc-c", Link::CUT)?;
+    pass(NOTICE_SECONDS).await;
+    for (alone, others) in [("dc-b-1", "dc-b-2,dc-b-3"), ("dc-b-2", "dc-b-1,dc-b-3"), ("dc-b-3", "dc-b-1,dc-b-2")] {
+        let cut = scene.impair(alone, others, Link::CUT)?;
+        scene.put("dc-a", alone, 1).await?;
+        pass(5).await;
+        let watermark = |status: &Json| pair(&status["lag"], "dc-a", "dc-c")["visible_ms"].as_u64();
+        let before = watermark(&scene.json("dc-c", "replication status").await);
+        let status = async || scene.send("dc-c", request("GET", alone)).await.status;
+        scene.until(status, |status| *status == 200).await?;
+        scene.shown("dc-c", "replication status", |status| watermark(status) > before).await?;
+        scene.heal_links(cut)?;
+    }
+    scene.heal_links(direct)
 }
 
 /// The node still responds to dc-b, but has nothing new. dc-b must turn to another one.

@@ -147,8 +147,8 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
                     source.set_mirror_relay(Some(relay.and(source.mirror_relay().as_deref())));
                 }
                 let queried_node = (!is_relayed).then_some(link.node);
-                if advance.is_overdue(reply.registry_closed) && !is_relayed {
-                    source.not_served(PartitionId::CATALOG);
+                if advance.is_overdue(reply.registry_closed) {
+                    via.not_served(PartitionId::CATALOG);
                 }
                 match take_report(&lanes, &source, &targets, &reply, (queried_node, &had, sealed_known)).await {
                     Ok((volumes, is_whole)) => {

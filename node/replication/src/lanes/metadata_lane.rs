@@ -456,7 +456,7 @@ impl MetadataLane {
 
     /// Turns to another node if the responses have not advanced the partition for `STANDSTILL_MAX`.
     fn leave_standstill(&mut self, via: &Source, partition: PartitionId, batch: Option<&PartitionBatch>) {
-        let is_behind = batch.is_none_or(|batch| batch.refusal == Refusal::AheadOfSource as i32) && !self.is_relay(via);
+        let is_behind = batch.is_none_or(|batch| batch.refusal == Refusal::AheadOfSource as i32);
         let advanced_at = self.advanced_at.entry(partition).or_insert_with(Instant::now);
         if is_behind {
             if advanced_at.elapsed() < STANDSTILL_MAX {
