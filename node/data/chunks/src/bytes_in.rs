@@ -280,7 +280,7 @@ fn control_error(error: ControlError) -> ChunkError {
         }
         error => {
             tracing::error!(%error, "no volume for the bytes");
-            ChunkError::unavailable("no volume accepts writes now")
+            ChunkError::unavailable(format!("no volume accepts writes now: {error}"))
         }
     }
 }

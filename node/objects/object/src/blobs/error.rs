@@ -62,7 +62,7 @@ impl From<ControlError> for BlobError {
             )),
             error => {
                 tracing::error!(%error, "could not lease a volume for a blob");
-                Self::Unavailable("no volume accepts writes now".to_owned())
+                Self::Unavailable(format!("no volume accepts writes now: {error}"))
             }
         }
     }
