@@ -19,6 +19,8 @@ pub fn all() -> Vec<Scenario> {
     let far = |datacenters| Settings { distance_ms: 100, ..shape(datacenters, 1) };
     vec![
         scenario!(first_lock_during_a_cut, shape(2, 1)),
+        scenario!(removal_of_the_first_version_in_transit, shape(2, 1)),
+        scenario!(removal_of_a_version_from_a_faster_clock, shape(2, 1)),
         scenario!(lock_during_a_cut, shape(2, 1), UnseenLockIgnored),
         scenario!(expiry_during_a_cut, shape(2, 1), ExpiryIsOrdinaryDelete),
         scenario!(session_through_three_datacenters, far(3).partitions(2), SessionForgetsOrigin),
@@ -53,6 +55,34 @@ async fn lock_during_a_cut(scene: Scene<'_>) -> Result<()> {
     pass(30).await;
     ensure!(lock_and_remove(scene).await?, "the lock was refused");
     Ok(())
+}
+
+async fn begin_with_versioning(scene: Scene<'_>) -> Result<()> {
+    scene.insist("dc-a", Request::s3("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true")).await?;
+    pass(10).await;
+    Ok(())
+}
+
+/// A client writes a version in dc-a, and removes it in dc-b before it has arrived there.
+async fn remove_in_transit(scene: Scene<'_>) -> Result<()> {
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    let written = scene.put("dc-a", "key", 1).await?;
+    scene.delete("dc-b", &format!("key?versionId={}", written.header("x-amz-version-id"))).await?;
+    scene.heal_links(cut)?;
+    scene.settle().await?;
+    scene.expect("dc-a,dc-b", "key", None).await
+}
+
+async fn removal_of_the_first_version_in_transit(scene: Scene<'_>) -> Result<()> {
+    begin_with_versioning(scene).await?;
+    remove_in_transit(scene).await
+}
+
+async fn removal_of_a_version_from_a_faster_clock(scene: Scene<'_>) -> Result<()> {
+    begin_with_versioning(scene).await?;
+    scene.put("dc-b", "other", 1).await?;
+    scene.jump("dc-a", 300);
+    remove_in_transit(scene).await
 }
 
 /// One side of a cut lets an object expire that the other side has overwritten.

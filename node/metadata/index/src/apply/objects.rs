@@ -185,13 +185,16 @@ impl Apply<'_, '_> {
                 }
             }
             // The version is not here, but it may still arrive from another datacenter. So write a tombstone that will
-            // override the version. But the version can't exist if its stamp is later than the stamp of this delete, or
-            // if the bucket has no versions. No tombstone is needed in these cases.
+            // override the version. But the version can't exist if its stamp is later than the stamp of this delete.
+            // Feature level 2 also writes no tombstone before the partition has a version of the bucket.
             None => {
                 let is_possible = match version {
                     VersionId::Null => false,
                     VersionId::Stamp(removed) => {
-                        existing.is_none() && removed < stamp && queries::has_versions(self.view, bucket)?
+                        let may_be_first = removed.datacenter != stamp.datacenter && guards_locks(self.view)?;
+                        existing.is_none()
+                            && removed < stamp
+                            && (may_be_first || queries::has_versions(self.view, bucket)?)
                     }
                 };
                 if *condition != Condition::None || !is_possible {

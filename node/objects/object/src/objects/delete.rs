@@ -3,11 +3,13 @@
 //! Invariants: each key is a separate mutation, with its own request id. A delete leaves a tombstone even if there is
 //! no object, because another datacenter's write may be in transit.
 
+use std::time::Duration;
+
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
 use meridian_index::{BucketRow, Condition, Operation, Outcome, VersionId};
 use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
-use meridian_types::{BucketName, ObjectKey, Stamp, Timestamp};
+use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
 
 use super::Objects;
 use super::version::shown_version;
@@ -16,6 +18,8 @@ use super::version::shown_version;
 pub const DELETES_IN_REQUEST_MAX: usize = 1000;
 /// The maximum number of deletes that one request proposes concurrently. Concurrent deletes share raft entries.
 const DELETES_IN_FLIGHT_MAX: usize = 128;
+/// A version id that is further ahead of this node's clock counts as invented.
+const VERSION_AHEAD_MS_MAX: u64 = 5_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOutcome {
@@ -69,6 +73,26 @@ impl Objects {
         Ok(stream::iter(deletes).buffered(DELETES_IN_FLIGHT_MAX).collect().await)
     }
 
+    /// Removes a version that another datacenter has `written`, even if it is still in transit. The partition leaves a
+    /// tombstone for such a version only if it guards its locks, and if the removal has the greater stamp.
+    async fn remove_foreign(
+        &self,
+        partition: PartitionId,
+        removal: Operation,
+        written: Timestamp,
+    ) -> Result<Outcome, ObjectError> {
+        let outcome = self.rows.propose(partition, removal.clone(), Timestamp::ZERO).await.outcome?;
+        let is_absent = matches!(outcome, Outcome::Deleted { existed: false, marker: false, .. });
+        let ahead_ms = written.unix_ms().saturating_sub(self.rows.now_unix_ms());
+        if !is_absent || ahead_ms > VERSION_AHEAD_MS_MAX {
+            return Ok(outcome);
+        }
+        // The id comes from a client, so it must not push the clock ahead.
+        tokio::time::sleep(Duration::from_millis(ahead_ms)).await;
+        self.rows.guard_locks(partition).await?;
+        self.rows.propose(partition, removal, written).await.outcome
+    }
+
     async fn delete_object(&self, bucket: &BucketRow, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
         let DeleteItem { key, version, condition, bypass_governance } = item;
         let partition = self.rows.partition(bucket.id, &key);
@@ -97,7 +121,15 @@ impl Objects {
             }
             Some(version) => Operation::DeleteVersion { bucket: bucket_id, key, version, condition, bypass_governance },
         };
-        match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
+        let outcome = match version {
+            Some(id @ VersionId::Stamp(written))
+                if written.datacenter != self.rows.datacenter() && !id.is_imported() =>
+            {
+                Box::pin(self.remove_foreign(partition, operation, written.timestamp)).await?
+            }
+            _ => self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome?,
+        };
+        match outcome {
             Outcome::Deleted { stamp, existed, version, marker } => {
                 let version = version.and_then(|version| shown_version(bucket, version));
                 Ok(DeleteOutcome { stamp, existed, version, marker })

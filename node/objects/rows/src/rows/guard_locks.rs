@@ -22,8 +22,8 @@ const LEVEL_WAIT_MAX: Duration = Duration::from_secs(10);
 const LEVEL_PAUSE: Duration = Duration::from_millis(50);
 /// The confirmed time may be this far behind a correct wall clock, because of skew and the delay of links.
 const UNCONFIRMED_MS_MAX: u64 = 5_000;
-const UNKNOWN_LEVEL: &str = "a datacenter has not been reached since the cluster was created or upgraded, so a lock \
-    might not hold there; retry when `meridian replication status` shows all datacenters";
+const UNKNOWN_LEVEL: &str = "a datacenter has not been reached since the cluster was created or upgraded, so the \
+    change might not hold there; retry when `meridian replication status` shows all datacenters";
 
 /// Whether an operation sets or lifts a lock.
 pub(super) fn changes_locks(operation: &Operation) -> bool {
@@ -56,7 +56,7 @@ impl Rows {
     ///
     /// # Errors
     /// `Unavailable` or `Busy` if the partition can't be read or written, or if the level of a datacenter is unknown.
-    pub(super) async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
+    pub async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
         if self.query(partition, query::GuardsLocks {}).await? {
             return Ok(());
         }
