@@ -20,6 +20,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(first_lock_during_a_cut, shape(2, 1)),
         scenario!(removal_of_the_first_version_in_transit, shape(2, 1)),
+        scenario!(removal_in_transit_before_an_upgrade, shape(2, 1).with("node", "feature_level_max", 2)),
         scenario!(removal_of_a_version_from_a_faster_clock, shape(2, 1)),
         scenario!(lock_during_a_cut, shape(2, 1), UnseenLockIgnored),
         scenario!(expiry_during_a_cut, shape(2, 1), ExpiryIsOrdinaryDelete),
@@ -76,6 +77,18 @@ async fn remove_in_transit(scene: Scene<'_>) -> Result<()> {
 async fn removal_of_the_first_version_in_transit(scene: Scene<'_>) -> Result<()> {
     begin_with_versioning(scene).await?;
     remove_in_transit(scene).await
+}
+
+/// Feature level 2 can't record this removal, and so must refuse it.
+async fn removal_in_transit_before_an_upgrade(scene: Scene<'_>) -> Result<()> {
+    begin_with_versioning(scene).await?;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    let version = format!("key?versionId={}", scene.put("dc-a", "key", 1).await?.header("x-amz-version-id"));
+    scene.call("dc-b", request("DELETE", &version), 503).await?;
+    scene.heal_links(cut)?;
+    scene.settle().await?;
+    scene.delete("dc-b", &version).await?;
+    scene.delete("dc-b", &version).await.map(drop)
 }
 
 async fn removal_of_a_version_from_a_faster_clock(scene: Scene<'_>) -> Result<()> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use meridian_boxed::boxed;
-use meridian_index::{BucketRow, Condition, Operation, Outcome, VersionId};
+use meridian_index::{BucketRow, Condition, Operation, Outcome, VersionId, query};
 use meridian_rows::{ObjectError, VersionName, is_importing, refusal, unexpected};
 use meridian_types::{BucketName, ObjectKey, PartitionId, Stamp, Timestamp};
 
@@ -20,6 +20,8 @@ pub const DELETES_IN_REQUEST_MAX: usize = 1000;
 const DELETES_IN_FLIGHT_MAX: usize = 128;
 /// A version id that is further ahead of this node's clock counts as invented.
 const VERSION_AHEAD_MS_MAX: u64 = 5_000;
+const NOT_ARRIVED: &str = "the version has not arrived in this datacenter, and some nodes run an older release; retry, \
+    or remove it in the datacenter that wrote it";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteOutcome {
@@ -84,13 +86,21 @@ impl Objects {
         let outcome = self.rows.propose(partition, removal.clone(), Timestamp::ZERO).await.outcome?;
         let is_absent = matches!(outcome, Outcome::Deleted { existed: false, marker: false, .. });
         let ahead_ms = written.unix_ms().saturating_sub(self.rows.now_unix_ms());
+        let Operation::DeleteVersion { bucket, key, version, condition: Condition::None, .. } = &removal else {
+            return Ok(outcome);
+        };
         if !is_absent || ahead_ms > VERSION_AHEAD_MS_MAX {
             return Ok(outcome);
         }
         // The id comes from a client, so it must not push the clock ahead.
         tokio::time::sleep(Duration::from_millis(ahead_ms)).await;
         self.rows.guard_locks(partition).await?;
-        self.rows.propose(partition, removal, written).await.outcome
+        let is_guarding = self.rows.query(partition, query::GuardsLocks {}).await?;
+        let outcome = self.rows.propose(partition, removal.clone(), written).await.outcome?;
+        if !is_guarding && self.rows.row(*bucket, key, query::Which::Version(*version)).await?.is_none() {
+            return Err(ObjectError::unavailable(NOT_ARRIVED.to_owned()));
+        }
+        Ok(outcome)
     }
 
     async fn delete_object(&self, bucket: &BucketRow, item: DeleteItem) -> Result<DeleteOutcome, ObjectError> {
