@@ -254,7 +254,10 @@ async fn query_peer(
             let request = BootRequest { caller, unused_disk };
             match boot(&channels[index], request.clone(), QUERY_WAIT_MAX).await {
                 Ok(reply) if began.elapsed() > ROUND_TRIP_MAX => {
-                    slow.lock().add(&reply);
+                    // A node with an empty disk must not act before it also has the cluster map and all replies.
+                    if !unused_disk {
+                        slow.lock().add(&reply);
+                    }
                     continue;
                 }
                 Ok(reply) => {

@@ -17,6 +17,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_after_lost_bytes, shape(2, 1), LostWritesNotReverted),
         scenario!(rebuild_after_deletes, shape(2, 1), LogsPulledBeforeCopy),
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
+        scenario!(rebuild_with_slow_peers, shape(2, 3)),
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
@@ -167,6 +168,19 @@ async fn old_disk_during_a_cut(scene: Scene<'_>) -> Result<()> {
     ensure!(scene.list("dc-b", "").await?.keys().eq(["forgotten"]), "two histories were mixed");
     ensure!(scene.call("dc-a", put("late", 1), 503).await?.text().contains("went back in time"));
     scene.forget("dc-b", "dc-a").await
+}
+
+/// Two empty nodes get only slow responses at first. All three must found the datacenter from the same cluster map.
+async fn rebuild_with_slow_peers(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    pass(10).await;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    let slow = scene.impair("dc-a-2,dc-a-3", "dc-b", Link { delay_us: 320_000, ..Link::default() })?;
+    scene.start("dc-a");
+    pass(10).await;
+    scene.heal_links(slow)?;
+    scene.settle().await?;
+    scene.expect_all("dc-a", "before", SIZES).await
 }
 
 /// The peer responds too slowly for a comparison of clocks. dc-a must still learn at its start that its disk is old.
