@@ -18,6 +18,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         scenario!(reclaim_after_a_clock_jump, shape(3, 1)),
         scenario!(expiry_during_a_clock_jump, shape(2, 1)),
+        scenario!(forwarded_write_during_a_clock_jump, shape(2, 1).with("timing", "session_wait_ms", 10_000)),
         scenario!(start_decades_ahead, shape(2, 1), UnconfirmedTimeTrusted, WallClockStamped),
         scenario!(expiry_after_a_start_hours_ahead, shape(2, 1), UnconfirmedTimeTrusted),
         scenario!(retention_after_a_start_days_ahead, shape(2, 1), UnconfirmedTimeTrusted),
@@ -147,6 +148,24 @@ async fn retention_after_a_start_days_ahead(scene: Scene<'_>) -> Result<()> {
     restart(3).await?;
     let status = async || scene.send("dc-a", request("GET", &version)).await.status;
     scene.until(status, |status| *status == 404).await.map(drop)
+}
+
+/// The clock of the forwarding node is behind for a moment. Its client must still read its own write.
+/// The wait for that write is set to outlast the pause before a held stream is tried again.
+async fn forwarded_write_during_a_clock_jump(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.run("dc-a", "bucket set bucket --home dc-a").await?;
+    scene.settle().await?;
+    scene.jump("dc-b", -60_000);
+    let correction = async {
+        pass(1).await;
+        scene.jump("dc-b", 60_000);
+    };
+    let client = async {
+        scene.put("dc-b", "key", 1).await?;
+        scene.call("dc-b", request("GET", "key"), 200).await.map(drop)
+    };
+    futures::join!(correction, client).1
 }
 
 /// All nodes of a datacenter follow the same wrong time server, and so agree with each other.

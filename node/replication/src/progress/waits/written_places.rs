@@ -14,7 +14,7 @@ use futures::future::join_all;
 use meridian_env::Backoff;
 use meridian_index::query;
 use meridian_object::WrittenPlaces;
-use meridian_replicator::StreamState;
+use meridian_replicator::{HoldReason, StreamState};
 use meridian_types::{DatacenterId, PartitionId, Timestamp};
 use tokio::time::Instant;
 
@@ -85,5 +85,9 @@ async fn is_applied(waits: &Waits, origin: DatacenterId, partition: PartitionId,
 /// Whether the stream of a partition has stopped at an entry that can't be applied (state `Held`). The stream resumes
 /// only after an operator's intervention or a full copy of the metadata.
 fn is_stopped(source: &Source, partition: PartitionId) -> bool {
-    matches!(source.facts.lock().streams.get(&partition), Some(StreamState::Held { .. }))
+    match source.facts.lock().streams.get(&partition) {
+        // A difference of clocks ends by itself.
+        Some(StreamState::Held { reason, .. }) => !matches!(reason, HoldReason::Skewed { .. }),
+        _ => false,
+    }
 }
