@@ -20,6 +20,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_with_slow_peers, shape(2, 3)),
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
+        scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
         scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
@@ -168,6 +169,13 @@ async fn old_disk_during_a_cut(scene: Scene<'_>) -> Result<()> {
     ensure!(scene.list("dc-b", "").await?.keys().eq(["forgotten"]), "two histories were mixed");
     ensure!(scene.call("dc-a", put("late", 1), 503).await?.text().contains("went back in time"));
     scene.forget("dc-b", "dc-a").await
+}
+
+async fn drill_after_a_datacenter_has_left(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.forget("dc-b", "dc-a").await?;
+    scene.settle().await?;
+    scene.command(None, "drill --lose dc-b --for 5s").await.map(drop).map_err(anyhow::Error::msg)
 }
 
 /// Two empty nodes get only slow responses at first. All three must found the datacenter from the same cluster map.

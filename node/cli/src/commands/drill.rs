@@ -95,7 +95,12 @@ struct Drill {
 }
 
 pub async fn drill(connection: &ConnectionArgs, args: &DrillArgs) -> Result<ExitCode> {
-    let drill = Drill::connect(connection, &args.lose)?;
+    let mut drill = Drill::connect(connection, &args.lose)?;
+    // The ready file still lists datacenters that have left. A dry run also works if this datacenter is down.
+    if let Ok(status) = drill.lost.status().await {
+        drill.survivors.retain(|site| status.datacenters.iter().any(|row| row.name == site.name));
+        ensure!(!drill.survivors.is_empty(), "{} can't be cut off: all other datacenters have left", args.lose);
+    }
     let status = drill.survivors[0].status().await?;
     let buckets: Vec<BucketInfo> = drill.survivors[0].client.get("/admin/v1/buckets").await?;
     let forecast = Forecast::new(&args.lose, &status, &buckets);
