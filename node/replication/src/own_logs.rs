@@ -144,7 +144,7 @@ impl OwnLogs {
         mut client: ReplicationClient<Channel>,
     ) -> Result<KeptVolumes, String> {
         let (caller, mut second) = (self.local.caller(), client.clone());
-        let request = MirrorsRequest { caller: caller.clone(), volume: 0 };
+        let request = MirrorsRequest { caller: caller.clone(), volume: 0, fence: true };
         let mirrors = call(CALL_DEADLINE, request, |request| async move { client.list_mirrors(request).await }).await;
         let mirrors = mirrors.map_err(|status| reason_of(&status))?;
         let request = StatusRequest { caller, node_only: false, age_ms_max: 0, with_files: false };

@@ -9,6 +9,7 @@ mod files;
 mod known_copies;
 mod link_limits;
 mod messages;
+mod mirror_fence;
 mod relay;
 mod reported_members;
 pub(crate) mod reports;
@@ -49,6 +50,7 @@ use crate::error::ReplicationError;
 use crate::local::Local;
 use crate::peers::departures::Departures;
 use crate::peers::known_copies::KnownCopies;
+use crate::peers::mirror_fence::Transfers;
 use crate::peers::reported_members::ReportedMembers;
 use crate::peers::siblings::Siblings;
 use crate::peers::source_map::SourceMap;
@@ -67,6 +69,7 @@ pub struct Peers {
     known_copies: KnownCopies,
     reported_members: ReportedMembers,
     departures: Departures,
+    transfers: Transfers,
 }
 
 impl Peers {
@@ -81,6 +84,7 @@ impl Peers {
             known_copies: KnownCopies::default(),
             reported_members: ReportedMembers::default(),
             departures: Departures::default(),
+            transfers: Transfers::default(),
         })
     }
 
@@ -98,6 +102,10 @@ impl Peers {
 
     pub(crate) fn known_copies(&self) -> &KnownCopies {
         &self.known_copies
+    }
+
+    pub(crate) fn transfers(&self) -> &Transfers {
+        &self.transfers
     }
 
     pub(crate) fn departures(&self) -> &Departures {

@@ -221,6 +221,9 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         let peer = self.peer(&shown, request.caller.as_ref())?;
         let Replication { peers, .. } = &self.served()?.replication;
+        if request.fence {
+            return peers.fenced_mirrors_of(peer.datacenter, request.volume).await.map(Response::new);
+        }
         Ok(Response::new(peers.mirrors_of(peer.datacenter, request.volume)))
     }
 

@@ -146,6 +146,8 @@ pub enum Planted {
     UnconfirmedTimeTrusted,
     /// A replica waits for ever for unacknowledged bytes that only a lost node had (lost-node-seals).
     LostTailAwaited,
+    /// A lost volume is sealed at the length of a mirror that still grows (one-adopter).
+    MirrorsNotFenced,
     /// A secondary that has missed the notice of a commit refuses to delete the committed needle.
     MissedCommitBlocksDeletes,
     /// A node that has stopped pulling logs keeps reporting the failure of its last pull.
@@ -206,6 +208,7 @@ impl Planted {
         Planted::UnseenLockIgnored,
         Planted::UnconfirmedTimeTrusted,
         Planted::LostTailAwaited,
+        Planted::MirrorsNotFenced,
         Planted::MissedCommitBlocksDeletes,
         Planted::OldPullFailureReported,
     ];

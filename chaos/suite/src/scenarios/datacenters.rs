@@ -1,5 +1,7 @@
 //! Datacenters that join, lose all disks and are rebuilt, return to an old disk, leave, or are forgotten.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use meridian_simulator::Link;
 use serde_json::Value as Json;
@@ -19,6 +21,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
         scenario!(rebuild_with_slow_peers, shape(2, 3)),
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
+        scenario!(rebuild_beside_a_stalled_disk, shape(2, 1), MirrorsNotFenced),
+        scenario!(node_lost_beside_a_stalled_disk, shape(2, 3).code([1, 0, 0]), MirrorsNotFenced),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
@@ -189,6 +193,36 @@ async fn rebuild_with_slow_peers(scene: Scene<'_>) -> Result<()> {
     scene.heal_links(slow)?;
     scene.settle().await?;
     scene.expect_all("dc-a", "before", SIZES).await
+}
+
+/// Writes an object whose bytes wait for the disks of dc-b for `seconds`.
+async fn write_to_stalled_mirror(scene: Scene<'_>, seconds: u64) -> Result<()> {
+    begin_with_objects(scene).await?;
+    for node in scene.at("dc-b") {
+        scene.simulator().stall_disk(node.machine.number, Duration::from_secs(seconds));
+    }
+    scene.put_all("dc-a", "late", SIZES).await?;
+    pass(1).await;
+    Ok(())
+}
+
+/// The mirror must not grow after dc-a has sealed the volume at its length.
+async fn rebuild_beside_a_stalled_disk(scene: Scene<'_>) -> Result<()> {
+    write_to_stalled_mirror(scene, 20).await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    pass(120).await;
+    scene.settle().await?;
+    scene.expect_all("dc-a,dc-b", "before", SIZES).await
+}
+
+async fn node_lost_beside_a_stalled_disk(scene: Scene<'_>) -> Result<()> {
+    write_to_stalled_mirror(scene, 60).await?;
+    scene.retire(&scene.at("dc-a-1")).await?;
+    scene.run("dc-a", "node remove dc-a-1 --lost").await?;
+    pass(150).await;
+    scene.run("dc-a", "replication wait").await?;
+    scene.expect_all("dc-a,dc-b", "before", SIZES).await
 }
 
 /// The peer responds too slowly for a comparison of clocks. dc-a must still learn at its start that its disk is old.

@@ -57,7 +57,7 @@ impl Datacenters {
     /// Asks `source` which mirrors of this datacenter's volumes it stores.
     async fn mirrors_at(&self, source: &Source) -> Result<Vec<KeptVolume>, String> {
         let (mut client, caller) = (source.client(), self.local.caller());
-        let request = MirrorsRequest { caller, volume: 0 };
+        let request = MirrorsRequest { caller, volume: 0, fence: true };
         let deadline = self.local.config.limits.call_deadline;
         let reply = call(deadline, request, |request| async move { client.list_mirrors(request).await }).await;
         let name = &source.peer.name;

@@ -125,6 +125,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
             sealed_known,
             map_known: lanes.local.control.map_version(source.id()),
             origin: if is_relayed { u32::from(source.id().get()) } else { 0 },
+            fence: None,
         };
         let link = via.link();
         let mut client = link.client();

@@ -260,9 +260,11 @@ impl MirrorFetch {
         self.source.rate.admit().await;
         let path = range_path(self.volume, self.generation, have, wanted, wait);
         let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
-        let mirrors = Arc::clone(&self.link(failed_attempts).mirrors);
+        let link = self.link(failed_attempts);
+        let is_direct = self.source.links_in_turn().iter().any(|direct| Arc::ptr_eq(direct, &link));
+        let is_fenced = if is_direct { self.lanes.peers.transfers().begin(self.volume) } else { Arc::default() };
         let began = Instant::now();
-        let range = mirrors.get_range(&path, wanted, wait, RANGE_DEADLINE).await;
+        let range = link.mirrors.get_range(&path, wanted, wait, RANGE_DEADLINE).await;
         let range = range.map_err(|error| {
             self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
             FetchFailure { reason: error.to_string(), corrupt: false }
@@ -274,6 +276,10 @@ impl MirrorFetch {
         self.source.rate.spend(received);
         if received == 0 {
             return Ok((0, have));
+        }
+        let is_fenced = is_fenced.lock().await; // held until the bytes are appended
+        if *is_fenced {
+            return Err(FetchFailure { reason: "its owner is sealing the volume".to_owned(), corrupt: false });
         }
         if let Some(committed) = range.committed {
             self.targets.raise(self.volume, committed);

@@ -167,7 +167,7 @@ impl Nodes {
     pub async fn volumes(&self) -> Vec<VolumeListing> {
         let requests = self.peers.sources().all().into_iter().map(|source| async move {
             let mut client = source.client();
-            let request = MirrorsRequest { caller: self.local.caller(), volume: 0 };
+            let request = MirrorsRequest { caller: self.local.caller(), volume: 0, fence: false };
             let deadline = self.local.config.limits.call_deadline;
             let reply = call(deadline, request, |request| async move { client.list_mirrors(request).await }).await;
             let mirrors = reply.inspect_err(|status| {

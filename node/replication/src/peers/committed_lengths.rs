@@ -41,7 +41,7 @@ impl CommittedLengths for KnownFiles {
         let reported = reported.filter(|file| !file.mirror).map(|file| file.committed).max();
         let Some(record) = peers.local.control.volume(volume) else { return reported.unwrap_or(0) };
         let mirrors = mirroring(peers, &record);
-        let lengths = join_all(mirrors.iter().map(|source| mirror_length(peers, source, volume))).await;
+        let lengths = join_all(mirrors.iter().map(|source| mirror_length(peers, source, volume, false))).await;
         // Ignore mirrors that do not respond.
         lengths.into_iter().filter_map(Result::ok).chain(reported).max().unwrap_or(0)
     }
@@ -50,7 +50,7 @@ impl CommittedLengths for KnownFiles {
         let peers = self.0.upgrade().ok_or("this node is stopping")?;
         let record = peers.local.control.volume(volume).ok_or("it is not registered")?;
         let mirrors = mirroring(&peers, &record);
-        let lengths = join_all(mirrors.iter().map(|source| mirror_length(&peers, source, volume))).await;
+        let lengths = join_all(mirrors.iter().map(|source| mirror_length(&peers, source, volume, true))).await;
         Ok(lengths.into_iter().collect::<Result<Vec<u64>, String>>()?.into_iter().max().unwrap_or(0))
     }
 
@@ -69,10 +69,10 @@ fn mirroring(peers: &Peers, record: &VolumeRecord) -> Vec<Arc<Source>> {
     sources.filter(|source| record.mirrors.contains(&source.id())).collect()
 }
 
-/// The length of a volume's mirror in another datacenter.
-async fn mirror_length(peers: &Peers, source: &Source, volume: VolumeId) -> Result<u64, String> {
+/// The length of a volume's mirror in another datacenter. With `fence`, bytes in transit can't increase it later.
+async fn mirror_length(peers: &Peers, source: &Source, volume: VolumeId, fence: bool) -> Result<u64, String> {
     let (mut client, caller) = (source.client(), peers.local.caller());
-    let request = MirrorsRequest { caller, volume: volume.get() };
+    let request = MirrorsRequest { caller, volume: volume.get(), fence };
     let reply = call(RESPONSE_WAIT, request, |request| async move { client.list_mirrors(request).await }).await;
     let reply = reply.map_err(|status| format!("{}: {}", source.peer.name, reason_of(&status)))?;
     let Some(copy) = reply.mirrors.into_iter().find(|copy| copy.volume == volume.get()) else { return Ok(0) };

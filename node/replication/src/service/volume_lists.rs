@@ -95,6 +95,9 @@ impl VolumeLists {
     }
 
     pub async fn of_node(&self, request: VolumesRequest) -> Result<NodeVolumesReply, Status> {
+        if let Some(fence) = request.fence {
+            self.peers.transfers().fence(fence).await;
+        }
         let version = self.await_version(self.changes.of_node(), request.known_version, request.wait_ms).await?;
         let report = self.lags.recent_lags().into_iter();
         let lags = report.map(|(id, durable_through)| ToldLag { datacenter: u32::from(id.get()), durable_through });
