@@ -35,6 +35,8 @@ pub struct ReportedFile {
     pub intact_bytes: u64,
     /// The number of live needles.
     pub needles: u64,
+    /// The number of entries in the file's delete journal. A needle may have several.
+    pub deletes: u64,
     /// The file may lack bytes that its datacenter has counted as stored. Bytes that have not arrived yet don't count.
     pub has_lost_bytes: bool,
 }
@@ -71,6 +73,26 @@ impl FileCensus {
     #[must_use]
     pub fn only_on(&self, is_gone: impl Fn(FileHolder) -> bool) -> Vec<Shortfall> {
         self.shortfalls(&is_gone, |volume| self.length_bytes(volume).min(self.readable_bytes(volume)))
+    }
+
+    /// The number of needles that `owner` has deleted in its volumes, and that every mirror still has. Those of them
+    /// that are blobs would exist again if `owner` were lost.
+    #[must_use]
+    pub fn deletes_only_in(&self, owner: DatacenterId) -> u64 {
+        // Either difference alone may be too large: a journal can name a needle twice, and a mirror's report can be
+        // newer than the replica's.
+        let missed = |replica: &ReportedFile, mirror: &ReportedFile| {
+            let entries = replica.deletes.saturating_sub(mirror.deletes);
+            let has_all_bytes = mirror.length_bytes.max(mirror.intact_bytes) >= replica.length_bytes;
+            if has_all_bytes { entries.min(mirror.needles.saturating_sub(replica.needles)) } else { entries }
+        };
+        let of_volume = |volume: &VolumeId| {
+            let existing = self.files(*volume).filter(|(_, file)| file.length_bytes.max(file.intact_bytes) > 0);
+            let mirrors = existing.filter(|(holder, _)| holder.datacenter != owner);
+            let replicas = || self.files(*volume).filter(|(holder, _)| holder.datacenter == owner);
+            mirrors.filter_map(|(_, mirror)| replicas().map(|(_, replica)| missed(replica, mirror)).max()).min()
+        };
+        self.volumes.keys().filter(|volume| volume.datacenter() == owner).filter_map(of_volume).sum()
     }
 
     /// The offset before which one file has all bytes of `volume`. It is 0 for a volume without a readable file.
@@ -132,7 +154,15 @@ mod tests {
 
     fn file(node: u32, length_bytes: u64, intact_bytes: u64) -> ReportedFile {
         let has_lost_bytes = intact_bytes < length_bytes;
-        ReportedFile { volume: volume(), node: NodeId(node), length_bytes, intact_bytes, needles: 3, has_lost_bytes }
+        ReportedFile {
+            volume: volume(),
+            node: NodeId(node),
+            length_bytes,
+            intact_bytes,
+            needles: 3,
+            deletes: 0,
+            has_lost_bytes,
+        }
     }
 
     fn census(reports: &[(u8, &[ReportedFile])]) -> FileCensus {
@@ -146,6 +176,20 @@ mod tests {
     fn only_in(census: &FileCensus, datacenter: u8) -> Vec<(u64, bool)> {
         let found = census.only_on(|holder| holder.datacenter == dc(datacenter));
         found.iter().map(|shortfall| (shortfall.bytes, shortfall.has_lost_copy)).collect()
+    }
+
+    #[test]
+    fn a_delete_is_only_in_its_datacenter_until_one_mirror_has_it() {
+        let counted = |length, needles, deletes| [ReportedFile { needles, deletes, ..file(1, length, length) }];
+        let only = |mirror: &[ReportedFile]| {
+            let census = census(&[(1, &counted(100, 3, 3)), (2, &counted(100, 5, 0)), (3, mirror)]);
+            assert_eq!(census.deletes_only_in(dc(3)), 0);
+            census.deletes_only_in(dc(1))
+        };
+        assert_eq!((only(&[]), only(&counted(0, 0, 0)), only(&counted(100, 4, 1))), (2, 2, 1));
+        assert_eq!(only(&counted(100, 3, 2)), 0, "the owner has recorded one delete twice");
+        assert_eq!(only(&counted(200, 9, 3)), 0, "the mirror has reported later");
+        assert_eq!(only(&counted(50, 2, 0)), 2, "a short mirror has fewer needles without any delete");
     }
 
     #[test]

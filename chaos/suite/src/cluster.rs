@@ -38,6 +38,8 @@ pub struct Datacenter {
     pub site: Cell<Option<Site>>,
     /// The last time at which the status showed no write that is only here.
     pub safe_until: Cell<Duration>,
+    /// The last time at which it showed no such delete of a blob either.
+    pub deletes_safe_until: Cell<Duration>,
 }
 
 pub struct Node {
@@ -297,6 +299,12 @@ impl Cluster {
     /// Whether a write was acknowledged, and must not be lost.
     pub fn is_certain(&self, write: &Call) -> bool {
         write.is_done() && !self.is_excused(write)
+    }
+
+    /// The same for the delete of a blob, for which the status has a figure of its own.
+    pub fn is_certain_blob_delete(&self, delete: &Call) -> bool {
+        let excuses = |loss: &Loss| Loss { safe_until: loss.deletes_safe_until, ..*loss }.excuses(delete);
+        delete.is_done() && !self.losses.borrow().iter().any(excuses)
     }
 
     /// Runs `meridian` with the words of `line`, against `node` or the node that the command chooses. Returns its

@@ -46,6 +46,8 @@ pub struct Loss {
     pub site: Site,
     /// At this time, the status showed that the site had no write without another copy.
     pub safe_until: Duration,
+    /// At this time, it showed no such delete of a blob either.
+    pub deletes_safe_until: Duration,
     pub at: Duration,
 }
 

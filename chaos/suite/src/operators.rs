@@ -209,11 +209,11 @@ impl<'o> Operator<'o> {
         cluster.note(format!("its links have {fault:?}"));
         let failing = cluster.impair_links(&self.inside(), &self.outside(), true, fault)?;
         sleep(Duration::from_millis(self.random.below(8000))).await;
-        let safe_until = datacenter.safe_until.get();
+        let (safe_until, deletes_safe_until) = (datacenter.safe_until.get(), datacenter.deletes_safe_until.get());
         cluster.hold(&self.inside(), Stop::PowerCut).await?;
         let site = datacenter.site.take().expect("the cluster has settled before the operation");
         cluster.note(format!("{} is destroyed; it was safe until {:.3}", datacenter.name, safe_until.as_secs_f64()));
-        cluster.losses.borrow_mut().push(Loss { site, safe_until, at: cluster.now() });
+        cluster.losses.borrow_mut().push(Loss { site, safe_until, deletes_safe_until, at: cluster.now() });
         cluster.heal_links(failing)
     }
 
@@ -315,7 +315,11 @@ pub async fn safe_datacenters(cluster: &Cluster, node: &Node) -> Vec<Rc<Datacent
         rows.find(|row| row["datacenter"] == *datacenter.name).is_some_and(|row| {
             let figures =
                 ["writes_without_copy", "only_here_bytes", "unmirrored_bytes", "returning_writes", "returning_bytes"];
-            row["stale"] == false && figures.iter().all(|figure| row[figure] == 0)
+            let is_safe = row["stale"] == false && figures.iter().all(|figure| row[figure] == 0);
+            if is_safe && row["deletes_without_copy"] == 0 {
+                datacenter.deletes_safe_until.update(|until| until.max(response.call.began));
+            }
+            is_safe
         })
     });
     safe.iter().for_each(|datacenter| datacenter.safe_until.update(|until| until.max(response.call.began)));

@@ -77,6 +77,7 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
             datacenter.site.update(|site| site.or_else(|| Some(cluster.new_number())));
             // An operation may have removed copies, so what the status showed before it no longer counts.
             datacenter.safe_until.take();
+            datacenter.deletes_safe_until.take();
         }
     }
     sleep(QUIET_TIME).await;

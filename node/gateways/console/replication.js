@@ -295,6 +295,7 @@ function losses(status) {
       const notes = [
         loss.lost_copy_bytes > 0 && `the other copy of ${size(loss.lost_copy_bytes)} is missing`,
         writes > 0 && alone > 0 && `${size(alone)} would be unreadable`,
+        loss.deletes_without_copy > 0 && `up to ${counted(loss.deletes_without_copy, "deleted blob")} would return`,
         assumed.length > 0 && `This counts the copies in ${list(assumed)}, which can't be reached`,
         ...missing.map((/** @type {any} */ there) => `${size(there.bytes)} are not in ${there.datacenter} yet`),
         loss.unmirrored_bytes > 0 && `${size(loss.unmirrored_bytes)} have no copy elsewhere, by their replica code`,

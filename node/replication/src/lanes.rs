@@ -62,6 +62,9 @@ impl Lanes {
     /// Starts the work that does not belong to one source.
     pub(crate) fn start(self: &Arc<Self>, workers: &Workers) {
         workers.run("deletes of siblings", |health| delete_sets::follow_siblings(Arc::clone(self), health));
+        workers.run("deletes after a rebuild", |health| {
+            delete_sets::follow_mirrors(Arc::clone(self), self.local.own(), health)
+        });
         let lanes = Arc::clone(self);
         workers.every("handed-over mirrors", handed_over_mirrors::LOOK_INTERVAL, move || {
             Arc::clone(&lanes).complete_mirrors()
@@ -80,10 +83,13 @@ impl Lanes {
         });
     }
 
-    /// Starts only the blob lane of a source.
+    /// Starts the work that continues when a source is forgotten: the blob lane, and the deletes of other mirrors.
     pub(crate) fn pull_bytes_from(self: &Arc<Self>, source: &Arc<Source>, workers: &Workers) {
         workers.run(format!("blob lane from {}", source.peer.name), |health| {
             blob_lane::run(Arc::clone(self), Arc::clone(source), workers.clone(), health)
+        });
+        workers.run(format!("relayed deletes of {}", source.peer.name), |health| {
+            delete_sets::follow_mirrors(Arc::clone(self), source.id(), health)
         });
     }
 

@@ -207,6 +207,10 @@ pub struct Exposure {
     /// The number of acknowledged writes that no other datacenter has received completely. If another datacenter has
     /// lost its copy of a volume, or the volume's owner is forgotten, each live needle of the volume counts as a write.
     pub writes_without_copy: u64,
+    /// The number of deleted blobs, and of reclaimed chunks of objects, that every mirror still has. The blobs would
+    /// exist again.
+    #[serde(default)]
+    pub deletes_without_copy: u64,
     /// The bytes of volumes, of any owner, that can be read now and can't be read without this datacenter.
     #[serde(default)]
     pub only_here_bytes: u64,
@@ -539,6 +543,7 @@ impl Inspection {
         Some(Exposure {
             datacenter: self.peers.name_of(id),
             writes_without_copy: exposed.writes_without_copy.saturating_add(sole.further_writes),
+            deletes_without_copy: census.deletes_only_in(id),
             only_here_bytes: sole.bytes,
             lost_copy_bytes: sole.lost_copy_bytes,
             missing: missing.map(|(to, bytes)| MissingBytes { datacenter: self.peers.name_of(to), bytes }).collect(),

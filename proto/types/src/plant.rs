@@ -148,6 +148,8 @@ pub enum Planted {
     LostTailAwaited,
     /// A lost volume is sealed at the length of a mirror that still grows (one-adopter).
     MirrorsNotFenced,
+    /// A delete that only one mirror has received stays there (deletes-travel-first).
+    DeletesNotRelayed,
     /// A secondary that has missed the notice of a commit refuses to delete the committed needle.
     MissedCommitBlocksDeletes,
     /// A node that has stopped pulling logs keeps reporting the failure of its last pull.
@@ -209,6 +211,7 @@ impl Planted {
         Planted::UnconfirmedTimeTrusted,
         Planted::LostTailAwaited,
         Planted::MirrorsNotFenced,
+        Planted::DeletesNotRelayed,
         Planted::MissedCommitBlocksDeletes,
         Planted::OldPullFailureReported,
     ];

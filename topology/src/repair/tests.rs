@@ -43,7 +43,8 @@ fn set_standing(state: &mut RepairState, node: u32, standing: Standing) {
 /// The report of another datacenter that has `intact_bytes` of the volume with this counter.
 fn mirrored(counter: u32, intact_bytes: u64) -> FileCensus {
     let (volume, node) = (volume(counter, 1), NodeId(1));
-    let file = ReportedFile { volume, node, length_bytes: SIZE, intact_bytes, needles: 1, has_lost_bytes: false };
+    let file =
+        ReportedFile { volume, node, length_bytes: SIZE, intact_bytes, needles: 1, deletes: 0, has_lost_bytes: false };
     let mut census = FileCensus::default();
     census.add_report(DatacenterId::new(2).unwrap(), [file]);
     census

@@ -23,6 +23,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
         scenario!(rebuild_beside_a_stalled_disk, shape(2, 1), MirrorsNotFenced),
         scenario!(node_lost_beside_a_stalled_disk, shape(2, 3).code([1, 0, 0]), MirrorsNotFenced),
+        scenario!(rebuild_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
+        scenario!(forgetting_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
@@ -107,8 +109,8 @@ async fn rebuild_after_deletes(scene: Scene<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Both new replicas are empty, so only the mirror knows what was deleted.
-async fn rebuild_of_two_replicas_after_a_delete(scene: Scene<'_>) -> Result<()> {
+/// Writes eight blobs in dc-a, and returns their paths.
+async fn begin_with_blobs(scene: Scene<'_>) -> Result<Vec<String>> {
     scene.begin().await?;
     let mut blobs = Vec::new();
     for _ in 0..8 {
@@ -117,20 +119,63 @@ async fn rebuild_of_two_replicas_after_a_delete(scene: Scene<'_>) -> Result<()> 
         scene.call("dc-a", Request::rest("PUT", &blob).body("a blob"), 201).await?;
         blobs.push(blob);
     }
-    scene.settle().await?;
-    for blob in &blobs[..3] {
+    scene.settle().await.map(|()| blobs)
+}
+
+async fn delete_blobs(scene: Scene<'_>, blobs: &[String]) -> Result<()> {
+    for blob in blobs {
         scene.insist("dc-a", Request::rest("DELETE", blob)).await?;
     }
     pass(5).await;
-    scene.change_disks("dc-a", DiskChange::Wipe).await?;
-    scene.start("dc-a");
+    Ok(())
+}
+
+async fn expect_three_deleted(scene: Scene<'_>, blobs: &[String]) -> Result<()> {
     scene.settle().await?;
     pass(10).await;
-    for (number, blob) in blobs.iter().enumerate() {
-        let status = Request::rest("GET", blob).insist(&scene, &scene.node("dc-a")).await?.status;
-        ensure!(status == if number < 3 { 404 } else { 200 }, "blob {number} has the status {status}");
+    for node in scene.nodes() {
+        for (number, blob) in blobs.iter().enumerate() {
+            let (status, name) = (Request::rest("GET", blob).insist(&scene, &node).await?.status, &node.machine.name);
+            ensure!(status == if number < 3 { 404 } else { 200 }, "blob {number} has the status {status} at {name}");
+        }
     }
     Ok(())
+}
+
+/// Both new replicas are empty, so only the mirror knows what was deleted.
+async fn rebuild_of_two_replicas_after_a_delete(scene: Scene<'_>) -> Result<()> {
+    let blobs = begin_with_blobs(scene).await?;
+    delete_blobs(scene, &blobs[..3]).await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.start("dc-a");
+    expect_three_deleted(scene, &blobs).await
+}
+
+/// Deletes three blobs, and destroys dc-a when the last of these deletes has reached only dc-c.
+async fn lose_after_a_delete_in_one_mirror(scene: Scene<'_>) -> Result<Vec<String>> {
+    let blobs = begin_with_blobs(scene).await?;
+    delete_blobs(scene, &blobs[..2]).await?;
+    let (long, short) = (scene.impair("dc-a", "dc-b", BULK_CUT)?, scene.impair("dc-a", "dc-c", BULK_CUT)?);
+    delete_blobs(scene, &blobs[2..3]).await?;
+    let screen = scene.run("dc-a", "replication status").await?;
+    ensure!(screen.contains("deleted blobs that would return: up to 1"), "{screen}");
+    scene.heal_links(short)?;
+    let is_safe = |status: &Json| row(&status["exposure"], "datacenter", "dc-a")["deletes_without_copy"] == 0;
+    scene.shown("dc-a", "replication status", is_safe).await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.heal_links(long).map(|()| blobs)
+}
+
+async fn rebuild_after_a_delete_in_one_mirror(scene: Scene<'_>) -> Result<()> {
+    let blobs = lose_after_a_delete_in_one_mirror(scene).await?;
+    scene.start("dc-a");
+    expect_three_deleted(scene, &blobs).await
+}
+
+async fn forgetting_after_a_delete_in_one_mirror(scene: Scene<'_>) -> Result<()> {
+    let blobs = lose_after_a_delete_in_one_mirror(scene).await?;
+    scene.forget("dc-b", "dc-a").await?;
+    expect_three_deleted(scene, &blobs).await
 }
 
 /// Two nodes must wait for the third, because they can't know whether its disk has survived.
@@ -220,8 +265,8 @@ async fn node_lost_beside_a_stalled_disk(scene: Scene<'_>) -> Result<()> {
     write_to_stalled_mirror(scene, 60).await?;
     scene.retire(&scene.at("dc-a-1")).await?;
     scene.run("dc-a", "node remove dc-a-1 --lost").await?;
-    pass(150).await;
-    scene.run("dc-a", "replication wait").await?;
+    pass(100).await;
+    scene.run("dc-a", "replication wait --in dc-a,dc-b").await?;
     scene.expect_all("dc-a,dc-b", "before", SIZES).await
 }
 

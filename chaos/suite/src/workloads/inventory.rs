@@ -27,10 +27,6 @@ struct Item {
     is_doomed: bool,
 }
 
-/// The status does not show whether the delete of a blob has reached the mirrors (docs/consistency.md). It has after
-/// the longest fault and one timeout.
-const BLOB_DELETE_DELAY_MAX: Duration = Duration::from_secs(90);
-
 pub struct Inventory {
     kind: Workload,
     items: RefCell<Vec<Item>>,
@@ -125,11 +121,10 @@ impl Model for Inventory {
                 if response.call.is_done() {
                     check!(cluster, "C6", subject, response.body == value.bytes(), "{path} has wrong bytes");
                     check!(cluster, "C7", subject, put.may_be_done(), "{path} exists, although it was refused");
-                    let has_left_owner = |delete: &Call| {
-                        let arrival = Call { ended: delete.ended + BLOB_DELETE_DELAY_MAX, site: put.site, ..*delete };
-                        self.kind != Workload::Blobs || !cluster.is_excused(&arrival)
-                    };
-                    let is_deleted = deletes.iter().any(|delete| cluster.is_certain(delete) && has_left_owner(delete));
+                    let is_deleted = deletes.iter().any(|delete| match self.kind {
+                        Workload::Blobs => cluster.is_certain_blob_delete(delete),
+                        _ => cluster.is_certain(delete),
+                    });
                     check!(cluster, "C4", subject, !is_deleted, "{path} was deleted, and exists");
                     contents.insert(path, "exists".to_owned());
                 } else {

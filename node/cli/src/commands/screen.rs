@@ -338,6 +338,9 @@ fn exposure(row: &Exposure) -> String {
     if row.lost_copy_bytes > 0 {
         line.push_str(&format!("; the other copy of {} is missing", short_bytes(row.lost_copy_bytes)));
     }
+    if row.deletes_without_copy > 0 {
+        line.push_str(&format!("; deleted blobs that would return: up to {}", short_count(row.deletes_without_copy)));
+    }
     if row.unmirrored_bytes > 0 {
         line.push_str(&format!("; {} with no other copy by policy", short_bytes(row.unmirrored_bytes)));
     }
@@ -505,6 +508,7 @@ mod tests {
         let mut row = Exposure {
             datacenter: "dc-a".to_owned(),
             writes_without_copy: 0,
+            deletes_without_copy: 0,
             only_here_bytes: 0,
             lost_copy_bytes: 0,
             missing,

@@ -50,6 +50,7 @@ handle! {
         fn states() -> Vec<VolumeStatus>;
         fn role(volume: VolumeId) -> Option<ReplicaRole>;
         fn space(volume: VolumeId) -> Option<VolumeSpace>;
+        fn delete_count(volume: VolumeId) -> u64;
         fn growing_lengths() -> BTreeMap<VolumeId, u64>;
         fn growing_bytes() -> u64;
         fn sealed_lengths() -> Vec<(VolumeId, FileGeneration, u64)>;

@@ -112,6 +112,9 @@ impl Datacenters {
         if let Some(row) = exposure.filter(|row| row.only_here_bytes > 0) {
             waits_for.push(format!("{} can't be read without {name}", short_bytes(row.only_here_bytes)));
         }
+        if let Some(row) = exposure.filter(|row| row.deletes_without_copy > 0) {
+            waits_for.push(format!("{} deletes of {name} have not reached a mirror", row.deletes_without_copy));
+        }
         let assumed = exposure.into_iter().flat_map(|row| &row.assumed_copies);
         waits_for.extend(assumed.map(|other| format!("{other} can't be reached, so its copies can't be counted")));
         if mirrored_bytes > 0 {

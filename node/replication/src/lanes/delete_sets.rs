@@ -6,8 +6,10 @@
 //! a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a copy has
 //! every delete soon after a network partition ends, however long the partition lasted.
 //!
-//! Invariants: the deletes of a volume are requested only from the datacenter that owns the volume; a failed fetch is
-//! retried; nothing is fetched while nothing has changed.
+//! While the owner of a volume can't be reached, and after it was lost, the deletes also come from the mirrors of the
+//! other datacenters. So a delete survives if it has reached one mirror.
+//!
+//! Invariants: a failed fetch is retried; nothing is fetched while nothing has changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +17,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
+use meridian_control::RebuildStage;
 use meridian_replicas::PeerClient;
-use meridian_types::{DatacenterId, FileGeneration, VolumeId};
+use meridian_types::{DatacenterId, FileGeneration, Planted, Timestamp, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, VolumeLayout, decode_deletes};
 use meridian_workers::Health;
 
@@ -33,11 +36,12 @@ const COUNTS_SIZE_MAX: usize = 64 << 20;
 const COUNT_SIZE: usize = 16;
 const TOKEN_SIZE: usize = 8;
 
-/// Encodes a list with the number of deletes of each volume on this node, except for mirrors. The list is preceded by a
+/// Encodes a list with the number of deletes of each volume of `owner`, or of this datacenter. The list begins with a
 /// token, which is a hash of the list. `known` is the token of the list that the requesting node already has. If the
 /// two tokens are equal, the list is unchanged and only the token is encoded.
-pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64) -> Bytes {
-    let own = || counts.iter().filter(|counted| !counted.mirror);
+pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64, owner: Option<u8>) -> Bytes {
+    let is_listed = |it: &&DeleteCount| owner.map_or(!it.mirror, |owner| it.volume.datacenter().get() == owner);
+    let own = || counts.iter().filter(is_listed);
     let token = own().fold(1u64, |token, counted| {
         let DeleteCount { volume, generation, count, .. } = counted;
         [u64::from(volume.get()), u64::from(generation.0), *count]
@@ -69,10 +73,11 @@ fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCo
     rest.is_empty().then_some((u64::from_le_bytes(*token), counts))
 }
 
-/// Another node that holds replicas. The local node fetches deletes from it.
+/// Another node that holds replicas or mirrors. The local node fetches deletes from it.
 struct Holder {
     owner: DatacenterId,
     bulk: Arc<PeerClient>,
+    has_mirrors: bool,
     /// The token of the last list of counts that was processed completely, with all its deletes fetched.
     known: u64,
     /// How many deletes of each volume were fetched from the holder since the local node started.
@@ -81,45 +86,89 @@ struct Holder {
 
 /// Keeps fetching the deletes of a source datacenter's volumes until it is stopped.
 pub(crate) async fn follow_source(lanes: Arc<Lanes>, source: Arc<Source>, health: Health) {
-    let links = || {
-        if source.choice.lock().is_forgotten() {
-            return Vec::new();
-        }
-        source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect()
-    };
-    follow(&lanes, source.id(), links, health).await;
+    let mut holders = Holders::new(source.id(), false);
+    loop {
+        health.note(&holders.round(&lanes, links_of(&source)).await);
+    }
 }
 
 /// Keeps fetching deletes from the other nodes of this datacenter until it is stopped.
 pub(crate) async fn follow_siblings(lanes: Arc<Lanes>, health: Health) {
-    let links = || lanes.peers.siblings().iter().map(|sibling| Arc::clone(&sibling.bulk)).collect();
-    follow(&lanes, lanes.local.own(), links, health).await;
+    let mut holders = Holders::new(lanes.local.own(), false);
+    loop {
+        let links = lanes.peers.siblings().iter().map(|sibling| Arc::clone(&sibling.bulk)).collect();
+        health.note(&holders.round(&lanes, links).await);
+    }
 }
 
-/// Keeps fetching deletes from the nodes of the datacenter `owner`. `links` returns a client for each of the nodes that
-/// are currently to be queried.
-async fn follow(lanes: &Lanes, owner: DatacenterId, links: impl Fn() -> Vec<Arc<PeerClient>>, health: Health) {
-    let mut holders: Vec<Holder> = Vec::new();
+/// Keeps fetching the deletes of the volumes of `owner` from their mirrors in other datacenters, while `owner` is
+/// unreachable or is being rebuilt. Once it is forgotten or rebuilt, one more complete round is enough.
+pub(crate) async fn follow_mirrors(lanes: Arc<Lanes>, owner: DatacenterId, health: Health) {
+    let (mut holders, mut was_final, mut is_complete) = (Holders::new(owner, true), false, false);
     loop {
-        let links = links();
-        holders.retain(|holder| links.iter().any(|bulk| Arc::ptr_eq(bulk, &holder.bulk)));
+        let rebuild = lanes.local.control.rebuild().filter(|_| owner == lanes.local.own());
+        let is_silent = lanes.peers.sources().get(owner).is_some_and(|source| source.is_silent());
+        let is_final =
+            lanes.peers.adopted().contains(owner) || rebuild.is_some_and(|it| it.stage == RebuildStage::Complete);
+        if std::mem::replace(&mut was_final, is_final) != is_final {
+            // Earlier rounds have skipped the volumes that had no file here yet.
+            (holders, is_complete) = (Holders::new(owner, true), false);
+        }
+        if is_complete || !(is_final || is_silent || rebuild.is_some()) {
+            health.succeeded();
+            tokio::time::sleep(ROUND_MIN).await;
+            continue;
+        }
+        let others = lanes.peers.sources().all().into_iter().filter(|source| source.id() != owner);
+        let links: Vec<_> = others.flat_map(|source| links_of(&source)).collect();
+        let has_links = !links.is_empty();
+        let outcome = holders.round(&lanes, links).await;
+        is_complete = is_final && has_links && outcome.is_ok();
+        health.note(&outcome);
+    }
+}
+
+/// A client for each node of a datacenter, unless it is forgotten.
+fn links_of(source: &Source) -> Vec<Arc<PeerClient>> {
+    if source.choice.lock().is_forgotten() {
+        return Vec::new();
+    }
+    source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect()
+}
+
+/// The nodes that are queried for the deletes of one datacenter's volumes.
+struct Holders {
+    owner: DatacenterId,
+    has_mirrors: bool,
+    all: Vec<Holder>,
+}
+
+impl Holders {
+    fn new(owner: DatacenterId, has_mirrors: bool) -> Self {
+        Self { owner, has_mirrors, all: Vec::new() }
+    }
+
+    /// Pauses, and then fetches the new deletes of each node in `links`.
+    async fn round(&mut self, lanes: &Lanes, links: Vec<Arc<PeerClient>>) -> Result<(), String> {
+        let Self { owner, has_mirrors, .. } = *self;
+        self.all.retain(|holder| links.iter().any(|bulk| Arc::ptr_eq(bulk, &holder.bulk)));
         for bulk in links {
-            if !holders.iter().any(|holder| Arc::ptr_eq(&bulk, &holder.bulk)) {
-                holders.push(Holder { owner, bulk, known: 0, taken: BTreeMap::new() });
+            if !self.all.iter().any(|holder| Arc::ptr_eq(&bulk, &holder.bulk)) {
+                self.all.push(Holder { owner, bulk, has_mirrors, known: 0, taken: BTreeMap::new() });
             }
         }
-        tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * holders.len() as u32)).await;
-        let outcomes = join_all(holders.iter_mut().map(|holder| holder.query(lanes))).await;
+        tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * self.all.len() as u32)).await;
+        let outcomes = join_all(self.all.iter_mut().map(|holder| holder.query(lanes))).await;
         for reason in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
             tracing::debug!(%owner, reason, "can't fetch the deletes of volumes; will retry");
         }
-        health.note(&outcomes.into_iter().collect::<Result<(), _>>());
+        outcomes.into_iter().collect()
     }
 }
 
 impl Holder {
     async fn query(&mut self, lanes: &Lanes) -> Result<(), String> {
-        let path = delete_counts_path(self.known);
+        let path = delete_counts_path(self.known, self.owner);
         let bytes = self.bulk.get(&path, COUNTS_SIZE_MAX, DEADLINE).await.map_err(|error| error.to_string())?;
         let (token, counts) = decode_counts(&bytes, self.owner).ok_or("a list of deletes does not decode")?;
         if token == self.known {
@@ -130,7 +179,11 @@ impl Holder {
             let taken = self.taken.get(&(volume, generation)).copied().unwrap_or(0);
             let is_here =
                 || lanes.local.volumes.state(volume).is_some_and(|state| state.header.generation == generation);
-            if taken >= count || !is_here() {
+            // A restored disk may have appended other needles than the mirrors know. It can't have in a volume that
+            // a rebuild has registered, which has no creation time.
+            let may_differ = || lanes.local.control.volume(volume).is_some_and(|it| it.created > Timestamp::ZERO);
+            let is_refused = || self.has_mirrors && (may_differ() || Planted::DeletesNotRelayed.is_enabled());
+            if taken >= count || !is_here() || is_refused() {
                 continue;
             }
             match take_deletes(&*lanes.layout, &self.bulk, volume, generation, taken).await {
@@ -184,14 +237,14 @@ mod tests {
         };
         let owner = DatacenterId::new(1).unwrap();
         let counts = [counted(0x101, false, 7), counted(0x102, true, 9), counted(0x201, false, 1)];
-        let first = encode_counts(&counts, 0);
+        let first = encode_counts(&counts, 0, None);
         let (token, decoded) = decode_counts(&first, owner).unwrap();
         assert_eq!(decoded, [counts[0], counts[2]]);
-        assert_eq!(encode_counts(&counts, token).len(), TOKEN_SIZE);
-        let later = encode_counts(&[counted(0x101, false, 8), counts[2]], token);
+        assert_eq!(encode_counts(&counts, token, Some(1)).len(), TOKEN_SIZE);
+        let later = encode_counts(&[counted(0x101, false, 8), counts[2]], token, None);
         assert_eq!(decode_counts(&later, owner).unwrap().1[0].count, 8);
         assert_eq!(decode_counts(&first, DatacenterId::new(2).unwrap()), None, "volumes of another datacenter");
         assert_eq!(decode_counts(&first[..first.len() - 1], owner), None);
-        assert_ne!(encode_counts(&[], 0)[..], [0; TOKEN_SIZE], "token 0 is reserved for 'no list known'");
+        assert_ne!(encode_counts(&[], 0, None)[..], [0; TOKEN_SIZE], "token 0 is reserved for 'no list known'");
     }
 }

@@ -103,6 +103,7 @@ fn reported(file: &VolumeFile) -> Option<ReportedFile> {
         length_bytes: file.length_bytes,
         intact_bytes: file.intact_bytes,
         needles: file.needles,
+        deletes: file.deletes,
         has_lost_bytes: file.has_lost_bytes,
     })
 }

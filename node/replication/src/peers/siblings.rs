@@ -41,13 +41,14 @@ pub struct NodeVolume {
     pub live_bytes: u64,
     pub occupied_bytes: u64,
     pub needles: u64,
+    pub deletes: u64,
 }
 
 impl NodeVolume {
     /// The state with the space figures set to zero. Other datacenters need not be notified when only those figures
     /// change.
     fn without_space(self) -> Self {
-        Self { live_bytes: 0, occupied_bytes: 0, needles: 0, ..self }
+        Self { live_bytes: 0, occupied_bytes: 0, needles: 0, deletes: 0, ..self }
     }
 }
 
@@ -245,6 +246,7 @@ pub(crate) fn listed_volumes(reply: &NodeVolumesReply) -> Result<Volumes, String
             live_bytes: volume.live_bytes,
             occupied_bytes: volume.occupied_bytes,
             needles: volume.needles,
+            deletes: volume.deletes,
         };
         Ok((fields::volume("volume", volume.volume).map_err(|error| error.to_string())?, state))
     });

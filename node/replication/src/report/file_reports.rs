@@ -26,17 +26,19 @@ struct FileFacts {
     stored_bytes: u64,
     first_damage: Option<u64>,
     needles: u64,
+    deletes: u64,
     is_empty: bool,
     is_filling: bool,
 }
 
 impl FileFacts {
-    fn of(state: &VolumeStatus) -> Self {
+    fn of(state: &VolumeStatus, deletes: u64) -> Self {
         Self {
             committed_bytes: state.committed,
             stored_bytes: if state.mirror { state.committed } else { state.durable.max(state.committed) },
             first_damage: state.damaged.iter().map(|range| range.offset).min(),
             needles: state.needles,
+            deletes,
             is_empty: state.needles == 0 && state.damaged.is_empty() && !state.filling,
             is_filling: state.filling,
         }
@@ -56,6 +58,7 @@ impl FileFacts {
             length_bytes: if self.is_empty && is_complete { 0 } else { length_bytes },
             intact_bytes,
             needles: self.needles,
+            deletes: self.deletes,
             has_lost_bytes: record.is_some() && !is_complete,
         }
     }
@@ -75,7 +78,8 @@ impl Reporter {
             facts.watermark.value() < counted || facts.watermark.has_lost_bytes(volume)
         };
         let listed = |state: &VolumeStatus| {
-            let (volume, facts) = (state.header.volume, FileFacts::of(state));
+            let volume = state.header.volume;
+            let facts = FileFacts::of(state, self.local.volumes.delete_count(volume));
             if volume.datacenter() == self.local.own() {
                 let record = self.local.control.volume(volume).filter(|record| record.state != VolumeState::Dropped)?;
                 return Some(facts.listed(volume, node, Some(&record)));
@@ -121,6 +125,7 @@ impl Reporter {
             stored_bytes: last.committed,
             first_damage: None,
             needles: last.needles,
+            deletes: last.deletes,
             is_empty: last.live_bytes == 0 && last.needles == 0,
             is_filling: false,
         };
@@ -130,7 +135,7 @@ impl Reporter {
                 has_lost_bytes: file.has_lost_bytes || self.local.control.is_fetched_again(volume),
                 ..file
             },
-            false => VolumeFile { length_bytes: file.length_bytes, needles: file.needles, ..missing },
+            false => VolumeFile { intact_bytes: 0, has_lost_bytes: true, ..file },
         }
     }
 

@@ -15,6 +15,7 @@
 //!                                            body begins with a token (u64), which is a hash of the list. If the token
 //!                                            equals N, the caller already has the list, and nothing follows. Otherwise
 //!                                            one entry per volume follows: id (u32), generation (u32) and count (u64).
+//!                                            `&owner=ID` lists the volumes of that datacenter instead
 //!                                            All numbers are little-endian
 //! ANY /v1/s3/…                                an S3 request that another datacenter has forwarded; see `forward`
 //! POST /v1/replica/…                         between the replicas of a datacenter's volumes: `node/data/replicas`
@@ -248,7 +249,9 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
             let deletes = volumes.layout.deletes(volume, generation, skip, DELETES_IN_MESSAGE_MAX).await;
             deletes.map(|deletes| (encode_deletes(&deletes), None))
         }
-        Wanted::DeleteCounts { known } => Ok((encode_counts(&volumes.layout.delete_counts(), known), None)),
+        Wanted::DeleteCounts { known, owner } => {
+            Ok((encode_counts(&volumes.layout.delete_counts(), known, owner), None))
+        }
     };
     match read {
         Ok((bytes, committed)) => {
@@ -313,14 +316,15 @@ enum Wanted {
     Prefix { fid: Fid, size: u32 },
     Range { volume: VolumeId, generation: FileGeneration, offset: u64, length: usize, wait: Duration },
     Deletes { volume: VolumeId, generation: FileGeneration, skip: usize },
-    DeleteCounts { known: u64 },
+    DeleteCounts { known: u64, owner: Option<u8> },
 }
 
 impl Wanted {
     fn parse(path: &str, query: &str) -> Option<Self> {
         let query: HashMap<&str, &str> = query.split('&').filter_map(|pair| pair.split_once('=')).collect();
         if path == DELETE_COUNTS_PATH {
-            return Some(Self::DeleteCounts { known: query.get("known")?.parse().ok()? });
+            let owner = query.get("owner").map(|owner| owner.parse()).transpose().ok()?;
+            return Some(Self::DeleteCounts { known: query.get("known")?.parse().ok()?, owner });
         }
         let mut parts = path.strip_prefix("/v1/")?.split('/');
         let wanted = match (parts.next()?, parts.next()?, parts.next()) {
@@ -392,9 +396,9 @@ mod tests {
         let path = deletes_path(volume, generation, 7);
         let (path, query) = path.split_once('?').unwrap();
         assert_eq!(Wanted::parse(path, query), Some(Wanted::Deletes { volume, generation, skip: 7 }));
-        let path = delete_counts_path(u64::MAX);
+        let path = delete_counts_path(u64::MAX, meridian_types::DatacenterId::new(2).unwrap());
         let (path, query) = path.split_once('?').unwrap();
-        assert_eq!(Wanted::parse(path, query), Some(Wanted::DeleteCounts { known: u64::MAX }));
+        assert_eq!(Wanted::parse(path, query), Some(Wanted::DeleteCounts { known: u64::MAX, owner: Some(2) }));
     }
 
     #[test]

@@ -114,6 +114,7 @@ impl VolumeLists {
             code: state.header.code.to_string(),
             epoch: state.header.epoch.0,
             needles: state.needles,
+            deletes: self.local.volumes.delete_count(state.header.volume),
         });
         let (volumes, lags) = (volumes.collect(), lags.collect());
         let wall = self.local.clock.wall().raw();

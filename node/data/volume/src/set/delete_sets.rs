@@ -52,6 +52,11 @@ impl VolumeSet {
         .await
     }
 
+    /// The number of entries in a volume's delete journal; 0 if the volume is not here. A needle may have several.
+    pub fn delete_count(&self, volume: VolumeId) -> u64 {
+        self.opened(volume).map_or(0, |volume| volume.deletes.written_count())
+    }
+
     /// Returns the number of deletes for each volume on this node that has any. Deletes that are still being written
     /// are not counted.
     pub fn delete_counts(&self) -> Vec<DeleteCount> {
