@@ -266,7 +266,14 @@ async fn node_lost_beside_a_stalled_disk(scene: Scene<'_>) -> Result<()> {
     scene.retire(&scene.at("dc-a-1")).await?;
     scene.run("dc-a", "node remove dc-a-1 --lost").await?;
     pass(100).await;
-    scene.run("dc-a", "replication wait --in dc-a,dc-b").await?;
+    scene.settle().await?;
+    let mirrored = scene.volume_bytes("dc-a", "mirror", "live_bytes").await;
+    let kept = scene.volume_bytes("dc-a", "primary", "live_bytes").await;
+    ensure!(kept == mirrored, "the volumes have {kept} bytes, and their mirrors {mirrored}");
+    // Most of these writes were lost with the node.
+    for size in SIZES {
+        scene.delete("dc-a", &format!("late/{size}")).await?;
+    }
     scene.expect_all("dc-a,dc-b", "before", SIZES).await
 }
 

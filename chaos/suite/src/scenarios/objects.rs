@@ -19,6 +19,7 @@ pub fn all() -> Vec<Scenario> {
     let far = |datacenters| Settings { distance_ms: 100, ..shape(datacenters, 1) };
     vec![
         scenario!(first_lock_during_a_cut, shape(2, 1)),
+        scenario!(lock_before_an_upgrade, shape(2, 1).with("node", "feature_level_max", 2)),
         scenario!(removal_of_the_first_version_in_transit, shape(2, 1)),
         scenario!(removal_in_transit_before_an_upgrade, shape(2, 1).with("node", "feature_level_max", 2)),
         scenario!(removal_of_a_version_from_a_faster_clock, shape(2, 1)),
@@ -49,6 +50,12 @@ async fn lock_and_remove(scene: Scene<'_>) -> Result<bool> {
 /// A new cluster is cut before its datacenters know each other's feature level. A lock must be refused, or hold.
 async fn first_lock_during_a_cut(scene: Scene<'_>) -> Result<()> {
     sleep(Duration::from_millis(500)).await;
+    lock_and_remove(scene).await.map(drop)
+}
+
+/// Feature level 2 can't record who has set a lock. So the lock must be refused.
+async fn lock_before_an_upgrade(scene: Scene<'_>) -> Result<()> {
+    pass(30).await;
     lock_and_remove(scene).await.map(drop)
 }
 

@@ -94,8 +94,7 @@ impl Objects {
         }
         // The id comes from a client, so it must not push the clock ahead.
         tokio::time::sleep(Duration::from_millis(ahead_ms)).await;
-        self.rows.guard_locks(partition).await?;
-        let is_guarding = self.rows.query(partition, query::GuardsLocks {}).await?;
+        let is_guarding = self.rows.guard_locks(partition).await?;
         let outcome = self.rows.propose(partition, removal.clone(), written).await.outcome?;
         if !is_guarding && self.rows.row(*bucket, key, query::Which::Version(*version)).await?.is_none() {
             return Err(ObjectError::unavailable(NOT_ARRIVED.to_owned()));

@@ -3,7 +3,7 @@
 //! Replication switches this on in every partition a few seconds after all datacenters have reached the feature level.
 //! A new cluster serves clients before that, and its first locks must be protected like all others.
 //!
-//! Invariant: a lock is stored without this protection only while a datacenter is known to run an older release.
+//! Invariant: a lock is stored without this protection only in a cluster of one datacenter.
 
 use std::time::Duration;
 
@@ -24,6 +24,8 @@ const LEVEL_PAUSE: Duration = Duration::from_millis(50);
 const UNCONFIRMED_MS_MAX: u64 = 5_000;
 const UNKNOWN_LEVEL: &str = "a datacenter has not been reached since the cluster was created or upgraded, so the \
     change might not hold there; retry when `meridian replication status` shows all datacenters";
+const OLDER_RELEASE: &str = "some nodes run an older release, with which another datacenter could remove a locked \
+    version; finish the upgrade of all datacenters, and retry";
 
 /// Whether an operation sets or lifts a lock.
 pub(super) fn changes_locks(operation: &Operation) -> bool {
@@ -52,19 +54,28 @@ impl Rows {
         Ok(row.is_some_and(|row| operation.is_locked_at(&row, self.trusted_unix_ms())))
     }
 
+    /// Fails with `Unavailable` unless a lock in this partition would hold in all datacenters.
+    pub(super) async fn admit_lock(&self, partition: PartitionId) -> Result<(), ObjectError> {
+        match self.guard_locks(partition).await? || self.node.others.others_count() == 0 {
+            true => Ok(()),
+            false => Err(ObjectError::unavailable(OLDER_RELEASE.to_owned())),
+        }
+    }
+
     /// Proposes `Operation::GuardLocks` if the partition has not applied it and all datacenters understand it.
+    /// Returns whether the partition now guards its locks.
     ///
     /// # Errors
     /// `Unavailable` or `Busy` if the partition can't be read or written, or if the level of a datacenter is unknown.
-    pub async fn guard_locks(&self, partition: PartitionId) -> Result<(), ObjectError> {
+    pub async fn guard_locks(&self, partition: PartitionId) -> Result<bool, ObjectError> {
         if self.query(partition, query::GuardsLocks {}).await? {
-            return Ok(());
+            return Ok(true);
         }
         while self.node.others.feature_level() < GUARD_LOCKS_LEVEL {
             if Instant::now() >= *self.node.level_deadline.get_or_init(|| Instant::now() + LEVEL_WAIT_MAX) {
                 let has_older_release = self.node.others.is_known_below(GUARD_LOCKS_LEVEL);
                 return if has_older_release {
-                    Ok(())
+                    Ok(false)
                 } else {
                     Err(ObjectError::unavailable(UNKNOWN_LEVEL.to_owned()))
                 };
@@ -73,7 +84,7 @@ impl Rows {
         }
         let proposal = self.node.meta.propose(partition, entropy::request_id(), Operation::GuardLocks, Timestamp::ZERO);
         match tokio::time::timeout(PROPOSE_WAIT, proposal).await {
-            Ok(outcome) => outcome.map(drop).map_err(meta_error),
+            Ok(outcome) => outcome.map(|_| true).map_err(meta_error),
             Err(_) => Err(ObjectError::unavailable(format!("partition {partition} does not respond to writes"))),
         }
     }

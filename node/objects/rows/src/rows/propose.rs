@@ -51,7 +51,7 @@ impl Rows {
         }
         // Boxed, so that this rare step does not enlarge the future of every write.
         if changes_locks(&operation)
-            && let Err(failure) = Box::pin(self.guard_locks(partition)).await
+            && let Err(failure) = Box::pin(self.admit_lock(partition)).await
         {
             return Proposed { outcome: Err(failure), certain: true };
         }
