@@ -112,13 +112,7 @@ async fn rebuild_after_deletes(scene: Scene<'_>) -> Result<()> {
 /// Writes eight blobs in dc-a, and returns their paths.
 async fn begin_with_blobs(scene: Scene<'_>) -> Result<Vec<String>> {
     scene.begin().await?;
-    let mut blobs = Vec::new();
-    for _ in 0..8 {
-        let assigned = scene.insist("dc-a", Request::rest("GET", "/dir/assign")).await?.json();
-        let blob = format!("/{}", assigned["fid"].as_str().context("a fid")?);
-        scene.call("dc-a", Request::rest("PUT", &blob).body("a blob"), 201).await?;
-        blobs.push(blob);
-    }
+    let blobs = scene.put_blobs("dc-a", 8).await?;
     scene.settle().await.map(|()| blobs)
 }
 

@@ -1,11 +1,16 @@
 //! Faults and commands that concern single nodes of a datacenter.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use meridian_env::Disk;
 use meridian_env::disk::Fault;
+use meridian_simulator::Link;
 
 use super::scene::{Scene, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
+use crate::requests::Request;
 use crate::testbed::{BULK_CUT, LOGS_CUT, Stop};
 
 pub fn all() -> Vec<Scenario> {
@@ -14,6 +19,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(node_commands, shape(2, 3).code([1, 0, 0])),
         scenario!(session_on_a_failed_disk, shape(2, 1)),
         scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
+        scenario!(blob_deletes_while_a_replica_moves, shape(1, 3)),
+        scenario!(blob_deletes_while_the_only_replica_moves, shape(1, 3).code([0, 0, 0])),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
         scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
         scenario!(node_lost_during_the_copy_of_a_volume, shape(1, 3).with("limits", "volume_size_mib", 1)),
@@ -144,4 +151,30 @@ async fn link_failure_at_a_former_leader(scene: Scene<'_>) -> Result<()> {
     let cut = scene.impair("dc-a-1", "dc-b", LOGS_CUT)?;
     pass(10).await;
     scene.heal_links(cut)
+}
+
+/// A node whose copy of a volume is still incomplete must not conclude that a blob does not exist.
+async fn blob_deletes_while_a_replica_moves(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let blobs = scene.put_blobs("dc-a-1", 300).await?;
+    let slow = scene.impair("dc-a", "dc-a", Link { delay_us: 50_000, ..Link::default() })?;
+    let deletes = blobs.iter().enumerate().map(async |(number, blob)| {
+        tokio::time::sleep(Duration::from_millis(50) * number as u32).await;
+        let response = Request::rest("DELETE", blob).send(&scene, &scene.nodes()[1 + number % 2]).await;
+        ensure!(response.status != 404, "{blob} was not found");
+        Ok(response.call.is_done().then_some(blob))
+    });
+    let (deleted, _) = tokio::try_join!(try_join_all(deletes), scene.run("dc-a-2", "node remove dc-a-1"))?;
+    scene.retire(&scene.at("dc-a-1")).await?;
+    scene.heal_links(slow)?;
+    for blob in deleted.into_iter().flatten() {
+        for node in ["dc-a-2", "dc-a-3"] {
+            scene.call(node, Request::rest("GET", blob), 404).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn blob_deletes_while_the_only_replica_moves(scene: Scene<'_>) -> Result<()> {
+    blob_deletes_while_a_replica_moves(scene).await
 }

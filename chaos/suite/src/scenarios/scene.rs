@@ -7,7 +7,7 @@ use std::ops::{Deref, Range};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use meridian_simulator::{ClockFault, Link, Simulator};
 use serde_json::Value as Json;
 
@@ -106,6 +106,18 @@ impl<'c> Scene<'c> {
             self.expect(places, &format!("{folder}/{size}"), Some(size)).await?;
         }
         Ok(())
+    }
+
+    /// Writes small blobs, and returns their paths.
+    pub async fn put_blobs(self, place: &str, count: usize) -> Result<Vec<String>> {
+        let mut blobs = Vec::new();
+        for _ in 0..count {
+            let assigned = self.insist(place, Request::rest("GET", "/dir/assign")).await?.json();
+            let blob = format!("/{}", assigned["fid"].as_str().context("a fid")?);
+            self.call(place, Request::rest("PUT", &blob).body("a blob"), 201).await?;
+            blobs.push(blob);
+        }
+        Ok(blobs)
     }
 
     /// The first thousand keys with a prefix.

@@ -160,29 +160,35 @@ impl Replicas {
     ///
     /// # Errors
     /// The error of the first replica that failed. Replicas that did not fail have deleted the needle. `NoSuchVolume`
-    /// when no node of this datacenter has the volume.
+    /// when no node of this datacenter has the volume. `NoSuchNeedle` only if no replica had the needle.
     pub async fn delete(&self, fid: Fid) -> Result<(), ReplicaError> {
         let Inner { volumes, peers, config, .. } = &*self.inner;
         let role = volumes.role(fid.volume);
+        let was_filling = volumes.state(fid.volume).is_some_and(|status| status.filling);
         let here = match role {
             Some(_) => volumes.delete(fid).await.map_err(ReplicaError::from),
             None => Ok(()),
         };
-        if role.is_some_and(|role| !role.is_replicated()) {
-            return here; // there is no other replica
-        }
         let Some(placement) = peers.placement(fid.volume) else {
             return if role.is_some() { here } else { Err(ReplicaError::NoSuchVolume(fid.volume)) };
         };
-        let mut failed = here.err();
+        // The file here may be an unfinished copy, or one that was replaced. Another replica may have the needle.
+        let (mut missing, mut failed) = match here {
+            Err(error) if error.is_no_such_needle() => (Some(error), None),
+            here => (None, here.err()),
+        };
+        if missing.is_some() && was_filling && placement.replicas().any(|node| node == config.local.node) {
+            failed = Some(ReplicaError::Unreadable { volume: fid.volume, reason: "it is being copied".to_owned() });
+        }
         for node in placement.replicas().filter(|node| *node != config.local.node) {
             let verb = Verb::Delete { key: fid.key, cookie: fid.cookie };
             match peers.request_from::<()>(node, &placement, verb, &[], config.timings.call_max).await {
-                Ok(()) | Err(PeerError::Refused { refusal: Refusal::NoSuchNeedle, .. }) => {}
+                Ok(()) => missing = None,
+                Err(PeerError::Refused { refusal: Refusal::NoSuchNeedle, .. }) => {}
                 Err(error) => failed = failed.or(Some(error.into())),
             }
         }
-        failed.map_or(Ok(()), Err)
+        failed.or(missing).map_or(Ok(()), Err)
     }
 
     pub fn node(&self) -> NodeId {

@@ -270,8 +270,10 @@ async fn delete(volumes: &Volumes, path: &str) -> HttpResponse {
     let Some(fid) = path.strip_prefix("/v1/needle/").and_then(|fid| fid.parse::<Fid>().ok()) else {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
+    let was_filling = volumes.states.state(fid.volume).is_some_and(|state| state.filling);
     match volumes.layout.delete(fid).await {
         Ok(()) => Response::new(Full::default()),
+        Err(VolumeError::NoSuchNeedle(_)) if was_filling => refuse(StatusCode::CONFLICT, "the volume is being copied"),
         Err(error) => refuse(status_of(&error), &error.to_string()),
     }
 }

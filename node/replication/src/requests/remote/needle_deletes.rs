@@ -21,7 +21,7 @@ use crate::requests::Remote;
 const DELETE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The combined responses of a datacenter's nodes.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct DeleteOutcome {
     /// Some node had the needle.
     deleted: bool,
@@ -90,11 +90,12 @@ async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
 }
 
 fn combine(responses: Vec<Result<(), PeerError>>) -> DeleteOutcome {
-    let mut combined = DeleteOutcome::default();
+    let mut combined = DeleteOutcome { deleted: responses.iter().any(Result::is_ok), failed: None };
     for response in responses {
         match response {
-            Ok(()) => combined.deleted = true,
-            Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
+            Ok(()) | Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
+            // An unfinished copy gets the delete from the replica that has it (deletes-travel-first).
+            Err(PeerError::Status { status: StatusCode::CONFLICT, .. }) if combined.deleted => {}
             Err(error) => combined.failed = Some(error.to_string()),
         }
     }
