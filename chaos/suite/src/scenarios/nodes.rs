@@ -17,6 +17,7 @@ pub fn all() -> Vec<Scenario> {
     let small_volumes = shape(2, 3).with("limits", "volume_size_mib", 1).with("timing", "silent_after_ms", 900_000);
     vec![
         scenario!(node_commands, shape(2, 3).code([1, 0, 0])),
+        scenario!(removal_through_the_removed_node, shape(1, 3)),
         scenario!(session_on_a_failed_disk, shape(2, 1)),
         scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
         scenario!(blob_deletes_while_a_replica_moves, shape(1, 3)),
@@ -177,4 +178,17 @@ async fn blob_deletes_while_a_replica_moves(scene: Scene<'_>) -> Result<()> {
 
 async fn blob_deletes_while_the_only_replica_moves(scene: Scene<'_>) -> Result<()> {
     blob_deletes_while_a_replica_moves(scene).await
+}
+
+/// A node may never learn of its own removal. The command must end, and say how to go on.
+async fn removal_through_the_removed_node(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let slow = scene.impair("dc-a", "dc-a", Link { delay_us: 50_000, ..Link::default() })?;
+    let node = scene.node("dc-a-1");
+    let outcome = tokio::time::timeout(Duration::from_secs(120), scene.command(Some(&node), "node remove dc-a-1"));
+    let outcome = outcome.await.context("the command does not end")?;
+    ensure!(outcome.as_ref().err().is_none_or(|error| error.contains("another node")), "{outcome:?}");
+    scene.heal_links(slow)?;
+    scene.run("dc-a-2", "node remove dc-a-1").await?;
+    scene.retire(&[node]).await
 }

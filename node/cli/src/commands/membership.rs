@@ -30,6 +30,8 @@ const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The lowest feature level (the version of the formats that all nodes understand) at which a datacenter has a cluster
 /// map.
 const MAP_LEVEL: u16 = 2;
+/// How long a node without volumes is asked about its own removal.
+const OWN_REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The `--json` output for a node that was or would be added.
 #[derive(Serialize)]
@@ -212,7 +214,7 @@ pub async fn remove(connection: &ConnectionArgs, args: &RemoveNodeArgs) -> Resul
 /// Waits until the node is removed, and periodically prints how much data is left on it. The move continues if the
 /// command is interrupted.
 async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
-    let mut printed = Instant::now();
+    let (mut printed, mut had_data) = (Instant::now(), Instant::now());
     loop {
         // Retry on errors, because the node that is called may be unreachable for a moment.
         let nodes: Vec<NodeListing> = match client.get("/admin/v1/nodes").await {
@@ -226,6 +228,17 @@ async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
         let Some(node) = nodes.iter().find(|node| node.name == name && node.state != "removed") else { return Ok(()) };
         if node.state == "member" {
             return Err(UsageError(format!("{name} stays: its removal was cancelled")).into());
+        }
+        if node.replicas > 0 || node.mirrors > 0 {
+            had_data = Instant::now();
+        } else if had_data.elapsed() >= OWN_REMOVAL_WAIT_MAX {
+            had_data = Instant::now();
+            if client.get::<Status>("/admin/v1/status").await.is_ok_and(|status| status.node == name) {
+                anyhow::bail!(
+                    "{name} has no volumes any more, but may never learn of its own removal, which continues; before \
+                     you stop it, repeat this command with the --endpoint of another node"
+                );
+            }
         }
         if printed.elapsed() >= PROGRESS_INTERVAL {
             printed = Instant::now();
