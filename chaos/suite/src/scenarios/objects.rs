@@ -10,8 +10,8 @@ use super::scene::{Scene, pass, put, request};
 use super::{Scenario, scenario, shape};
 use crate::history::Value;
 use crate::plan::Settings;
-use crate::requests::Request;
-use crate::testbed::LOGS_CUT;
+use crate::requests::{Request, SESSION_WAIT};
+use crate::testbed::{LOGS_CUT, Stop};
 
 pub const LEGAL_HOLD: &str = "<LegalHold><Status>ON</Status></LegalHold>";
 
@@ -25,6 +25,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(removal_of_a_version_from_a_faster_clock, shape(2, 1)),
         scenario!(lock_during_a_cut, shape(2, 1), UnseenLockIgnored),
         scenario!(expiry_during_a_cut, shape(2, 1), ExpiryIsOrdinaryDelete),
+        scenario!(session_at_a_stopping_node, shape(2, 1)),
         scenario!(session_through_three_datacenters, far(3).partitions(2), SessionForgetsOrigin),
         scenario!(listing_in_pages, shape(1, 1).partitions(2), ListLosesRange),
         scenario!(write_during_the_deletion_of_its_bucket, far(2), WriteFreezeIgnored),
@@ -118,6 +119,23 @@ async fn expiry_during_a_cut(scene: Scene<'_>) -> Result<()> {
     scene.heal_links(cut)?;
     scene.settle().await?;
     scene.expect("dc-a,dc-b", "key", Some(2)).await
+}
+
+/// A read must not be forwarded before its time limit, because the other datacenter may not have the local writes.
+async fn session_at_a_stopping_node(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let cut = scene.impair("dc-a", "dc-b", LOGS_CUT)?;
+    scene.put("dc-a", "key", 1).await?;
+    let elsewhere = scene.put("dc-b", "other", 2).await?;
+    let stop = async {
+        pass(1).await;
+        scene.hold(&scene.at("dc-a"), Stop::Clean).await
+    };
+    let (read, stopped) = tokio::join!(scene.send("dc-a", request("GET", "key").after(&elsewhere)), stop);
+    stopped?;
+    ensure!(read.status != 404 || read.call.ended - read.call.began >= SESSION_WAIT, "the read is stale");
+    scene.start("dc-a");
+    scene.heal_links(cut)
 }
 
 /// The tokens of writes, reads, absences and listings each cover what the client has seen.

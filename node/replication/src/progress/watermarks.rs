@@ -79,8 +79,24 @@ impl Watermarks {
     }
 
     /// Waits until the metadata and data watermarks of `source` have reached `wanted`. After a timeout, the reply says
-    /// what delays them.
+    /// what delays them. The wait also ends when this node stops.
     pub async fn await_watermark(
+        &self,
+        source: DatacenterId,
+        wanted: Timestamp,
+        timeout: Duration,
+        meta_only: bool,
+    ) -> Result<AwaitReply, Status> {
+        tokio::select! {
+            biased;
+            reply = self.await_for_client(source, wanted, timeout, meta_only) => reply,
+            () = self.local.stopping() => self.await_for_client(source, wanted, Duration::ZERO, meta_only).await,
+        }
+    }
+
+    /// Like `await_watermark`, but continues while this node stops. After a timeout, a client's request goes on with
+    /// weaker guarantees, so it must not end its wait early.
+    pub async fn await_for_client(
         &self,
         source: DatacenterId,
         wanted: Timestamp,
@@ -110,7 +126,7 @@ impl Watermarks {
                 tokio::select! {
                     Ok(()) = moved.changed() => true,
                     Ok(()) = committed.changed() => true,
-                    () = self.local.stopping() => false,
+                    else => false,
                 }
             };
             if met || !tokio::time::timeout_at(until, changed).await.unwrap_or(false) {

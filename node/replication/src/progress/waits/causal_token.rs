@@ -32,7 +32,7 @@ impl Waits {
                 return Err(RemoteError::NotFound { reason: format!("datacenter {origin} is not in this cluster") });
             };
             let unreachable = |reason| RemoteError::Unreachable { datacenter: source.peer.name.to_string(), reason };
-            match self.watermarks.await_watermark(origin, through, bound, true).await {
+            match self.watermarks.await_for_client(origin, through, bound, true).await {
                 Ok(reply) if reply.met => Ok(()),
                 Ok(reply) => Err(unreachable(reply.reason)),
                 Err(status) => Err(unreachable(reason_of(&status))),

@@ -54,7 +54,7 @@ impl Waits {
     async fn is_everything_applied(&self, origin: DatacenterId, until: Instant) -> bool {
         let Ok(now) = self.now_at(origin, &self.peers.name_of(origin), until).await else { return false };
         let left = until.saturating_duration_since(Instant::now());
-        self.watermarks.await_watermark(origin, now, left, true).await.is_ok_and(|reply| reply.met)
+        self.watermarks.await_for_client(origin, now, left, true).await.is_ok_and(|reply| reply.met)
     }
 }
 
