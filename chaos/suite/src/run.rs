@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::faults::inject;
 use crate::journal::{Journal, Violation};
 use crate::operators::{Operator, safe_datacenters};
-use crate::plan::{Action, Plan, Step};
+use crate::plan::{Action, Plan, Step, Workload};
 use crate::requests::Request;
 use crate::scenarios::Script;
 use crate::testbed::Testbed;
@@ -21,6 +21,8 @@ use crate::workloads::Workloads;
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// After this time, no request that has timed out can take effect any more.
 const QUIET_TIME: Duration = Duration::from_secs(15);
+/// After the failure of its coordinator, a rename shows both names for about 25 s (docs/design/files.md).
+const RENAME_RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// The result of a script that has passed, and has destroyed all copies of some data. The final checks are left out.
 #[derive(Debug)]
@@ -81,6 +83,9 @@ async fn exercise(cluster: &Cluster, plan: &Plan, script: Option<Script>) -> Res
         }
     }
     sleep(QUIET_TIME).await;
+    if workloads.has(Workload::Renames) {
+        sleep(RENAME_RECOVERY_TIME - QUIET_TIME).await;
+    }
     cluster.eventually("C13", "", async || is_reclaimed(cluster).await).await?;
     cluster.settle().await?;
     workloads.verify(cluster).await?;
