@@ -29,6 +29,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
         scenario!(removal_of_an_heir, shape(3, 1).code([1, 0, 0]), InheritedMirrorsIgnored),
+        scenario!(growth_of_an_heir, shape(2, 1)),
         scenario!(joining_five_distant_nodes, Settings { distance_ms: 100, ..shape(1, 5).code([0, 0, 0]) }),
         scenario!(joining_with_too_few_nodes, shape(1, 2).code([0, 0, 1])),
     ]
@@ -298,6 +299,25 @@ async fn removal_of_an_heir(scene: Scene<'_>) -> Result<()> {
     scene.run(last, &format!("dc remove {heir}")).await?;
     scene.retire(&scene.at(heir)).await?;
     scene.expect_all(last, "before", SIZES).await
+}
+
+/// The only node of dc-b has the last copy of all that dc-a has written. It gets a sibling, and is then removed.
+async fn growth_of_an_heir(scene: Scene<'_>) -> Result<()> {
+    let blobs = begin_with_blobs(scene).await?;
+    scene.put_all("dc-a", "before", SIZES).await?;
+    scene.settle().await?;
+    scene.forget("dc-b", "dc-a").await?;
+    scene.eventually("C17", "", async || scene.command(None, "node add dc-b-2").await).await?;
+    scene.adopt_new_nodes()?;
+    scene.settle().await?;
+    scene.expect_all("dc-b", "before", SIZES).await?;
+    for blob in &blobs[..3] {
+        scene.insist("dc-b-2", Request::rest("DELETE", blob)).await?;
+    }
+    scene.run("dc-b-2", "node remove dc-b-1").await?;
+    scene.retire(&scene.at("dc-b-1")).await?;
+    scene.expect_all("dc-b", "before", SIZES).await?;
+    expect_three_deleted(scene, &blobs).await
 }
 
 /// A new connection takes longer than one request of a booting node may. The node must still reach the others.

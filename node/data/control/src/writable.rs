@@ -599,6 +599,13 @@ impl Writable {
         Err(replica_error(error))
     }
 
+    /// The volumes of other datacenters that have a file on this node.
+    pub(crate) fn mirror_files(&self) -> Vec<VolumeId> {
+        let sealed = self.files.sealed_lengths().into_iter().map(|(volume, ..)| volume);
+        let all = self.files.growing_lengths().into_keys().chain(sealed);
+        all.filter(|volume| volume.datacenter() != self.place.datacenter()).collect()
+    }
+
     /// The files on this node that belong to volumes of this datacenter. Mirrors are excluded.
     pub(crate) fn own_files(&self) -> Vec<VolumeStatus> {
         let own = |volume: VolumeId| volume.datacenter() == self.place.datacenter();

@@ -102,14 +102,14 @@ pub(crate) async fn follow_siblings(lanes: Arc<Lanes>, health: Health) {
 }
 
 /// Keeps fetching the deletes of the volumes of `owner` from their mirrors in other datacenters, while `owner` is
-/// unreachable or is being rebuilt. Once it is forgotten or rebuilt, one more complete round is enough.
+/// unreachable, forgotten or being rebuilt. Once it is rebuilt, one more complete round is enough.
 pub(crate) async fn follow_mirrors(lanes: Arc<Lanes>, owner: DatacenterId, health: Health) {
     let (mut holders, mut was_final, mut is_complete) = (Holders::new(owner, true), false, false);
     loop {
         let rebuild = lanes.local.control.rebuild().filter(|_| owner == lanes.local.own());
-        let is_silent = lanes.peers.sources().get(owner).is_some_and(|source| source.is_silent());
-        let is_final =
-            lanes.peers.adopted().contains(owner) || rebuild.is_some_and(|it| it.stage == RebuildStage::Complete);
+        let is_silent = lanes.peers.sources().get(owner).is_some_and(|source| source.is_silent())
+            || lanes.peers.adopted().contains(owner);
+        let is_final = rebuild.is_some_and(|it| it.stage == RebuildStage::Complete);
         if std::mem::replace(&mut was_final, is_final) != is_final {
             // Earlier rounds have skipped the volumes that had no file here yet.
             (holders, is_complete) = (Holders::new(owner, true), false);

@@ -83,11 +83,12 @@ impl Lanes {
         }
         // Fetch the deletes before the bytes. A deleted needle may read as zeros, and would otherwise look damaged
         // (deletes-travel-first).
-        take_deletes(&*self.layout, &from.bulk, volume, generation, 0).await?;
+        let taken = take_deletes(&*self.layout, &from.bulk, volume, generation, 0).await?;
         loop {
             let have = self.local.volumes.state(volume).map_or(0, |state| state.committed);
             if have >= file.committed {
-                return Ok(());
+                // A delete during the copy has missed this file if its needle was not here yet.
+                return take_deletes(&*self.layout, &from.bulk, volume, generation, taken).await.map(drop);
             }
             let path = range_path(volume, generation, have, RANGE_BYTES_MAX, Duration::ZERO);
             let bytes =
@@ -104,6 +105,8 @@ impl Lanes {
         if self.peers.siblings().is_empty() {
             return Ok(());
         }
+        // A mirror may have been created just before the second node was added.
+        self.local.control.claim_mirrors().await?;
         for (volume, former) in self.handed_over() {
             match self.complete_mirror(volume, former.as_ref()).await {
                 Ok(()) => tracing::info!(%volume, "took over a mirror of a lost or forgotten datacenter"),

@@ -69,7 +69,25 @@ impl Control {
     pub async fn assign_mirrors(&self, volumes: &[VolumeId]) -> Result<(), ControlError> {
         let registry = self.inner.proposing.registry();
         let missing = volumes.iter().copied().filter(|volume| !registry.mirrors.contains_key(volume));
-        let given = share_out(&registry, &self.inner.config.liveness, missing)?;
+        self.commit_assignments(share_out(&registry, &self.inner.config.liveness, missing)?).await
+    }
+
+    /// Assigns to this node the mirrors on its disk that have no node. A datacenter of one node records no assignments.
+    /// Once it grows, reads, repair and the removal of nodes find a mirror only by its assignment.
+    ///
+    /// # Errors
+    /// The errors that any command can return. A retry is always safe.
+    pub async fn claim_mirrors(&self) -> Result<(), ControlError> {
+        // Read the registry first. The file of a dropped mirror is deleted before its last row is.
+        let (registry, node) = (self.inner.proposing.registry(), self.inner.config.node);
+        let mut volumes = self.inner.writable.mirror_files();
+        volumes.retain(|volume| {
+            !registry.mirrors.contains_key(volume) && !registry.replaced_files.iter().any(|it| it.volume == *volume)
+        });
+        self.commit_assignments([(node, volumes)].into()).await
+    }
+
+    async fn commit_assignments(&self, given: BTreeMap<NodeId, Vec<VolumeId>>) -> Result<(), ControlError> {
         for (node, volumes) in given {
             for volumes in volumes.chunks(MIRRORS_IN_COMMAND_MAX) {
                 let command = Command::AssignMirrors { volumes: volumes.to_vec(), node };

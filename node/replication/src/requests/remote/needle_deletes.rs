@@ -11,7 +11,7 @@ use futures::future::join_all;
 use http::StatusCode;
 use meridian_object::RemoteError;
 use meridian_replicas::{PeerClient, PeerError};
-use meridian_types::Fid;
+use meridian_types::{Fid, NodeId};
 use meridian_volume::VolumeError;
 
 use crate::peers::{Source, delete_path};
@@ -49,8 +49,14 @@ impl Remote {
     /// Deletes a needle in every mirror of a volume whose datacenter was forgotten.
     async fn delete_at_survivors(&self, fid: Fid) -> Result<(), RemoteError> {
         let unreachable = |datacenter, reason| RemoteError::Unreachable { datacenter, reason };
-        let own = self.delete_in_mirror(fid).await;
-        own.map_err(|reason| unreachable(self.local.config.datacenter_name.to_string(), reason))?;
+        // While a mirror moves, its former holders serve it too (`old-mirror-counts`).
+        let holder = self.local.control.mirror_node(fid.volume).unwrap_or(self.local.node());
+        let former = self.peers.former_holders().remove(&fid.volume).into_iter().flatten();
+        let former: Vec<NodeId> = former.filter(|node| self.peers.length_at(*node, fid.volume).is_some()).collect();
+        for node in former.into_iter().chain([holder]) {
+            let own = self.delete_on(node, fid).await;
+            own.map_err(|reason| unreachable(self.local.config.datacenter_name.to_string(), reason))?;
+        }
         let others = self.peers.sources().all();
         for (outcome, source) in join_all(others.iter().map(|source| delete_in(source, fid))).await.iter().zip(&others)
         {
@@ -64,9 +70,13 @@ impl Remote {
     /// Deletes a needle in this datacenter's mirror of its volume, if there is one. Idempotent.
     pub async fn delete_in_mirror(&self, fid: Fid) -> Result<(), String> {
         let Some((node, _)) = self.peers.mirror_here(fid.volume) else { return Ok(()) };
+        self.delete_on(node, fid).await
+    }
+
+    async fn delete_on(&self, node: NodeId, fid: Fid) -> Result<(), String> {
         if node == self.local.node() {
             return match self.layout.delete(fid).await {
-                Ok(()) | Err(VolumeError::NoSuchNeedle(_)) => Ok(()),
+                Ok(()) | Err(VolumeError::NoSuchNeedle(_) | VolumeError::NoSuchVolume(_)) => Ok(()),
                 Err(error) => Err(error.to_string()),
             };
         }
