@@ -238,8 +238,11 @@ async fn relay_node_cut_off_from_its_siblings(scene: Scene<'_>) -> Result<()> {
         let cut = scene.impair(alone, others, Link::CUT)?;
         scene.put("dc-a", alone, 1).await?;
         pass(5).await;
-        let watermark = |status: &Json| pair(&status["lag"], "dc-a", "dc-c")["visible_ms"].as_u64();
-        let before = watermark(&scene.json("dc-c", "replication status").await);
+        let watermark = |status: &Json| {
+            status["now_ms"].as_u64()?.checked_sub(pair(&status["lag"], "dc-a", "dc-c")["durable_ms"].as_u64()?)
+        };
+        let before = scene.json("dc-c", "replication status").await["now_ms"].as_u64();
+        ensure!(before.is_some(), "the status has no time");
         let status = async || scene.send("dc-c", request("GET", alone)).await.status;
         scene.until(status, |status| *status == 200).await?;
         scene.shown("dc-c", "replication status", |status| watermark(status) > before).await?;
