@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures::future::try_join_all;
 use meridian_simulator::Link;
 use serde_json::Value as Json;
 
@@ -21,6 +22,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_of_three_nodes, shape(2, 3)),
         scenario!(rebuild_with_slow_peers, shape(2, 3)),
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
+        scenario!(blob_deletes_during_a_rebuild, shape(2, 1)),
+        scenario!(blob_deletes_during_a_rebuild_of_three_nodes, shape(2, 3)),
         scenario!(rebuild_beside_a_stalled_disk, shape(2, 1), MirrorsNotFenced),
         scenario!(node_lost_beside_a_stalled_disk, shape(2, 3).code([1, 0, 0]), MirrorsNotFenced),
         scenario!(rebuild_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
@@ -146,6 +149,38 @@ async fn rebuild_of_two_replicas_after_a_delete(scene: Scene<'_>) -> Result<()> 
     expect_three_deleted(scene, &blobs).await
 }
 
+/// A datacenter that has not got its volumes back yet must not conclude that a blob does not exist.
+async fn blob_deletes_during_a_rebuild(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let blobs = scene.put_blobs("dc-a", 300).await?;
+    scene.settle().await?;
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    let slow = scene.impair("dc-a", "dc-b", Link { delay_us: 100_000, ..Link::default() })?;
+    scene.start("dc-a");
+    let deletes = blobs.iter().enumerate().map(async |(number, blob)| {
+        tokio::time::sleep(Duration::from_millis(100) * number as u32).await;
+        let place = ["dc-a", "dc-b"][number % 2];
+        let response = scene.send(place, Request::rest("DELETE", blob)).await;
+        ensure!(response.status != 404, "{blob} was not found at {place}");
+        Ok(response.call.is_done().then_some(blob))
+    });
+    let deleted = try_join_all(deletes).await?;
+    ensure!(deleted[0].is_none() && deleted[299].is_some(), "the deletes did not span the rebuild");
+    scene.heal_links(slow)?;
+    scene.settle().await?;
+    pass(10).await;
+    for blob in deleted.into_iter().flatten() {
+        for node in scene.nodes() {
+            scene.call(&node.machine.name, Request::rest("GET", blob), 404).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn blob_deletes_during_a_rebuild_of_three_nodes(scene: Scene<'_>) -> Result<()> {
+    blob_deletes_during_a_rebuild(scene).await
+}
+
 /// Deletes three blobs, and destroys dc-a when the last of these deletes has reached only dc-c.
 async fn lose_after_a_delete_in_one_mirror(scene: Scene<'_>) -> Result<Vec<String>> {
     let blobs = begin_with_blobs(scene).await?;
@@ -154,6 +189,8 @@ async fn lose_after_a_delete_in_one_mirror(scene: Scene<'_>) -> Result<Vec<Strin
     delete_blobs(scene, &blobs[2..3]).await?;
     let screen = scene.run("dc-a", "replication status").await?;
     ensure!(screen.contains("deleted blobs that would return: up to 1"), "{screen}");
+    let removal = scene.json("dc-a", "dc remove dc-a --dry-run").await;
+    ensure!(mentions(&removal, "1 deletes of dc-a have not reached a mirror"), "{removal}");
     scene.heal_links(short)?;
     let is_safe = |status: &Json| row(&status["exposure"], "datacenter", "dc-a")["deletes_without_copy"] == 0;
     scene.shown("dc-a", "replication status", is_safe).await?;

@@ -22,6 +22,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
         scenario!(blob_deletes_while_a_replica_moves, shape(1, 3)),
         scenario!(blob_deletes_while_the_only_replica_moves, shape(1, 3).code([0, 0, 0])),
+        scenario!(blobs_at_a_node_that_is_cut_off, shape(1, 3)),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
         scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
         scenario!(node_lost_during_the_copy_of_a_volume, shape(1, 3).with("limits", "volume_size_mib", 1)),
@@ -151,6 +152,19 @@ async fn link_failure_at_a_former_leader(scene: Scene<'_>) -> Result<()> {
     pass(7).await;
     let cut = scene.impair("dc-a-1", "dc-b", LOGS_CUT)?;
     pass(10).await;
+    scene.heal_links(cut)
+}
+
+/// The node misses the creation of a volume.
+async fn blobs_at_a_node_that_is_cut_off(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let cut = scene.impair("dc-a-3", "dc-a-1,dc-a-2", Link::CUT)?;
+    let assigned = scene.insist("dc-a-1", Request::rest("GET", "/dir/assign?replication=000")).await?.json();
+    let fid = assigned["fid"].as_str().context("a fid")?;
+    scene.call("dc-a-1", Request::rest("PUT", format!("/{fid}")).body("a blob"), 201).await?;
+    for path in [format!("/{fid}"), format!("/dir/lookup?fileId={fid}")] {
+        scene.call("dc-a-3", Request::rest("GET", path), 503).await?;
+    }
     scene.heal_links(cut)
 }
 

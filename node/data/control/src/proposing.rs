@@ -19,8 +19,8 @@ use bytes::Bytes;
 use meridian_boxed::boxed;
 use meridian_env::HybridClock;
 use meridian_raft::{
-    ForwardError, ForwardHandler, Group, GroupMembers, Leadership, ProposeError, RaftHost, Route, decode_forwarded,
-    encode_forwarded,
+    ForwardError, ForwardHandler, Group, GroupMembers, Leadership, ProposeError, RaftHost, ReadError, Route,
+    decode_forwarded, encode_forwarded,
 };
 use meridian_store::GroupId;
 use meridian_types::{DatacenterId, NodeId, Timestamp};
@@ -42,6 +42,8 @@ const STAMP_ATTEMPTS_MAX: usize = 8;
 /// The timeout of one request that is forwarded to the leader. It keeps an unreachable leader from using up the whole
 /// configured wait.
 const ATTEMPT_DEADLINE: Duration = Duration::from_millis(1500);
+/// How long a read waits for a leader. It covers one election.
+const READ_DEADLINE: Duration = Duration::from_secs(3);
 /// The pause before the next search for the leader.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -100,6 +102,14 @@ impl Proposing {
     /// What this node has applied.
     pub(crate) fn registry(&self) -> Arc<Registry> {
         self.cache.get()
+    }
+
+    /// Like `registry`, but with every command that was acknowledged before the call.
+    #[boxed]
+    pub(crate) async fn current_registry(&self) -> Result<Arc<Registry>, ControlError> {
+        let unavailable = |error: ReadError| ControlError::Unavailable { reason: error.to_string() };
+        self.route.read(READ_DEADLINE).await.map_err(unavailable)?;
+        Ok(self.registry())
     }
 
     /// Commits a command. A `StalePlan` refusal is not an error, because the next round plans again.

@@ -177,7 +177,8 @@ impl Replicas {
             Err(error) if error.is_no_such_needle() => (Some(error), None),
             here => (None, here.err()),
         };
-        if missing.is_some() && was_filling && placement.replicas().any(|node| node == config.local.node) {
+        let is_incomplete = role.is_none() || missing.is_some() && was_filling;
+        if is_incomplete && placement.replicas().any(|node| node == config.local.node) {
             failed = Some(ReplicaError::Unreadable { volume: fid.volume, reason: "it is being copied".to_owned() });
         }
         for node in placement.replicas().filter(|node| *node != config.local.node) {

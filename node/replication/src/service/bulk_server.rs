@@ -7,6 +7,7 @@
 //! GET /v1/prefix/FID?size=N                  the size of a needle's data (u32, little-endian), then its first
 //!                                            bytes, at most N
 //! DELETE /v1/needle/FID                      deletes it on this node; 404 when it is not here
+//! DELETE /v1/needle/FID?owner                the same, but 409 when the volume is not here
 //! GET /v1/volume/ID/GENERATION?offset=N&length=N[&wait_ms=N]   bytes of the volume's file below its committed length
 //!                                            (committed-bytes-only). If `offset` equals that length, the request waits
 //!                                            up to `wait_ms` for more bytes, and the body is empty if none arrive
@@ -37,7 +38,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http::header::CONNECTION;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -223,7 +224,7 @@ fn last_refusal(status: StatusCode, reason: &str) -> Response<PortBody> {
 
 async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::Receiver<bool>) -> HttpResponse {
     if request.method() == Method::DELETE {
-        return delete(volumes, request.uri().path()).await;
+        return delete(volumes, request.uri()).await;
     }
     if request.method() != Method::GET {
         return refuse(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed, or DELETE for a needle");
@@ -266,14 +267,17 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
 }
 
 /// Deletes a needle on this node only.
-async fn delete(volumes: &Volumes, path: &str) -> HttpResponse {
-    let Some(fid) = path.strip_prefix("/v1/needle/").and_then(|fid| fid.parse::<Fid>().ok()) else {
+async fn delete(volumes: &Volumes, uri: &Uri) -> HttpResponse {
+    let Some(fid) = uri.path().strip_prefix("/v1/needle/").and_then(|fid| fid.parse::<Fid>().ok()) else {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
     let was_filling = volumes.states.state(fid.volume).is_some_and(|state| state.filling);
     match volumes.layout.delete(fid).await {
         Ok(()) => Response::new(Full::default()),
         Err(VolumeError::NoSuchNeedle(_)) if was_filling => refuse(StatusCode::CONFLICT, "the volume is being copied"),
+        Err(VolumeError::NoSuchVolume(_)) if uri.query() == Some("owner") => {
+            refuse(StatusCode::CONFLICT, "the volume is not here")
+        }
         Err(error) => refuse(status_of(&error), &error.to_string()),
     }
 }

@@ -11,6 +11,7 @@ use crate::space::SPACE_LEVEL;
 use crate::state::command::{Command, KEYS_IN_LEASE_MAX, Response};
 use crate::state::error::{ControlError, unexpected_response};
 use crate::state::expiring_volumes::{VolumeClass, VolumeExpiry};
+use crate::state::rebuild::RebuildStage;
 use crate::state::records::{VolumeRecord, VolumeState};
 use crate::state::registry::VolumeRegistry;
 use crate::writable::committed_lengths::CommittedLengths;
@@ -82,6 +83,22 @@ impl Control {
     /// A volume of this datacenter, even a dropped one.
     pub fn volume(&self, volume: VolumeId) -> Option<VolumeRecord> {
         self.inner.proposing.registry().volume(volume).cloned()
+    }
+
+    /// Whether this datacenter has ever created the volume. If so, `volume` returns it after the call.
+    ///
+    /// # Errors
+    /// `Unavailable` if the volume is unknown here, and this node can't confirm that it knows all volumes.
+    pub async fn has_volume(&self, volume: VolumeId) -> Result<bool, ControlError> {
+        if self.inner.proposing.registry().volume(volume).is_some() {
+            return Ok(true);
+        }
+        let registry = self.inner.proposing.current_registry().await?;
+        let is_known = registry.volume(volume).is_some();
+        if !is_known && registry.rebuild.is_some_and(|rebuild| rebuild.stage == RebuildStage::Volumes) {
+            return Err(ControlError::Unavailable { reason: "this datacenter is being rebuilt".to_owned() });
+        }
+        Ok(is_known)
     }
 
     /// Closes the registry at `t`: every later volume gets a creation time above `t` (closed-before-watermark). Returns

@@ -8,6 +8,7 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::Response;
+use futures::future::OptionFuture;
 use http_body_util::{BodyExt, Limited};
 use meridian_object::{BlobError, BlobNode};
 use meridian_types::{Fid, NodeId, ReplicaCode, VolumeId};
@@ -120,7 +121,7 @@ pub(super) fn lookup_description() -> Description {
         .query::<String>("volumeId", "A volume")
         .query::<String>("fileId", "A fid")
         .response::<Locations>(200, JSON, "The nodes of this datacenter that store it")
-        .errors(&[NOT_FOUND])
+        .errors(&[NOT_FOUND, UNAVAILABLE])
 }
 
 pub(super) fn grow_description() -> Description {
@@ -222,13 +223,14 @@ pub(crate) async fn lookup(State(state): State<BlobState>, request: Request) -> 
     let volume = volume_text.split([',', '/']).next().unwrap_or_default();
     let is_named = arguments.text("volumeId").is_some() || volume_text.parse::<Fid>().is_ok();
     let known = volume.parse().ok().filter(|_| is_named).and_then(|raw| VolumeId::from_raw(raw).ok());
-    let nodes = known.map(|known| state.objects.blobs().volume_nodes(known));
+    let nodes = OptionFuture::from(known.map(|known| state.objects.blobs().volume_nodes(known))).await;
     match nodes {
         None => {
             let response =
                 json!({ "volumeId": volume_text, "error": "name a volumeId, or a fileId such as 3,01637037d6" });
             json_response(&parts.uri, StatusCode::BAD_REQUEST, &response)
         }
+        Some(Err(error @ BlobError::Unavailable(_))) => refuse_blob(&parts.uri, &error),
         Some(Err(_)) => {
             let response = json!({ "volumeId": volume, "error": format!("volume {volume} is not known here") });
             json_response(&parts.uri, StatusCode::NOT_FOUND, &response)

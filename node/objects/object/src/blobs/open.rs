@@ -95,14 +95,13 @@ impl Blobs {
 
     /// Returns the first bytes and the size of a needle. The needle does not have to be a blob.
     pub(super) async fn read_first(&self, fid: Fid) -> Result<(Bytes, u32), BlobError> {
+        self.check_volume(fid.volume).await?;
         let error = match self.replicas.read_prefix(fid, FIRST_READ_SIZE).await {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
         // Only the datacenter that owns the volume can report a blob as missing. A mirror may just be lagging.
-        if fid.volume.datacenter() == self.rows.datacenter()
-            && (error.is_no_such_needle() || self.control.volume(fid.volume).is_none())
-        {
+        if fid.volume.datacenter() == self.rows.datacenter() && error.is_no_such_needle() {
             return Err(BlobError::NotFound);
         }
         match self.remote.fetch_prefix(fid, FIRST_READ_SIZE).await {

@@ -87,8 +87,9 @@ impl Blobs {
     ///
     /// # Errors
     /// `NotFound` if the volume id belongs to this datacenter but no such volume exists, or if the id belongs to a
-    /// datacenter that is not in the cluster.
-    pub fn volume_nodes(&self, volume: VolumeId) -> Result<Vec<NodeId>, BlobError> {
+    /// datacenter that is not in the cluster. `Unavailable` if this node can't decide that now.
+    pub async fn volume_nodes(&self, volume: VolumeId) -> Result<Vec<NodeId>, BlobError> {
+        self.check_volume(volume).await?;
         let control = &self.control;
         if let Some(record) = control.volume(volume) {
             return Ok(std::iter::once(record.primary).chain(record.secondaries).collect());
@@ -98,6 +99,18 @@ impl Blobs {
             return Err(BlobError::NotFound);
         }
         Ok(vec![control.mirror_node(volume).unwrap_or_else(|| self.node_id())])
+    }
+
+    /// Fails with `NotFound` if the id belongs to this datacenter, which certainly has no such volume.
+    pub(super) async fn check_volume(&self, volume: VolumeId) -> Result<(), BlobError> {
+        if volume.datacenter() != self.rows.datacenter() {
+            return Ok(());
+        }
+        match self.control.has_volume(volume).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(BlobError::NotFound),
+            Err(error) => Err(BlobError::Unavailable(format!("volume {volume} is not known here yet: {error}"))),
+        }
     }
 
     /// Creates a volume with this replica code on this node, unless the node already has an open one. Returns the

@@ -91,7 +91,7 @@ impl Remote {
 }
 
 async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
-    let path = delete_path(fid);
+    let path = delete_path(fid) + if source.peer.id == fid.volume.datacenter() { "?owner" } else { "" };
     let delete = |bulk: Arc<PeerClient>| {
         let path = &path;
         async move { bulk.delete(path, DELETE_DEADLINE).await }
@@ -101,11 +101,13 @@ async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
 
 fn combine(responses: Vec<Result<(), PeerError>>) -> DeleteOutcome {
     let mut combined = DeleteOutcome { deleted: responses.iter().any(Result::is_ok), failed: None };
+    let is_missing = |response| matches!(response, &Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }));
+    let has_whole_copy = combined.deleted || responses.iter().any(is_missing);
     for response in responses {
         match response {
             Ok(()) | Err(PeerError::Status { status: StatusCode::NOT_FOUND, .. }) => {}
-            // An unfinished copy gets the delete from the replica that has it (deletes-travel-first).
-            Err(PeerError::Status { status: StatusCode::CONFLICT, .. }) if combined.deleted => {}
+            // A missing or unfinished copy gets the delete from a whole one (deletes-travel-first).
+            Err(PeerError::Status { status: StatusCode::CONFLICT, .. }) if has_whole_copy => {}
             Err(error) => combined.failed = Some(error.to_string()),
         }
     }
