@@ -8,6 +8,7 @@ mod departures;
 mod files;
 mod known_copies;
 mod link_limits;
+mod log_fence;
 mod messages;
 mod mirror_fence;
 mod relay;
@@ -50,6 +51,7 @@ use crate::error::ReplicationError;
 use crate::local::Local;
 use crate::peers::departures::Departures;
 use crate::peers::known_copies::KnownCopies;
+use crate::peers::log_fence::LogFences;
 use crate::peers::mirror_fence::Transfers;
 use crate::peers::reported_members::ReportedMembers;
 use crate::peers::siblings::Siblings;
@@ -70,6 +72,7 @@ pub struct Peers {
     reported_members: ReportedMembers,
     departures: Departures,
     transfers: Transfers,
+    log_fences: LogFences,
 }
 
 impl Peers {
@@ -85,6 +88,7 @@ impl Peers {
             reported_members: ReportedMembers::default(),
             departures: Departures::default(),
             transfers: Transfers::default(),
+            log_fences: LogFences::default(),
         })
     }
 
@@ -106,6 +110,10 @@ impl Peers {
 
     pub(crate) fn transfers(&self) -> &Transfers {
         &self.transfers
+    }
+
+    pub(crate) fn log_fences(&self) -> &LogFences {
+        &self.log_fences
     }
 
     pub(crate) fn departures(&self) -> &Departures {

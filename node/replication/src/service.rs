@@ -104,7 +104,7 @@ impl ReplicationService {
     /// If the driver is already set.
     pub fn set(&self, replication: Replication) {
         let Replication { local, peers, progress, .. } = &replication;
-        let (logs, lists) = (LogServer::new(local, progress), VolumeLists::new(local, peers, progress));
+        let (logs, lists) = (LogServer::new(local, peers, progress), VolumeLists::new(local, peers, progress));
         assert!(self.driver.set(Served { replication, logs, lists }).is_ok(), "a node has one replication driver");
     }
 

@@ -24,6 +24,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_of_two_replicas_after_a_delete, shape(2, 2)),
         scenario!(blob_deletes_during_a_rebuild, shape(2, 1)),
         scenario!(blob_deletes_during_a_rebuild_of_three_nodes, shape(2, 3)),
+        scenario!(rebuild_before_a_late_log_entry, shape(2, 1)),
         scenario!(rebuild_beside_a_stalled_disk, shape(2, 1), MirrorsNotFenced),
         scenario!(node_lost_beside_a_stalled_disk, shape(2, 3).code([1, 0, 0]), MirrorsNotFenced),
         scenario!(rebuild_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
@@ -270,6 +271,23 @@ async fn rebuild_with_slow_peers(scene: Scene<'_>) -> Result<()> {
     scene.heal_links(slow)?;
     scene.settle().await?;
     scene.expect_all("dc-a", "before", SIZES).await
+}
+
+/// The last entry of the lost disks reaches dc-b after dc-a has recovered its log from there.
+async fn rebuild_before_a_late_log_entry(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    pass(5).await;
+    let slow = scene.impair("dc-a", "dc-b", Link { delay_us: 3_000_000, ..Link::default() })?;
+    scene.put("dc-a", "late", 0).await?;
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    scene.kill("dc-a").await?; // a power cut would also lose what is in transit
+    scene.change_disks("dc-a", DiskChange::Wipe).await?;
+    scene.heal_links(slow)?;
+    (0..2).for_each(|_| scene.start("dc-a")); // once for each stop
+    pass(10).await;
+    scene.insist("dc-a", put("late", 1)).await?;
+    scene.settle().await?;
+    scene.expect("dc-a,dc-b", "late", Some(1)).await
 }
 
 /// Writes an object whose bytes wait for the disks of dc-b for `seconds`.

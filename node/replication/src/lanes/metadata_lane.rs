@@ -133,8 +133,8 @@ struct MetadataLane {
     streams: BTreeMap<PartitionId, Stream>,
     /// The streams that wait for their next pull to start, with their cursors.
     wanted: BTreeMap<PartitionId, Cursor>,
-    /// The id of the call that carries each stream's pull. A stream ignores responses to older calls.
-    calls: BTreeMap<PartitionId, u64>,
+    /// The id and the start of the call that carries each stream's pull. A stream ignores responses to older calls.
+    calls: BTreeMap<PartitionId, (u64, Instant)>,
     /// When each stream has last received something new, or has turned to another node because it had not.
     advanced_at: BTreeMap<PartitionId, Instant>,
     last_call: u64,
@@ -320,7 +320,7 @@ impl MetadataLane {
         self.pulls += 1;
         let call_id = self.last_call;
         let requested: Vec<PartitionId> = wanted.into_keys().collect();
-        self.calls.extend(requested.iter().map(|partition| (*partition, call_id)));
+        self.calls.extend(requested.iter().map(|partition| (*partition, (call_id, Instant::now()))));
         let via = Arc::clone(via);
         let mut client = via.link_of(node).client();
         Box::pin(async move {
@@ -339,9 +339,14 @@ impl MetadataLane {
         let lanes = Arc::clone(&self.lanes);
         let (source, workers) = (Arc::clone(&self.source), self.workers.clone());
         let bytes = batch.size_bytes();
+        let (_, pulled_at) = self.calls[&partition];
         Box::pin(async move {
             let arrivals = lanes.arrival_traces.begin(partition, &batch);
-            let applied = lanes.local.meta.apply_remote(partition, batch).await;
+            let proposal = lanes.local.meta.apply_remote(partition, batch);
+            let applied = lanes.peers.log_fences().admit((source.id(), partition), pulled_at, proposal).await;
+            let applied = applied.unwrap_or_else(|| {
+                Err(MetaError::Unavailable { partition, reason: "the source is recovering its log".to_owned() })
+            });
             match &applied {
                 Ok(RemoteOutcome::Applied(_)) => arrivals.applied(&lanes, &source, &workers),
                 _ => arrivals.failed("the batch was not applied"),
@@ -369,7 +374,7 @@ impl MetadataLane {
             Completion::Greeted(greeting) => self.take_greeting(greeting),
             Completion::Pulled { via, node, call, mut requested, reply } => {
                 self.pulls -= 1;
-                requested.retain(|partition| self.calls.get(partition) == Some(&call));
+                requested.retain(|partition| self.calls.get(partition).is_some_and(|(id, _)| *id == call));
                 match reply {
                     Ok(_) if !self.is_relay(&via) && via.choice.lock().is_forgotten() => {
                         let status = tonic::Status::unavailable("it was forgotten during the call");

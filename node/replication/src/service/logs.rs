@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use meridian_index::queries;
 use meridian_replicator::{LogHead, PullDecision, decide_pull, relayed_head};
 use meridian_types::limits::{LOG_BATCH_ENTRIES_MAX, LOG_BATCH_SIZE_MAX};
-use meridian_types::{DatacenterId, LogPosition};
+use meridian_types::{DatacenterId, LogPosition, Timestamp};
 use meridian_wire::replication::{PartitionBatch, PartitionCursor, PullLogsReply, PullLogsRequest, Refusal};
 use meridian_wire::{Peer, fields, pack_entries};
 use parking_lot::Mutex;
@@ -16,6 +17,7 @@ use tonic::Status;
 
 use super::long_poll::LongPoll;
 use crate::local::Local;
+use crate::peers::Peers;
 use crate::progress::{Lags, Progress};
 
 /// The minimum time between two responses to a waiting datacenter. Commits that follow each other quickly then share
@@ -27,22 +29,29 @@ const CURSORS_MAX: usize = meridian_types::limits::PARTITIONS_MAX as usize + 1;
 /// Responds to pulls.
 pub(super) struct LogServer {
     local: Arc<Local>,
+    peers: Arc<Peers>,
     lags: Arc<Lags>,
     /// For each other datacenter, when this node last responded to a log pull from that datacenter.
     responded: Mutex<BTreeMap<DatacenterId, Instant>>,
 }
 
 impl LogServer {
-    pub fn new(local: &Arc<Local>, progress: &Progress) -> Self {
-        Self { local: Arc::clone(local), lags: Arc::clone(&progress.lags), responded: Mutex::default() }
+    pub fn new(local: &Arc<Local>, peers: &Arc<Peers>, progress: &Progress) -> Self {
+        Self {
+            local: Arc::clone(local),
+            peers: Arc::clone(peers),
+            lags: Arc::clone(&progress.lags),
+            responded: Mutex::default(),
+        }
     }
 
     /// A long poll: returns when a requested log has new entries, or after the requested wait.
-    pub async fn pull(&self, peer: Peer, request: PullLogsRequest) -> Result<PullLogsReply, Status> {
+    pub async fn pull(&self, peer: Peer, mut request: PullLogsRequest) -> Result<PullLogsReply, Status> {
         if request.cursors.len() > CURSORS_MAX {
             return Err(Status::invalid_argument(format!("at most {CURSORS_MAX} cursors in one pull")));
         }
         self.lags.receive_lag(peer.datacenter, request.durable_through);
+        let mut batches = self.fence_own_logs(peer.datacenter, &mut request.cursors).await?;
         let poll = LongPoll::new(&self.local, request.wait_ms);
         let mut advanced = self.local.meta.advanced();
         let mut seen = BTreeMap::new();
@@ -54,9 +63,45 @@ impl LogServer {
             }
             advanced.borrow_and_update();
         }
-        let batches = collect_batches(self, &request)?;
+        batches.extend(collect_batches(self, &request)?);
         self.responded.lock().insert(peer.datacenter, Instant::now());
         Ok(PullLogsReply { batches, source_wall: self.local.clock.wall().raw() })
+    }
+
+    /// A caller that pulls its own logs is recovering them, and must get their final ends. Removes the cursors of the
+    /// logs for which this node can't ensure that, and returns their refusals.
+    async fn fence_own_logs(
+        &self,
+        caller: DatacenterId,
+        cursors: &mut Vec<PartitionCursor>,
+    ) -> Result<Vec<PartitionBatch>, Status> {
+        const REASON: &str = "only the leader of a partition knows where a log ends";
+        let is_own = |cursor: &mut PartitionCursor| {
+            fields::position("position", cursor.position.as_ref()).is_ok_and(|position| position.origin == caller)
+        };
+        let own: Vec<PartitionCursor> = cursors.extract_if(.., is_own).collect();
+        let fenced = try_join_all(own.iter().map(|cursor| self.fence(caller, cursor))).await?;
+        let mut refusals = Vec::new();
+        for (cursor, is_fenced) in own.into_iter().zip(fenced) {
+            match is_fenced {
+                true => cursors.push(cursor),
+                false => refusals.push(refused(&cursor, Refusal::NotServing, REASON.to_owned())),
+            }
+        }
+        // A failed call makes the caller turn to another node.
+        if cursors.is_empty() && !refusals.is_empty() { Err(Status::unavailable(REASON)) } else { Ok(refusals) }
+    }
+
+    /// Returns true if this node has applied every entry of the log that will ever arrive by an earlier pull.
+    async fn fence(&self, origin: DatacenterId, cursor: &PartitionCursor) -> Result<bool, Status> {
+        let (meta, partition) = (&self.local.meta, fields::partition("partition", cursor.partition)?);
+        let leader = meta.leader(partition);
+        if !meta.serving(partition) {
+            return Ok(false);
+        }
+        self.peers.log_fences().fence((origin, partition)).await;
+        // This command changes nothing, but is applied after all earlier proposals.
+        Ok(meta.close(partition, Timestamp::ZERO).await.is_ok() && meta.leader(partition) == leader)
     }
 }
 
@@ -88,13 +133,7 @@ fn collect_batches(logs: &LogServer, request: &PullLogsRequest) -> Result<Vec<Pa
     for cursor in &request.cursors {
         match look(logs, cursor)? {
             Look::NoNews => {}
-            Look::Refused(refusal, detail) => batches.push(PartitionBatch {
-                partition: cursor.partition,
-                after: cursor.position.clone(),
-                refusal: refusal as i32,
-                refusal_detail: detail,
-                ..PartitionBatch::default()
-            }),
+            Look::Refused(refusal, detail) => batches.push(refused(cursor, refusal, detail)),
             Look::News(news) => {
                 // Once the size limit of the response (`budget`) is reached, the remaining partitions wait for the next
                 // pull. The first partition with new entries always gets a batch.
@@ -108,6 +147,16 @@ fn collect_batches(logs: &LogServer, request: &PullLogsRequest) -> Result<Vec<Pa
         }
     }
     Ok(batches)
+}
+
+fn refused(cursor: &PartitionCursor, refusal: Refusal, detail: String) -> PartitionBatch {
+    PartitionBatch {
+        partition: cursor.partition,
+        after: cursor.position.clone(),
+        refusal: refusal as i32,
+        refusal_detail: detail,
+        ..PartitionBatch::default()
+    }
 }
 
 enum Look {
