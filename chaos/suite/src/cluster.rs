@@ -49,6 +49,15 @@ pub struct Node {
     holds: Cell<u32>,
     /// Locked while the node starts or stops. It has the earliest time of the next start.
     switch: Mutex<Duration>,
+    /// Whether its last start was while a link was impaired or another node was down.
+    pub has_started_in_outage: Cell<bool>,
+}
+
+impl Node {
+    fn new(machine: Machine, datacenter: Rc<Datacenter>) -> Self {
+        let (holds, switch, has_started_in_outage) = Default::default();
+        Self { machine, datacenter, holds, switch, has_started_in_outage }
+    }
 }
 
 pub type Nodes = Vec<Rc<Node>>;
@@ -61,6 +70,8 @@ pub struct Cluster {
     pub losses: RefCell<Vec<Loss>>,
     /// Locked while the clock of a node is far off.
     pub wrong_clock: Mutex<()>,
+    /// A fast clock that no majority could contradict may have issued stamps up to this time.
+    pub stamped_until: Cell<Option<Instant>>,
     /// The skew that Meridian allows, plus all faults of clocks so far.
     pub clock_error: Cell<Duration>,
     /// Whether a datacenter was removed or forgotten.
@@ -98,6 +109,7 @@ impl Cluster {
             connections,
             losses,
             wrong_clock,
+            stamped_until: Cell::new(None),
             clock_error: Cell::new(Duration::from_millis(meridian_types::limits::CLOCK_SKEW_MS_MAX_DEFAULT)),
             has_shrunk,
             is_upgraded: Cell::new(false),
@@ -132,9 +144,7 @@ impl Cluster {
                     machine.set(NEWEST_RELEASE)?;
                 }
                 self.testbed.add(&machine)?;
-                let node =
-                    Node { machine, datacenter: Rc::clone(&datacenter), holds: Cell::new(0), switch: Mutex::default() };
-                self.nodes.borrow_mut().push(Rc::new(node));
+                self.nodes.borrow_mut().push(Rc::new(Node::new(machine, Rc::clone(&datacenter))));
             }
         }
         self.update_links()
@@ -152,7 +162,7 @@ impl Cluster {
         self.testbed.start(&machine).await?;
         run(format!("user create owner {} --ready-file other/ready.json", key_options()?)).await?;
         let datacenter = Rc::new(Datacenter { name, ..Datacenter::default() });
-        Ok(Node { machine, datacenter, holds: Cell::new(0), switch: Mutex::default() })
+        Ok(Node::new(machine, datacenter))
     }
 
     /// Returns only after an error.
@@ -162,6 +172,8 @@ impl Cluster {
                 let Ok(mut next_start) = node.switch.try_lock() else { continue };
                 if node.holds.get() == 0 && self.now() >= *next_start && !self.testbed.is_running(&node.machine)? {
                     *next_start = self.now() + RESTART_PAUSE;
+                    let is_any_down = self.nodes().iter().any(|other| other.holds.get() > 0);
+                    node.has_started_in_outage.set(is_any_down || !self.link_faults.borrow().is_empty());
                     self.note(format!("start {}", node.machine.name));
                     self.testbed.start(&node.machine).await?;
                 }
@@ -331,15 +343,16 @@ impl Cluster {
     ) -> Result<T> {
         self.journal.count(&format!("check {check}"));
         let (began, mut last) = (Instant::now(), "the first attempt has not ended".to_owned());
-        while let Ok(outcome) = timeout(EVENTUALLY.saturating_sub(began.elapsed()), attempt()).await {
+        let waited = || self.stamped_until.get().map_or(began, |until| until.max(began)).elapsed();
+        while let Ok(outcome) = timeout(EVENTUALLY.saturating_sub(waited()), attempt()).await {
             match outcome {
                 Ok(result) => return Ok(result),
                 Err(reason) => last = reason,
             }
-            if began.elapsed() >= EVENTUALLY {
+            if waited() >= EVENTUALLY {
                 break;
             }
-            sleep(Duration::from_secs(1) + began.elapsed() / 5).await;
+            sleep(Duration::from_secs(1) + waited() / 5).await;
         }
         bail!(Violation::new(check, subject, format!("after {} s: {last}", EVENTUALLY.as_secs())))
     }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use futures::future::join_all;
 use meridian_env::{Random, disk};
 use meridian_simulator::{ClockFault, FREE_BYTES, Link};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Node, Nodes, names};
 use crate::plan::{Fault, pick};
@@ -119,7 +119,13 @@ async fn inject_simulated(
         Fault::ClockJump => {
             const YEAR_MS: i64 = 365 * 86_400_000;
             let amount = *pick(random, &[sign * 2000, sign * 60_000, sign * 600_000, 70 * YEAR_MS]);
+            victims[0].has_started_in_outage.set(false);
             change_clocks(ClockFault::Jump, amount).await;
+            // Such a node can't distinguish the jump from a stop of that length (docs/design/replication.md#clocks).
+            if victims[0].has_started_in_outage.get() && (0..YEAR_MS).contains(&amount) {
+                let until = Instant::now() + Duration::from_millis(amount.unsigned_abs());
+                cluster.stamped_until.update(|before| before.max(Some(until)));
+            }
         }
         Fault::DiskFull => {
             let free = *pick(random, &[100 << 20, 300 << 20]);

@@ -25,6 +25,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(expiry_after_a_start_hours_ahead, shape(2, 1), UnconfirmedTimeTrusted),
         scenario!(retention_after_a_start_days_ahead, shape(2, 1), UnconfirmedTimeTrusted),
         scenario!(time_server_a_year_ahead, shape(2, 3), UnconfirmedTimeTrusted),
+        scenario!(start_minutes_ahead_during_a_cut, shape(2, 1)),
         scenario!(start_after_a_month, shape(2, 1)),
         scenario!(one_fast_clock_of_three, shape(1, 3).partitions(4)),
         scenario!(write_after_a_read_from_a_fast_clock, shape(2, 1), RemoteStampNotMerged, WallClockWins),
@@ -100,6 +101,21 @@ async fn start_decades_ahead(scene: Scene<'_>) -> Result<()> {
         check_unharmed(scene, reads.clone()).await?;
     }
     Ok(())
+}
+
+/// The write gets a stamp in the future. When that time has come, all must be well without an operator.
+async fn start_minutes_ahead_during_a_cut(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.kill("dc-a").await?;
+    let cut = scene.impair("dc-a", "dc-b", Link::CUT)?;
+    scene.jump("dc-a", 120_000);
+    scene.start("dc-a");
+    scene.insist("dc-a", put("ahead", 1)).await?;
+    scene.jump("dc-a", -120_000);
+    scene.heal_links(cut)?;
+    pass(130).await;
+    scene.expect("dc-a,dc-b", "ahead", Some(1)).await?;
+    scene.put("dc-a", "later", 2).await.map(drop)
 }
 
 /// A node can't distinguish a wrong time zone from a long stop. It serves, but lets nothing expire until another
