@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use futures::future::join_all;
 use http::Method;
 use meridian_tests::{Cluster, ClusterOptions, Shape, object_path, wait_until};
 
@@ -76,16 +77,29 @@ async fn a_node_with_a_damaged_table_copies_the_groups_again_and_can_form_a_majo
     Ok(())
 }
 
+async fn wait_for_report(cluster: &Cluster, node: &str) -> Result<()> {
+    let is_reported = async || {
+        let response = cluster.get(node, "/readyz").await;
+        response.is_ok_and(|(status, text)| status == 503 && text.contains("could not be repaired"))
+    };
+    wait_until("the report", DEADLINE, is_reported).await.with_context(|| cluster.log(node))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_only_node_reports_a_damaged_table_and_keeps_its_store() -> Result<()> {
     let mut cluster = filled(1).await?;
     let node = cluster.nodes().remove(0);
     let (table, intact) = damage(&mut cluster, &node).await?;
-    let is_reported = async || {
-        let response = cluster.get(&node, "/readyz").await;
-        response.is_ok_and(|(status, text)| status == 503 && text.contains("could not be repaired"))
-    };
-    wait_until("the report", DEADLINE, is_reported).await.with_context(|| cluster.log(&node))?;
+    wait_for_report(&cluster, &node).await?;
+    // Some of these writes need a damaged row, so the next start finds log entries that it can't apply.
+    let s3 = cluster.s3(&node);
+    let write = async |key: String| s3.call(Method::PUT, &object_path(BUCKET, &key), &[], key.clone()).await;
+    let writes = join_all((0..OBJECTS * 2).map(|number| write((number % OBJECTS).to_string())));
+    let _ = tokio::time::timeout(Duration::from_secs(3), writes).await;
+    wait_until("a stopped group", DEADLINE, async || cluster.log(&node).contains("the group stops")).await?;
+    cluster.kill(&node)?;
+    cluster.spawn(&node)?;
+    wait_for_report(&cluster, &node).await?;
     let status = cluster.cli_at(&node, &["status"])?;
     let shown = String::from_utf8_lossy(&status.stdout);
     ensure!(status.status.code() == Some(1) && shown.contains("metadata store is damaged"), "{shown}");

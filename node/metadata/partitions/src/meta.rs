@@ -26,7 +26,7 @@ use meridian_index::{
     BucketHome, Command, Correction, EventMove, Operation, Outcome, ROWS_COUNTED_MAX, ReclaimName, RemoteOutcome,
     Response, WriteFreezeAttempt, queries,
 };
-use meridian_raft::{GroupMembers, Leadership, MemberChange, RaftError, RaftHost, ReadAt};
+use meridian_raft::{GroupMembers, Leadership, MemberChange, RaftHost, ReadAt};
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_store::{GroupId, GroupView};
 use meridian_topology::GroupPlan;
@@ -38,7 +38,7 @@ use crate::MetaError;
 use crate::closing::Closing;
 use crate::proposer::EntryCommand;
 use crate::reading::Reading;
-use crate::replicas::{Follower, Plan, Slots, Starter};
+use crate::replicas::{Follower, Plan, Replica, Slots, Starter};
 use crate::slot::Slot;
 
 /// How long `raise_incarnation` waits before it retries a partition that has no leader.
@@ -130,24 +130,19 @@ impl Meta {
         };
         let partitions: Vec<PartitionId> = all_partitions(config.partitions).collect();
         let members: Plan = config.groups.into_iter().chain([config.catalog]).collect();
-        let (mut slots, mut replicas) = (Vec::new(), BTreeMap::new());
+        let (mut slots, mut replicas, mut damaged) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         for (partition, members) in partitions.iter().copied().zip(&members) {
-            let (id, machine) = (GroupId::partition(partition), starter.machine(partition));
-            let unavailable =
-                |error: RaftError| MetaError::Unavailable { partition, reason: format!("start: {error}") };
-            let group = if host.has_replica(id).map_err(unavailable)? {
-                // Start the replica even if the plan moves it elsewhere. This node is a member until the group removes
-                // it.
-                host.join_group(id, machine, members.clone()).await.map_err(unavailable)?
-            } else if host.founds_groups() && members.holds(host.node()) {
-                host.start_group(id, machine, members.clone()).await.map_err(unavailable)?
-            } else {
-                slots.push(starter.remote(partition, members));
-                continue;
+            let replica = match starter.open(partition, members).await {
+                // The node must run, to serve the other partitions and to report the damage.
+                Err(error) if host.is_store_damaged() => {
+                    tracing::error!(%partition, %error, "a damaged replica can't start; the node runs without it");
+                    damaged.insert(partition);
+                    None
+                }
+                opened => opened?,
             };
-            let replica = starter.serve(partition, members, group)?;
-            slots.push(replica.slot());
-            replicas.insert(partition, replica);
+            slots.push(replica.as_ref().map_or_else(|| starter.remote(partition, members), Replica::slot));
+            replicas.extend(replica.map(|replica| (partition, replica)));
         }
         let slots = Slots::new(slots);
         let closing = Closing {
@@ -168,6 +163,7 @@ impl Meta {
             routed: members,
             replicas,
             leaving: BTreeSet::new(),
+            damaged,
         };
         workers.spawn(closing);
         workers.run_to_end("replicas of partitions", |health| follower.run(health));

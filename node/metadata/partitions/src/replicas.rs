@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use meridian_env::HybridClock;
 use meridian_index::{IndexMachine, queries};
-use meridian_raft::{ForwardHandler, Group, GroupMembers, RaftHost};
+use meridian_raft::{ForwardHandler, Group, GroupMembers, RaftError, RaftHost};
 use meridian_store::GroupId;
 use meridian_types::{DatacenterId, PartitionId};
 use meridian_workers::{Health, Workers};
@@ -98,6 +98,25 @@ impl Starter {
         Arc::new(Slot::new(partition, route, None, self.wait))
     }
 
+    /// At the node's start, starts the replica that it has stored or has to found, if any.
+    pub(crate) async fn open(
+        &self,
+        partition: PartitionId,
+        members: &GroupMembers,
+    ) -> Result<Option<Replica>, MetaError> {
+        let (host, id, machine) = (&self.host, GroupId::partition(partition), self.machine(partition));
+        let unavailable = |error: RaftError| MetaError::Unavailable { partition, reason: format!("start: {error}") };
+        let group = if host.has_replica(id).map_err(unavailable)? {
+            // Start the replica even if the plan moves it elsewhere. This node is a member until the group removes it.
+            host.join_group(id, machine, members.clone()).await
+        } else if host.founds_groups() && members.holds(host.node()) {
+            host.start_group(id, machine, members.clone()).await
+        } else {
+            return Ok(None);
+        };
+        self.serve(partition, members, group.map_err(unavailable)?).map(Some)
+    }
+
     /// Starts the proposer and creates the slot for a group that has just been started. The slot then accepts
     /// proposals.
     pub(crate) fn serve(
@@ -146,6 +165,8 @@ pub(crate) struct Follower {
     pub(crate) replicas: BTreeMap<PartitionId, Replica>,
     /// Partitions whose local replica is no longer used, but whose rows are not deleted yet.
     pub(crate) leaving: BTreeSet<PartitionId>,
+    /// Partitions whose replica can't start before the store is repaired.
+    pub(crate) damaged: BTreeSet<PartitionId>,
 }
 
 impl Follower {
@@ -181,6 +202,7 @@ impl Follower {
             }
             let is_known = self.replicas.contains_key(&partition);
             match members.holds(node) {
+                _ if self.damaged.contains(&partition) => {}
                 true if !is_known || slot.route.here().is_none() => joining.push(index),
                 false if is_known || self.leaving.contains(&partition) => leaving.push(index),
                 _ => {}

@@ -438,6 +438,11 @@ impl RaftHost {
         !self.declines_leads.load(Ordering::Relaxed)
     }
 
+    /// Whether a read has found a damaged table in the store of the groups.
+    pub fn is_store_damaged(&self) -> bool {
+        self.store.damage().is_some()
+    }
+
     /// Stops all groups, permanently. Proposals without a reply end as `Unknown`. After the call, the store is held
     /// only by the host itself, and by `Group`s and views that have not been dropped.
     #[boxed]
