@@ -49,7 +49,7 @@ pub struct Node {
     holds: Cell<u32>,
     /// Locked while the node starts or stops. It has the earliest time of the next start.
     switch: Mutex<Duration>,
-    /// Whether its last start was while a link was impaired or another node was down.
+    /// Whether its last start was without the two peers that can outvote its clock.
     pub has_started_in_outage: Cell<bool>,
 }
 
@@ -172,8 +172,7 @@ impl Cluster {
                 let Ok(mut next_start) = node.switch.try_lock() else { continue };
                 if node.holds.get() == 0 && self.now() >= *next_start && !self.testbed.is_running(&node.machine)? {
                     *next_start = self.now() + RESTART_PAUSE;
-                    let is_any_down = self.nodes().iter().any(|other| other.holds.get() > 0);
-                    node.has_started_in_outage.set(is_any_down || !self.link_faults.borrow().is_empty());
+                    node.has_started_in_outage.set(self.sure_peers(&node)? < 2);
                     self.note(format!("start {}", node.machine.name));
                     self.testbed.start(&node.machine).await?;
                 }
@@ -186,6 +185,21 @@ impl Cluster {
             sleep(Duration::from_millis(100)).await;
         }
         Ok(())
+    }
+
+    /// The other nodes of its datacenter, plus the other datacenters, that `node` reaches over healthy links.
+    fn sure_peers(&self, node: &Rc<Node>) -> Result<usize> {
+        let (faults, mut peers) = (self.link_faults.borrow(), BTreeSet::new());
+        for other in self.nodes_except(std::slice::from_ref(node)) {
+            let (from, to) = (node.machine.number, other.machine.number);
+            let is_impaired =
+                faults.values().any(|(pairs, _)| pairs.contains(&(from, to)) || pairs.contains(&(to, from)));
+            if !is_impaired && other.holds.get() == 0 && self.testbed.is_running(&other.machine)? {
+                let is_near = Rc::ptr_eq(&node.datacenter, &other.datacenter);
+                peers.insert(if is_near { &other.machine.name } else { &other.datacenter.name }.clone());
+            }
+        }
+        Ok(peers.len())
     }
 
     /// Stops nodes, and keeps them down until `release`.
