@@ -163,7 +163,7 @@ impl Batch {
     }
 
     fn add_needles(&mut self, reclaim: &Reclaim, live: &LiveChunks<'_>, row: &Reclaimable) -> Result<(), IndexError> {
-        let is_deleted_here = |owner| owner == reclaim.local.own() || reclaim.peers.adopted().contains(owner);
+        let is_deleted_here = |owner| owner == reclaim.local.own() || reclaim.peers.is_forgotten(owner);
         let chunks = row.chunks().iter().filter(|chunk| is_deleted_here(chunk.fid.volume.datacenter()));
         let mut chunks = chunks.peekable();
         if chunks.peek().is_none() {

@@ -138,6 +138,14 @@ impl ReplicationService {
     }
 
     #[allow(clippy::result_large_err)] // tonic's own error type
+    /// Why this node must not acknowledge a client's change; `None` if it may.
+    fn write_refusal(&self) -> Option<String> {
+        match self.served() {
+            Ok(served) => served.replication.peers.write_refusal(),
+            Err(status) => Some(status.message().to_owned()),
+        }
+    }
+
     fn served(&self) -> Result<&Served, Status> {
         self.driver.get().ok_or_else(starting)
     }

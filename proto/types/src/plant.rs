@@ -150,6 +150,10 @@ pub enum Planted {
     MirrorsNotFenced,
     /// A delete that only one mirror has received stays there (deletes-travel-first).
     DeletesNotRelayed,
+    /// A leaving datacenter still acknowledges writes and deletes of blobs.
+    LeavingChangesBlobs,
+    /// A survivor calls its copy of a lost datacenter's log final while proposals wait for its disk (one-adopter).
+    SurvivorReportsEarly,
     /// A secondary that has missed the notice of a commit refuses to delete the committed needle.
     MissedCommitBlocksDeletes,
     /// A node that has stopped pulling logs keeps reporting the failure of its last pull.
@@ -212,6 +216,8 @@ impl Planted {
         Planted::LostTailAwaited,
         Planted::MirrorsNotFenced,
         Planted::DeletesNotRelayed,
+        Planted::LeavingChangesBlobs,
+        Planted::SurvivorReportsEarly,
         Planted::MissedCommitBlocksDeletes,
         Planted::OldPullFailureReported,
     ];

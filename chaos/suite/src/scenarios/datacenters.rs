@@ -29,6 +29,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(node_lost_beside_a_stalled_disk, shape(2, 3).code([1, 0, 0]), MirrorsNotFenced),
         scenario!(rebuild_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
         scenario!(forgetting_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
+        scenario!(blob_changes_during_a_removal, shape(2, 3), LeavingChangesBlobs),
+        scenario!(forgetting_beside_a_stalled_disk, shape(3, 1), SurvivorReportsEarly),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
         scenario!(old_disk_with_a_slow_peer, shape(2, 1)),
@@ -208,7 +210,52 @@ async fn rebuild_after_a_delete_in_one_mirror(scene: Scene<'_>) -> Result<()> {
 async fn forgetting_after_a_delete_in_one_mirror(scene: Scene<'_>) -> Result<()> {
     let blobs = lose_after_a_delete_in_one_mirror(scene).await?;
     scene.forget("dc-b", "dc-a").await?;
+    expect_three_deleted(scene, &blobs).await?;
+    scene.call("dc-b", Request::rest("GET", format!("/dir/lookup?fileId={}", &blobs[3][1..])), 200).await.map(drop)
+}
+
+/// One step of `dc remove dc-a` or `dc forget dc-a`.
+fn departure_step(step: &str) -> Request {
+    let request = Request::rest("POST", format!("/admin/v1/datacenters/{step}"));
+    request.header("content-type", "application/json").body(r#"{"name":"dc-a"}"#)
+}
+
+fn waits_for_nothing(progress: &Json) -> bool {
+    progress["waits_for"].as_array().is_some_and(Vec::is_empty)
+}
+
+/// Once the removal has found nothing left in dc-a, no later change there would reach dc-b.
+async fn blob_changes_during_a_removal(scene: Scene<'_>) -> Result<()> {
+    let blobs = begin_with_blobs(scene).await?;
+    let assigned = scene.insist("dc-a", Request::rest("GET", "/dir/assign")).await?.json();
+    let unwritten = format!("/{}", assigned["fid"].as_str().context("a fid")?);
+    scene.until(async || scene.send("dc-b", departure_step("leave")).await.json(), waits_for_nothing).await?;
+    let statuses = [
+        scene.send("dc-a", Request::rest("PUT", unwritten).body("late")).await.status,
+        scene.send("dc-a", Request::rest("DELETE", &blobs[3])).await.status,
+        scene.send("dc-b", Request::rest("DELETE", &blobs[4])).await.status,
+    ];
+    ensure!(statuses == [503; 3], "a write, a delete and a forwarded delete got {statuses:?}");
+    scene.run("dc-b", "dc remove dc-a").await?;
+    scene.retire(&scene.at("dc-a")).await?;
+    for blob in &blobs[..3] {
+        scene.insist("dc-b", Request::rest("DELETE", blob)).await?;
+    }
     expect_three_deleted(scene, &blobs).await
+}
+
+/// A last batch of dc-a may wait for the disk of dc-c, so dc-c does not know yet where the logs of dc-a end.
+async fn forgetting_beside_a_stalled_disk(scene: Scene<'_>) -> Result<()> {
+    begin_with_objects(scene).await?;
+    scene.kill("dc-a").await?;
+    let give_up = async || scene.send("dc-b", departure_step("give-up")).await.json();
+    scene.until(give_up, |progress| progress["state"] == "lost").await?;
+    pass(3).await;
+    scene.simulator().stall_disk(scene.node("dc-c").machine.number, Duration::from_secs(90));
+    pass(20).await;
+    ensure!(!waits_for_nothing(&give_up().await), "the logs count as final while proposals wait for the disk");
+    scene.forget("dc-b", "dc-a").await?;
+    scene.expect_all("dc-b", "before", SIZES).await
 }
 
 /// Two nodes must wait for the third, because they can't know whether its disk has survived.

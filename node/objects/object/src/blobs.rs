@@ -27,7 +27,7 @@ use meridian_control::Control;
 use meridian_replicas::Replicas;
 use meridian_rows::{RemoteBytes, Rows};
 use meridian_sigv4::ClusterKeys;
-use meridian_types::ReplicaCode;
+use meridian_types::{Planted, ReplicaCode};
 
 use self::capability::Capabilities;
 use self::error::BlobError;
@@ -58,6 +58,16 @@ impl Blobs {
         default_code: ReplicaCode,
     ) -> Self {
         Self { rows, chunks, replicas, control, remote, capabilities: Capabilities::new(cluster_keys), default_code }
+    }
+
+    /// Runs a write or a delete, and reports its outcome only if this datacenter accepts writes both before and after
+    /// it. A removal counts what is left when all nodes refuse writes, so a change that ends later could be lost.
+    async fn while_writable<T>(&self, change: impl Future<Output = Result<T, BlobError>>) -> Result<T, BlobError> {
+        let check = || if Planted::LeavingChangesBlobs.is_enabled() { Ok(()) } else { self.rows.check_writable() };
+        check()?;
+        let outcome = change.await;
+        check()?;
+        outcome
     }
 
     /// Checks that new volumes can have this replica code (code-fits-machines).

@@ -4,7 +4,7 @@
 //! stops accepting writes when it learns that the others have given it up, that is, declared it lost.
 //!
 //! Invariant: `Departures::is_given_up` returns true for a lost datacenter only after every batch of log entries that
-//! was received from that datacenter has been applied or dropped.
+//! was received from that datacenter has been proposed or dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,7 +43,7 @@ pub(crate) struct Departures {
 
 impl Departures {
     /// Whether a datacenter was declared lost at least `LATE_BATCHES_MAX` ago. By then, every batch that came directly
-    /// from that datacenter has been applied or dropped. Further data of that datacenter can arrive only from other
+    /// from that datacenter has been proposed or dropped. Further data of that datacenter can arrive only from other
     /// survivors.
     pub fn is_given_up(&self, datacenter: DatacenterId) -> bool {
         self.given_up.lock().get(&datacenter).is_some_and(|since| since.elapsed() >= LATE_BATCHES_MAX)
@@ -102,6 +102,15 @@ impl Peers {
         if !state.is_accepted() {
             self.refuse_as_forgotten();
         }
+    }
+
+    /// Whether another datacenter was forgotten or removed. The catalog decides, because such a datacenter is for a
+    /// moment neither among the sources nor among the adopted ones.
+    pub fn is_forgotten(&self, datacenter: DatacenterId) -> bool {
+        self.adopted().contains(datacenter)
+            || !self.sources.contains(datacenter)
+                && datacenter != self.local.own()
+                && self.local.state_of(datacenter) == DatacenterState::Forgotten
     }
 
     /// The datacenters that are leaving, possibly including this one.

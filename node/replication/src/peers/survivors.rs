@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use meridian_index::{DatacenterState, query};
 use meridian_replicator::{Remains, Survivors};
-use meridian_types::{DatacenterId, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, Planted, Timestamp, VolumeId};
 use meridian_wire::common::PartitionPosition;
 use meridian_wire::replication::{MirrorCopy, RemainsReply, RemainsRequest};
 use meridian_wire::{call, fields};
@@ -21,6 +21,12 @@ impl Peers {
     /// Reports which data of `datacenter` is stored in the local datacenter. Fails while the length of a mirror is not
     /// known. If such a mirror were reported as empty, intact objects would count as lost.
     pub(crate) async fn remains(&self, datacenter: DatacenterId) -> Result<Remains, String> {
+        let is_given_up = self.departures.is_given_up(datacenter);
+        let is_ending = is_given_up && self.local.state_of(datacenter) == DatacenterState::Lost;
+        if is_ending && !Planted::SurvivorReportsEarly.is_enabled() {
+            // This command changes nothing, but is applied after a batch that has waited long for a disk.
+            self.local.meta.close_all(Timestamp::ZERO).await.map_err(|error| error.to_string())?;
+        }
         let cursors = self.local.meta.partitions().map(|partition| async move {
             let cursor = self
                 .local
@@ -43,7 +49,7 @@ impl Peers {
             mirrors.insert(volume, length);
         }
         Ok(Remains {
-            is_given_up: self.departures.is_given_up(datacenter),
+            is_given_up,
             through: cursors.iter().map(|(_, cursor)| cursor.applied_through).min().unwrap_or(Timestamp::ZERO),
             applied: cursors.into_iter().map(|(partition, cursor)| (partition, cursor.position)).collect(),
             mirrors,

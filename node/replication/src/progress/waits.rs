@@ -150,8 +150,7 @@ impl Waits {
         let members = self.peers.members();
         // Do not wait for a datacenter that was removed from the cluster. All of its surviving writes are already
         // replicated, and the rest will never arrive.
-        let is_gone =
-            |origin: DatacenterId| origin.get() == FALL_BACK_DATACENTER || self.peers.adopted().contains(origin);
+        let is_gone = |origin: DatacenterId| origin.get() == FALL_BACK_DATACENTER || self.peers.is_forgotten(origin);
         let seen = seen.iter().filter(|(origin, _)| !is_gone(*origin));
         let seen: BTreeMap<DatacenterId, Timestamp> = seen.collect();
         match seen.iter().find(|(origin, _)| !members.iter().any(|(member, _)| member == *origin)) {

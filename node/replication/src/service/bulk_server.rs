@@ -7,7 +7,8 @@
 //! GET /v1/prefix/FID?size=N                  the size of a needle's data (u32, little-endian), then its first
 //!                                            bytes, at most N
 //! DELETE /v1/needle/FID                      deletes it on this node; 404 when it is not here
-//! DELETE /v1/needle/FID?owner                the same, but 409 when the volume is not here
+//! DELETE /v1/needle/FID?owner                the same, but 409 when the volume is not here, and 503 while this
+//!                                            datacenter accepts no writes
 //! GET /v1/volume/ID/GENERATION?offset=N&length=N[&wait_ms=N]   bytes of the volume's file below its committed length
 //!                                            (committed-bytes-only). If `offset` equals that length, the request waits
 //!                                            up to `wait_ms` for more bytes, and the body is empty if none arrive
@@ -47,7 +48,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use meridian_replicas::{COMMITTED_HEADER, PATH_PREFIX, PeerHandler};
 use meridian_types::limits::NEEDLE_SIZE_MAX;
-use meridian_types::{Fid, FileGeneration, VolumeId};
+use meridian_types::{Fid, FileGeneration, Planted, VolumeId};
 use meridian_volume::{
     DELETES_IN_MESSAGE_MAX, VolumeError, VolumeLayout, VolumeSet, VolumeStates, VolumeStatus, encode_deletes,
 };
@@ -61,6 +62,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::lanes::encode_counts;
 use crate::peers::{DELETE_COUNTS_PATH, PREFIX_LENGTH_SIZE, RANGE_BYTES_MAX};
 use crate::requests::{FORWARD_PREFIX, ForwardBody, ForwardedClient, RESPONDED_HEADER, patient, unwrapped};
+use crate::service::ReplicationService;
 use crate::service::port_body::PortBody;
 
 /// The maximum number of connections at the bulk port.
@@ -83,12 +85,12 @@ pub const RANGE_WAIT_MAX: Duration = Duration::from_secs(10);
 pub async fn serve_bulk(
     listener: impl Listener,
     (identity, members): (Identity, Members),
-    volumes: Arc<VolumeSet>,
+    (volumes, service): (Arc<VolumeSet>, ReplicationService),
     replicas: PeerHandler,
     forwarded: ForwardHandler,
     shutdown: impl Future<Output = ()>,
 ) {
-    let volumes = Volumes { states: VolumeStates::of(&volumes), layout: volumes };
+    let volumes = Volumes { states: VolumeStates::of(&volumes), layout: volumes, service: Arc::new(service) };
     let mut tls: Option<(u64, TlsAcceptor)> = None;
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let slots = Arc::new(Semaphore::new(FORWARDED_MAX));
@@ -177,6 +179,8 @@ pub async fn serve_bulk(
 struct Volumes {
     states: VolumeStates,
     layout: Arc<dyn VolumeLayout>,
+    /// Knows whether this datacenter accepts writes.
+    service: Arc<ReplicationService>,
 }
 
 type HttpResponse = Response<Full<Bytes>>;
@@ -272,12 +276,20 @@ async fn delete(volumes: &Volumes, uri: &Uri) -> HttpResponse {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
     let was_filling = volumes.states.state(fid.volume).is_some_and(|state| state.filling);
-    match volumes.layout.delete(fid).await {
+    let is_owner = uri.query() == Some("owner");
+    // Checked afterwards too, because the removal of this datacenter does not wait for a delete that ends later.
+    let refusal = || volumes.service.write_refusal().filter(|_| is_owner && !Planted::LeavingChangesBlobs.is_enabled());
+    if let Some(reason) = refusal() {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, &reason);
+    }
+    let outcome = volumes.layout.delete(fid).await;
+    if let Some(reason) = refusal() {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, &reason);
+    }
+    match outcome {
         Ok(()) => Response::new(Full::default()),
         Err(VolumeError::NoSuchNeedle(_)) if was_filling => refuse(StatusCode::CONFLICT, "the volume is being copied"),
-        Err(VolumeError::NoSuchVolume(_)) if uri.query() == Some("owner") => {
-            refuse(StatusCode::CONFLICT, "the volume is not here")
-        }
+        Err(VolumeError::NoSuchVolume(_)) if is_owner => refuse(StatusCode::CONFLICT, "the volume is not here"),
         Err(error) => refuse(status_of(&error), &error.to_string()),
     }
 }

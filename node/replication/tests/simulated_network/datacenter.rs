@@ -101,7 +101,7 @@ impl Datacenter {
         let bulk = Port::counted(BULK_PORT, taken.bulk.clone()).await.unwrap();
         {
             let identity = identity.clone();
-            let (volumes, handler) = (volumes.clone(), replicas.handler());
+            let (volumes, handler) = ((volumes.clone(), service.clone()), replicas.handler());
             let forwarded: meridian_replication::ForwardHandler =
                 std::sync::Arc::new(|_, _| Box::pin(async { panic!("unexpected forwarded request") }));
             servers.spawn(async move {

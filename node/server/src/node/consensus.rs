@@ -133,7 +133,7 @@ impl Consensus {
         let bulk = serve_bulk(
             listeners.bulk,
             (tls.clone(), members.clone()),
-            Arc::clone(volumes),
+            (Arc::clone(volumes), service.clone()),
             replicas.handler(),
             forwarding::through(forwarded.clone()),
             workers.serving.stopped(),

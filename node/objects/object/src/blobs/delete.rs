@@ -15,10 +15,14 @@ impl Blobs {
     /// Deletes a blob and returns its size in bytes.
     ///
     /// # Errors
-    /// `NotFound`; `Unavailable` when a replica could not be reached. Some replicas may have deleted the blob, so
-    /// repeat the delete.
-    #[boxed]
+    /// `NotFound`; `Unavailable` when a replica could not be reached, or when this datacenter or the owner accepts no
+    /// writes. Some replicas may have deleted the blob, so repeat the delete.
     pub async fn delete_blob(&self, address: BlobAddress) -> Result<u64, BlobError> {
+        self.while_writable(self.delete_everywhere(address)).await
+    }
+
+    #[boxed]
+    async fn delete_everywhere(&self, address: BlobAddress) -> Result<u64, BlobError> {
         let opened = match self.open_blob(address).await {
             Ok(opened) => opened,
             Err(error) => {
@@ -41,8 +45,8 @@ impl Blobs {
                 // The mirror here still has a blob that the owner has already deleted.
                 RemoteError::NotFound { .. } => BlobError::NotFound,
                 RemoteError::Unreachable { datacenter, .. } => BlobError::Unavailable(format!(
-                    "the blob's volume belongs to datacenter {datacenter}, where a node can't be reached; repeat the \
-                     delete"
+                    "the blob's volume belongs to datacenter {datacenter}, which is leaving the cluster or has a \
+                     node that can't be reached; repeat the delete later"
                 )),
             })?;
         }

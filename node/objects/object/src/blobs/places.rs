@@ -3,7 +3,8 @@
 
 use meridian_boxed::boxed;
 use meridian_control::VolumeState;
-use meridian_types::{NodeId, ReplicaCode, VolumeId};
+use meridian_index::queries;
+use meridian_types::{DatacenterId, NodeId, PartitionId, ReplicaCode, VolumeId};
 
 use super::Blobs;
 use super::error::BlobError;
@@ -87,7 +88,7 @@ impl Blobs {
     ///
     /// # Errors
     /// `NotFound` if the volume id belongs to this datacenter but no such volume exists, or if the id belongs to a
-    /// datacenter that is not in the cluster. `Unavailable` if this node can't decide that now.
+    /// datacenter that was never in the cluster. `Unavailable` if this node can't decide that now.
     pub async fn volume_nodes(&self, volume: VolumeId) -> Result<Vec<NodeId>, BlobError> {
         self.check_volume(volume).await?;
         let control = &self.control;
@@ -95,10 +96,16 @@ impl Blobs {
             return Ok(std::iter::once(record.primary).chain(record.secondaries).collect());
         }
         let owner = volume.datacenter();
-        if owner == self.rows.datacenter() || !control.is_in_cluster(owner) {
+        if owner == self.rows.datacenter() || !(control.is_in_cluster(owner) || self.was_in_cluster(owner)?) {
             return Err(BlobError::NotFound);
         }
         Ok(vec![control.mirror_node(volume).unwrap_or_else(|| self.node_id())])
+    }
+
+    /// The volumes of a removed or forgotten datacenter keep their ids, and its row stays in the catalog.
+    fn was_in_cluster(&self, datacenter: DatacenterId) -> Result<bool, BlobError> {
+        let row = queries::datacenter(&self.rows.local_view(PartitionId::CATALOG)?, datacenter);
+        Ok(row.map_err(|error| BlobError::Unavailable(format!("the catalog can't be read: {error}")))?.is_some())
     }
 
     /// Fails with `NotFound` if the id belongs to this datacenter, which certainly has no such volume.
@@ -109,7 +116,9 @@ impl Blobs {
         match self.control.has_volume(volume).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(BlobError::NotFound),
-            Err(error) => Err(BlobError::Unavailable(format!("volume {volume} is not known here yet: {error}"))),
+            Err(error) => Err(BlobError::Unavailable(format!(
+                "volume {volume} is not known here yet: {error}; repeat the request, or see `meridian status`"
+            ))),
         }
     }
 

@@ -24,7 +24,7 @@ impl Waits {
         let waits = others.map(|(origin, through)| async move {
             // Do not wait for a lost datacenter. Its writes are already here if they reached any surviving datacenter.
             // Its other writes will never arrive.
-            let is_gone = origin.get() == FALL_BACK_DATACENTER || self.peers.adopted().contains(origin);
+            let is_gone = origin.get() == FALL_BACK_DATACENTER || self.peers.is_forgotten(origin);
             if is_gone || self.peers.departures().is_given_up(origin) {
                 return Ok(());
             }

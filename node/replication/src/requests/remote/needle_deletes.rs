@@ -32,7 +32,7 @@ struct DeleteOutcome {
 impl Remote {
     pub(crate) async fn delete_needle_at_owner(&self, fid: Fid) -> Result<(), RemoteError> {
         let owner = fid.volume.datacenter();
-        if self.peers.adopted().contains(owner) {
+        if self.peers.is_forgotten(owner) {
             return self.delete_at_survivors(fid).await;
         }
         let source = self.peers.sources().get(owner);
