@@ -91,7 +91,8 @@ async fn the_only_node_reports_a_damaged_table_and_keeps_its_store() -> Result<(
     let node = cluster.nodes().remove(0);
     let (table, intact) = damage(&mut cluster, &node).await?;
     wait_for_report(&cluster, &node).await?;
-    // Some of these writes need a damaged row, so the next start finds log entries that it can't apply.
+    // Some of these writes need a damaged row, so the next start finds log entries that it can't apply. It also adds
+    // the fourth table, at which RocksDB would begin a compaction.
     let s3 = cluster.s3(&node);
     let write = async |key: String| s3.call(Method::PUT, &object_path(BUCKET, &key), &[], key.clone()).await;
     let writes = join_all((0..OBJECTS * 2).map(|number| write((number % OBJECTS).to_string())));

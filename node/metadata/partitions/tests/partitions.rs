@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use meridian_env::{SystemClock, entropy};
+use meridian_index::kv::Step;
 use meridian_index::{
     BucketSettings, Condition, Mutation, ObjectBody, Operation, Outcome, RemoteOutcome, VersionKind, VersionMode,
     WriteFreezeAttempt, queries, query,
 };
 use meridian_partitions::{Meta, MetaError};
 use meridian_replicator::{Batch, CursorVector, LogEntry};
-use meridian_store::SyncHook;
+use meridian_store::{Column, GroupId, SharedMemory, Store, SyncHook};
 use meridian_types::{Incarnation, LogPosition, PartitionId, Sequence, Stamp, Timestamp};
 use stack::{PARTITION, PARTITIONS, SKEW_MS_MAX, Stack, bucket, datacenter, put, stamp_of};
 
@@ -318,5 +319,35 @@ async fn the_catalog_is_a_partition_and_a_write_freeze_affects_one_bucket() {
     assert_eq!(stack.put("k").await, Ok(Outcome::Frozen));
     stack.meta.write_freeze(PARTITION, bucket(), attempt, false).await.unwrap();
     stack.put_stamped("k").await;
+    stack.stop().await;
+}
+
+#[tokio::test]
+async fn the_other_partitions_start_if_the_state_of_one_is_damaged() {
+    let directory = tempfile::tempdir().unwrap();
+    let stack = Stack::start(directory.path()).await;
+    stack.put_stamped("key").await;
+    stack.stop().await;
+    // Writes the rows of one partition again. The next opening moves them into a table of their own.
+    let (path, group) = (directory.path().join("db"), GroupId::partition(PARTITION));
+    let open = || Store::open(&path, &SharedMemory::new(8 << 20, 8 << 20)).unwrap();
+    let store = open();
+    let mut batch = store.batch();
+    let copied = store.scan(Column::State, group, b"", &[0xff], &mut |key, value| {
+        batch.put(Column::State, group, key, value);
+        Step::Next
+    });
+    copied.and(store.write(batch)).unwrap();
+    drop(store);
+    drop(open());
+    let files = std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
+    let table = files.filter(|file| file.extension().is_some_and(|ending| ending == "sst")).max().unwrap();
+    let mut bytes = std::fs::read(&table).unwrap();
+    bytes[0] ^= 4;
+    std::fs::write(table, bytes).unwrap();
+
+    let stack = Stack::start(directory.path()).await;
+    assert!(stack.meta.local_view(PARTITION).is_err(), "the damaged replica is in use");
+    stamp_of(stack.meta.propose(PartitionId(1), entropy::request_id(), put("key"), Timestamp::ZERO).await.unwrap());
     stack.stop().await;
 }

@@ -48,9 +48,9 @@ impl WriteBatch {
 }
 
 impl Database {
-    pub(crate) fn open_rocks(path: &Path, memory: &SharedMemory) -> Result<Self, StoreError> {
+    pub(crate) fn open_rocks(path: &Path, memory: &SharedMemory, is_damaged: bool) -> Result<Self, StoreError> {
         wal::check_and_cut(path)?;
-        let rocks = DB::open_cf_descriptors(&options::database(memory), path, families(memory))
+        let rocks = DB::open_cf_descriptors(&options::database(memory), path, families(memory, is_damaged))
             .map_err(StoreError::rocks("open the store"))?;
         Ok(Self::Rocks(rocks, SyncMark::load(path)?))
     }
@@ -223,11 +223,16 @@ fn handle(rocks: &DB, family: Family) -> &ColumnFamily {
     rocks.cf_handle(name).expect("opened with this column family")
 }
 
-/// The column families that RocksDB is opened with.
-pub(crate) fn families(memory: &SharedMemory) -> Vec<rocksdb::ColumnFamilyDescriptor> {
-    vec![
-        rocksdb::ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options::own_column(memory)),
-        rocksdb::ColumnFamilyDescriptor::new(STATE_COLUMN, options::state_column(memory)),
-        rocksdb::ColumnFamilyDescriptor::new(LOG_COLUMN, options::log_column(memory)),
-    ]
+/// The column families that RocksDB is opened with. A damaged store is not compacted, because a compaction that reads
+/// a damaged block makes RocksDB refuse all writes.
+pub(crate) fn families(memory: &SharedMemory, is_damaged: bool) -> [rocksdb::ColumnFamilyDescriptor; 3] {
+    let columns = [
+        (rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options::own_column(memory)),
+        (STATE_COLUMN, options::state_column(memory)),
+        (LOG_COLUMN, options::log_column(memory)),
+    ];
+    columns.map(|(name, mut options)| {
+        options.set_disable_auto_compactions(is_damaged);
+        rocksdb::ColumnFamilyDescriptor::new(name, options)
+    })
 }

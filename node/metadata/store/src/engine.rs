@@ -245,7 +245,9 @@ impl Engine {
             }
             rows.seek(Seek::AtOrAfter(&prefix_end(prefix)));
         }
-        rows.status().map_err(self.failed("look for unfinished installations"))?;
+        let searched = rows.status().map_err(self.failed("look for unfinished installations"));
+        // Such rows only take space, so a damaged block among them must not keep the store closed.
+        searched.or_else(|error| self.damage.found().map(drop).ok_or(error))?;
         drop(rows);
         if writes.batch.is_empty() { Ok(()) } else { self.write(writes) }
     }

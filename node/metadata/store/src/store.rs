@@ -112,7 +112,7 @@ impl Store {
         salvage::adopt(path)?;
         let database = match is_simulated() {
             true => Database::open_in_memory(&*local_disk(), path)?,
-            false => Database::open_rocks(path, memory)?,
+            false => Database::open_rocks(path, memory, crate::is_marked_damaged(path))?,
         };
         Self::on(database, path, before_sync)
     }
@@ -213,11 +213,11 @@ impl Store {
     }
 
     /// Compacts `[start, end)` of a group's state, to free the disk space of deleted rows. Rewrites the remaining rows
-    /// of the range, and blocks until that is done.
+    /// of the range, and blocks until that is done. Does nothing in a damaged store, where it would stop all writes.
     pub fn compact(&self, group: GroupId, start: &[u8], end: &[u8]) {
         let engine = &self.inner.engine;
         let (start, end) = (engine.key(Column::State, group, start), engine.key(Column::State, group, end));
-        if let Some((rocks, state)) = engine.database.rocks(Family::State) {
+        if let Some((rocks, state)) = engine.database.rocks(Family::State).filter(|_| !engine.damage.is_marked()) {
             rocks.compact_range_cf(state, Some(start), Some(end));
         }
     }

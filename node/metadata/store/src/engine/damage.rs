@@ -44,6 +44,10 @@ impl Damage {
         error
     }
 
+    pub(crate) fn is_marked(&self) -> bool {
+        self.mark.exists()
+    }
+
     pub(crate) fn found(&self) -> Option<&str> {
         self.found.get().map(String::as_str)
     }

@@ -59,7 +59,7 @@ impl Salvage {
             return Ok(None);
         }
         wal::check_and_cut(path)?;
-        let old = DB::open_cf_descriptors_read_only(&options::database(memory), path, families(memory), false)
+        let old = DB::open_cf_descriptors_read_only(&options::database(memory), path, families(memory, true), false)
             .map_err(StoreError::rocks("open the damaged store"))?;
         check_format_row(&Reader::Rocks(&old, None))?;
         let unfinished = Unfinished(path.to_owned());
