@@ -137,7 +137,6 @@ impl ReplicationService {
         Ok(peer)
     }
 
-    #[allow(clippy::result_large_err)] // tonic's own error type
     /// Why this node must not acknowledge a client's change; `None` if it may.
     fn write_refusal(&self) -> Option<String> {
         match self.served() {
@@ -146,6 +145,7 @@ impl ReplicationService {
         }
     }
 
+    #[allow(clippy::result_large_err)] // tonic's own error type
     fn served(&self) -> Result<&Served, Status> {
         self.driver.get().ok_or_else(starting)
     }
