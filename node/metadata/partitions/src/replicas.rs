@@ -114,20 +114,23 @@ impl Starter {
         } else {
             return Ok(None);
         };
-        self.serve(partition, members, group.map_err(unavailable)?).map(Some)
+        self.serve(partition, members, group.map_err(unavailable)?).await.map(Some)
     }
 
     /// Starts the proposer and creates the slot for a group that has just been started. The slot then accepts
-    /// proposals.
-    pub(crate) fn serve(
+    /// proposals. After an error the group is stopped, because it could otherwise lead without a proposer.
+    pub(crate) async fn serve(
         &self,
         partition: PartitionId,
         members: &GroupMembers,
         group: Group,
     ) -> Result<Replica, MetaError> {
         let id = GroupId::partition(partition);
-        let state = queries::state(&group.view())
-            .map_err(|error| MetaError::Damaged { partition, reason: error.to_string() })?;
+        let state = queries::state(&group.view());
+        if state.is_err() {
+            self.host.stop_group(id).await;
+        }
+        let state = state.map_err(|error| MetaError::Damaged { partition, reason: error.to_string() })?;
         self.clock.observe(state.greatest);
         let (sender, queue) = mpsc::channel(PROPOSALS_WAITING_MAX);
         let proposer = Proposer::new(
@@ -251,7 +254,7 @@ impl Follower {
         let replica = match started {
             Ok(group) => {
                 group.change_members(members.clone());
-                self.starter.serve(partition, members, group)
+                self.starter.serve(partition, members, group).await
             }
             Err(error) => Err(MetaError::Unavailable { partition, reason: format!("start: {error}") }),
         };

@@ -348,6 +348,7 @@ async fn the_other_partitions_start_if_the_state_of_one_is_damaged() {
 
     let stack = Stack::start(directory.path()).await;
     assert!(stack.meta.local_view(PARTITION).is_err(), "the damaged replica is in use");
+    assert!(!stack.host.stop_group(group).await, "its group runs, and could lead without a proposer");
     stamp_of(stack.meta.propose(PartitionId(1), entropy::request_id(), put("key"), Timestamp::ZERO).await.unwrap());
     stack.stop().await;
 }

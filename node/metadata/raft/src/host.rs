@@ -443,6 +443,15 @@ impl RaftHost {
         self.store.damage().is_some()
     }
 
+    /// Stops this node's replica of a group, and keeps its rows. Returns whether it was running.
+    #[boxed]
+    pub async fn stop_group(&self, group: GroupId) -> bool {
+        let Some(running) = self.groups.lock().running.get_mut(&group).and_then(Option::take) else { return false };
+        let _reservation = Reservation { host: self, group };
+        running.stop(group).await;
+        true
+    }
+
     /// Stops all groups, permanently. Proposals without a reply end as `Unknown`. After the call, the store is held
     /// only by the host itself, and by `Group`s and views that have not been dropped.
     #[boxed]

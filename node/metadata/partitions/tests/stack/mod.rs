@@ -25,7 +25,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Stack {
     pub meta: Meta,
     pub clock: Arc<HybridClock>,
-    host: Arc<RaftHost>,
+    pub host: Arc<RaftHost>,
 }
 
 struct Alone;
