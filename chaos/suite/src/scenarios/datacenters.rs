@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use meridian_simulator::Link;
 use serde_json::Value as Json;
 
@@ -30,6 +30,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(rebuild_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
         scenario!(forgetting_after_a_delete_in_one_mirror, shape(3, 1).code([2, 0, 0]), DeletesNotRelayed),
         scenario!(blob_changes_during_a_removal, shape(2, 3), LeavingChangesBlobs),
+        scenario!(blob_changes_that_a_removal_overtakes, shape(2, 3), LeavingChangesBlobs),
         scenario!(forgetting_beside_a_stalled_disk, shape(3, 1), SurvivorReportsEarly),
         scenario!(old_disk_during_a_cut, shape(2, 1), CursorNotCompared),
         scenario!(drill_after_a_datacenter_has_left, shape(3, 1)),
@@ -242,6 +243,31 @@ async fn blob_changes_during_a_removal(scene: Scene<'_>) -> Result<()> {
         scene.insist("dc-b", Request::rest("DELETE", blob)).await?;
     }
     expect_three_deleted(scene, &blobs).await
+}
+
+/// A write and a delete begin before the removal, and wait for a disk until after it has begun.
+async fn blob_changes_that_a_removal_overtakes(scene: Scene<'_>) -> Result<()> {
+    let blobs = begin_with_blobs(scene).await?;
+    let mut changes: Vec<_> = blobs.iter().map(|blob| Request::rest("DELETE", blob)).collect();
+    for _ in &blobs {
+        let assigned = scene.insist("dc-a-2", Request::rest("GET", "/dir/assign")).await?.json();
+        changes.push(Request::rest("PUT", format!("/{}", assigned["fid"].as_str().context("a fid")?)).body("late"));
+    }
+    scene.simulator().stall_disk(scene.node("dc-a-2").machine.number, Duration::from_secs(3));
+    let begun = tokio::time::Instant::now();
+    let changes = join_all(changes.into_iter().map(|change| async move {
+        let response = scene.send("dc-a-1", change).await;
+        (begun.elapsed().as_secs() >= 2).then(|| response.status == 503 && response.text().contains("is leaving"))
+    }));
+    let (late, _) = futures::join!(changes, async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        scene.send("dc-b", departure_step("leave")).await
+    });
+    for late in late.chunks(blobs.len()) {
+        ensure!(late.contains(&Some(true)) && !late.contains(&Some(false)), "refused as late: {late:?}");
+    }
+    scene.run("dc-b", "dc remove dc-a").await?;
+    scene.retire(&scene.at("dc-a")).await
 }
 
 /// A last batch of dc-a may wait for the disk of dc-c, so dc-c does not know yet where the logs of dc-a end.

@@ -85,7 +85,12 @@ impl Peers {
             ));
         }
         let is_leaving = self.departures.is_leaving.load(Ordering::Relaxed);
-        is_leaving.then(|| format!("datacenter {name} is leaving the cluster and takes no writes; use another one"))
+        is_leaving.then(|| {
+            format!(
+                "datacenter {name} is leaving the cluster and takes no writes; write to another one, and delete the \
+                 blobs of {name} there after the removal"
+            )
+        })
     }
 
     /// Stops accepting writes, because the other datacenters have declared this one lost (`forgotten-gets-notice`).
