@@ -87,8 +87,8 @@ impl Peers {
         let is_leaving = self.departures.is_leaving.load(Ordering::Relaxed);
         is_leaving.then(|| {
             format!(
-                "datacenter {name} is leaving the cluster and takes no writes; write to another one, and delete the \
-                 blobs of {name} there after the removal"
+                "datacenter {name} is leaving the cluster and takes no writes; use another one. If this was the \
+                 delete of a blob, repeat it there after the removal"
             )
         })
     }
