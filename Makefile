@@ -107,6 +107,10 @@ bench: release ## run `meridian bench` against a new cluster; writes bench.md an
 	    --markdown "$$CARGO_TARGET_DIR/bench.md" --report "$$CARGO_TARGET_DIR/bench.json" $(ARGS)
 	echo "wrote $$CARGO_TARGET_DIR/bench.md and bench.json"
 
+bench-peers: dist-binary ## compare clusters of Meridian, Garage, SeaweedFS and MinIO in turns; takes half an hour
+	. .ci/env.sh
+	python3 -B tests/peers/bench.py "$$CARGO_TARGET_DIR/dist/meridian" "$(or $(DIR),$$CARGO_TARGET_DIR/peers)" $(ARGS)
+
 bench-kernels: install ## measure hot paths with Criterion and compare them with the last run
 	. .ci/env.sh
 	cd tests/kernel-benches
@@ -166,4 +170,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores
+    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores bench-peers

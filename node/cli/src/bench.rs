@@ -57,7 +57,7 @@ pub async fn bench(connection: &ConnectionArgs, args: &BenchArgs) -> Result<Exit
 }
 
 async fn measure(targets: &[Target], args: &BenchArgs) -> Result<Report> {
-    let mut report = Report::begin(&targets[0].endpoints().s3, args, probe::probe()?);
+    let mut report = Report::begin(&targets[0].endpoints().s3.join(","), args, probe::probe()?);
     let mut loads = Vec::new();
     for target in targets {
         let load = Load::new(target.endpoints().clone());

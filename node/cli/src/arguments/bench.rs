@@ -12,7 +12,8 @@ pub struct BenchArgs {
     /// Start a temporary cluster of one datacenter and measure it.
     #[arg(long)]
     pub self_hosted: bool,
-    /// Measure this S3 address. The keys are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    /// Measure this S3 address. With several, separated by commas, the clients are spread over them. The keys are read
+    /// from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     #[arg(long, value_name = "URL", conflicts_with = "self_hosted")]
     pub s3_endpoint: Option<String>,
     /// Also measure this S3 address, for comparison. The two servers are measured alternately. The same keys are used

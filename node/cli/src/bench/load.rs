@@ -29,7 +29,8 @@ const MIXED_PUTS_OF_TEN: u64 = 3;
 /// The target of requests and the credentials that sign them.
 #[derive(Debug, Clone)]
 pub struct Endpoints {
-    pub s3: String,
+    /// One or more addresses. Each client uses one of them.
+    pub s3: Vec<String>,
     pub credentials: Credentials,
     /// The endpoint of the blob API, if there is one.
     pub rest: Option<String>,
@@ -85,8 +86,13 @@ impl Load {
 
     /// Creates the bucket.
     pub async fn prepare(&self) -> Result<()> {
-        let response =
-            self.send(&mut Connections::new(&self.endpoints.tls), Method::PUT, &format!("/{BUCKET}")).await?;
+        let response = self
+            .send(
+                &mut Connections::new(&self.endpoints.tls),
+                Method::PUT,
+                &format!("{}/{BUCKET}", self.endpoints.s3[0]),
+            )
+            .await?;
         if response.status.is_success() || response.status == StatusCode::CONFLICT {
             return Ok(());
         }
@@ -107,9 +113,9 @@ impl Load {
         }
         let contents = Arc::new(Contents::new(volume.size));
         let mut clients = JoinSet::new();
-        for _ in 0..volume.clients {
+        for s3 in self.endpoints.s3.iter().cloned().cycle().take(volume.clients as usize) {
             let (load, contents) = (Arc::clone(self), Arc::clone(&contents));
-            let client = Client { load, volume, contents, connections: Connections::new(&self.endpoints.tls) };
+            let client = Client { load, s3, volume, contents, connections: Connections::new(&self.endpoints.tls) };
             clients.spawn(client.run(workload, Arc::clone(&turns), until));
         }
         let mut all = Measured::default();
@@ -120,19 +126,19 @@ impl Load {
     }
 
     /// An S3 request without a body.
-    async fn send(&self, connections: &mut Connections, method: Method, path: &str) -> Result<ServerResponse> {
-        self.s3(connections, method, path, Content::default(), PayloadHash::of(&[])).await
+    async fn send(&self, connections: &mut Connections, method: Method, url: &str) -> Result<ServerResponse> {
+        self.s3(connections, method, url, Content::default(), PayloadHash::of(&[])).await
     }
 
     async fn s3(
         &self,
         connections: &mut Connections,
         method: Method,
-        path: &str,
+        url: &str,
         body: Content,
         hash: PayloadHash,
     ) -> Result<ServerResponse> {
-        let request = Request::builder().method(method).uri(format!("{}{path}", self.endpoints.s3));
+        let request = Request::builder().method(method).uri(url);
         connections.call(self.signer.sign(request, &PayloadClaim::Hash(hash), body)?).await
     }
 
@@ -152,6 +158,7 @@ impl Load {
 /// One client with its own connections.
 struct Client {
     load: Arc<Load>,
+    s3: String,
     volume: Volume,
     contents: Arc<Contents>,
     connections: Connections,
@@ -197,19 +204,20 @@ impl Client {
     async fn put(&mut self, workload: Workload, number: u64) -> Result<(u64, bool)> {
         let body = self.contents.of(number);
         let hash = self.contents.hash_of(&body);
-        expect(&self.load.s3(&mut self.connections, Method::PUT, &path(workload, number), body, hash).await?)?;
+        expect(&self.load.s3(&mut self.connections, Method::PUT, &url(&self.s3, workload, number), body, hash).await?)?;
         Ok((self.volume.size, false))
     }
 
     async fn get(&mut self, workload: Workload, number: u64) -> Result<(u64, bool)> {
-        let path = path(workload, number);
-        let response = self.load.send(&mut self.connections, Method::GET, &path).await?;
+        let url = url(&self.s3, workload, number);
+        let response = self.load.send(&mut self.connections, Method::GET, &url).await?;
         self.verify(&response, number)
     }
 
     async fn list(&mut self, number: u64) -> Result<(u64, bool)> {
-        let path = format!("/{BUCKET}?list-type=2&max-keys={PAGE_KEYS}&prefix=object-&start-after={}", key(number));
-        let response = self.load.send(&mut self.connections, Method::GET, &path).await?;
+        let url =
+            format!("{}/{BUCKET}?list-type=2&max-keys={PAGE_KEYS}&prefix=object-&start-after={}", self.s3, key(number));
+        let response = self.load.send(&mut self.connections, Method::GET, &url).await?;
         expect(&response)?;
         let listed = xml::texts(std::str::from_utf8(&response.body)?, "Key");
         let wanted = usize::try_from(self.volume.objects - number - 1)?.min(PAGE_KEYS);
@@ -262,9 +270,9 @@ fn key(number: u64) -> String {
     format!("object-{number:012}")
 }
 
-fn path(workload: Workload, number: u64) -> String {
+fn url(s3: &str, workload: Workload, number: u64) -> String {
     match workload.is_large() {
-        true => format!("/{BUCKET}/large-{number:012}"),
-        false => format!("/{BUCKET}/{}", key(number)),
+        true => format!("{s3}/{BUCKET}/large-{number:012}"),
+        false => format!("{s3}/{BUCKET}/{}", key(number)),
     }
 }

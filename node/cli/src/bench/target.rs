@@ -54,7 +54,7 @@ impl Target {
         let credentials = Credentials { access_key: ready.access_key.clone(), secret_key };
         let ca_pem = named_ca(connection)?.or_else(|| ready.ca_pem.clone());
         let tls = Arc::new(tls_config(&first.s3, ca_pem.as_deref())?);
-        let endpoints = Endpoints { s3: first.s3.clone(), credentials, rest: Some(first.rest.clone()), tls };
+        let endpoints = Endpoints { s3: vec![first.s3.clone()], credentials, rest: Some(first.rest.clone()), tls };
         let own = hosted.as_ref().and_then(|hosted| hosted.process.id());
         Ok(Self { name: "meridian", endpoints, processes: own.into_iter().chain(processes).collect(), hosted })
     }
@@ -72,7 +72,8 @@ impl Target {
         let (access_key, secret) = (key("AWS_ACCESS_KEY_ID")?, key("AWS_SECRET_ACCESS_KEY")?);
         let credentials = Credentials { access_key, secret_key: SecretKey::new(secret) };
         let tls = Arc::new(tls_config(endpoint, named_ca(connection)?.as_deref())?);
-        let endpoints = Endpoints { s3: endpoint.trim_end_matches('/').to_owned(), credentials, rest: None, tls };
+        let s3 = endpoint.split(',').map(|address| address.trim_end_matches('/').to_owned()).collect();
+        let endpoints = Endpoints { s3, credentials, rest: None, tls };
         Ok(Self { name, endpoints, processes: Vec::new(), hosted: None })
     }
 
