@@ -39,6 +39,29 @@ impl Replicas {
         join_all(deletes).await.into_iter().collect()
     }
 
+    /// Passes the deletes of a replaced file to the current replicas. Call this before the file is removed, because it
+    /// may have accepted deletes after it was copied (deletes-travel-first).
+    ///
+    /// # Errors
+    /// If no replica has stored them. One is enough, because the others fetch deletes from it.
+    pub async fn pass_on_deletes(&self, volume: VolumeId) -> Result<(), ReplicaError> {
+        let Some((placement, file)) = self.inner.peers.placement(volume).zip(self.state(volume)) else { return Ok(()) };
+        let Stage::Sealed { length } = placement.stage else { return Ok(()) };
+        let mut passed = 0;
+        loop {
+            // A damaged file is replaced too, and must not stay for ever.
+            let deletes = self.inner.volumes.deletes(volume, file.header.generation, passed, KEYS_IN_CALL_MAX).await;
+            let deletes = deletes.inspect_err(|error| tracing::warn!(%volume, %error, "can't read a file's deletes"));
+            let keys: Vec<NeedleKey> = deletes.into_iter().flatten().map(|(key, _)| key).collect();
+            if keys.is_empty() {
+                return Ok(());
+            }
+            let calls = placement.replicas().map(|node| self.delete_on(node, &placement, &keys, length));
+            join_all(calls).await.into_iter().reduce(Result::or).unwrap_or(Ok(()))?;
+            passed += keys.len();
+        }
+    }
+
     async fn delete_on(
         &self,
         node: NodeId,

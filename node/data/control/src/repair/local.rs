@@ -136,11 +136,15 @@ impl LocalRepair {
         let dropped = registry.replaced_files.iter().filter(|file| file.node == node && file.dropped);
         let dropped = dropped.filter(|file| !self.writable.must_keep(file.volume));
         let dropped: Vec<VolumeId> = dropped.map(|file| file.volume).take(MIRRORS_IN_COMMAND_MAX).collect();
-        let mut deleted = Vec::new();
+        let (mut deleted, mut outcome) = (Vec::new(), Ok(()));
         for volume in dropped {
             match self.running.get(&volume) {
                 Some(copy) => copy.abort(), // the file is deleted in the next round
                 None => {
+                    if let Err(error) = self.replicas.pass_on_deletes(volume).await {
+                        outcome = Err(replica_error(error));
+                        continue;
+                    }
                     self.replicas.volumes().remove(volume).await?;
                     tracing::info!(%volume, "deleted the file of a volume that was dropped here");
                     deleted.push(volume);
@@ -148,9 +152,9 @@ impl LocalRepair {
             }
         }
         if deleted.is_empty() {
-            return Ok(());
+            return outcome;
         }
-        self.proposing.commit_repair(Command::FilesDropped { node, volumes: deleted }).await
+        self.proposing.commit_repair(Command::FilesDropped { node, volumes: deleted }).await.and(outcome)
     }
 }
 
