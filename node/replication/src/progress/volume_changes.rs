@@ -2,10 +2,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::local::Local;
+
+/// The longest pause between two reports of growing files: for each node of the datacenter, and in all.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct VolumeChanges {
     /// Incremented when this datacenter's volumes or registry change in a way that other datacenters must learn.
@@ -43,22 +49,34 @@ impl VolumeChanges {
         self.of_node.subscribe()
     }
 
-    /// Notifies waiting peers as soon as the volume registry or the committed length of a volume changes.
+    /// Notifies waiting peers when the volume registry or the committed length of a volume changes.
     pub async fn follow(self: Arc<Self>, local: Arc<Local>) {
-        let mut volumes = local.volumes.changed();
         let mut registry = local.control.registry_changed();
-        loop {
-            let changed = tokio::select! {
-                changed = volumes.changed() => {
-                    self.notify_siblings();
-                    changed
-                }
-                changed = registry.changed() => changed,
-            };
-            if changed.is_err() {
-                return;
+        let follow_registry = async {
+            while registry.changed().await.is_ok() {
+                self.notify_datacenters();
             }
+        };
+        tokio::select! {
+            () = follow_registry => {}
+            () = self.follow_files(&local) => {}
+        }
+    }
+
+    /// Reports a single change at once, and lasting writes less and less often. Each report is a call from every other
+    /// node. Watermarks do not wait for the pauses, because closed timestamps are reported at once.
+    async fn follow_files(&self, local: &Local) {
+        let mut volumes = local.volumes.changed();
+        let (mut busy_since, mut waiting_since) = (Instant::now(), Instant::now());
+        while volumes.changed().await.is_ok() {
+            self.notify_siblings();
             self.notify_datacenters();
+            let pause_max = (PAUSE_PER_NODE * local.control.nodes().len() as u32).min(PAUSE_MAX);
+            if waiting_since.elapsed() > pause_max {
+                busy_since = Instant::now();
+            }
+            tokio::time::sleep((busy_since.elapsed() / 4).min(pause_max)).await;
+            waiting_since = Instant::now();
         }
     }
 }
