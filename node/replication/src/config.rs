@@ -69,9 +69,8 @@ pub struct ReplicationLimits {
     /// The initial pause after a failed call, and the maximum to which the pause grows.
     pub backoff_min: Duration,
     pub backoff_max: Duration,
-    /// The size of one fetched range of a mirror. A range has room for two full chunks with their headers, so that no
-    /// chunk is fetched twice.
-    pub mirror_range_bytes: usize,
+    /// Bytes of ranges in flight for one mirror.
+    pub mirror_bytes_max: usize,
     /// Bytes of ranges in flight on one link.
     pub link_bytes_max: usize,
     /// Bytes per second of both lanes on one link; `None` for no limit.
@@ -127,8 +126,8 @@ impl Default for ReplicationLimits {
             sibling_deadline: Duration::from_secs(1),
             backoff_min: Duration::from_millis(100),
             backoff_max: Duration::from_secs(5),
-            mirror_range_bytes: (8 << 20) + (64 << 10),
-            link_bytes_max: 24 << 20,
+            mirror_bytes_max: 24 << 20,
+            link_bytes_max: 48 << 20,
             link_bytes_per_second_max: None,
             log_retain_bytes: 64 << 30,
             write_max: Duration::from_secs(24 * 3600),

@@ -11,6 +11,8 @@ use tokio::time::sleep;
 
 use super::scene::{SIZES, Scene, mentions, pass, put, request, row, rows};
 use super::{Scenario, scenario, shape};
+use crate::history::Value;
+use crate::requests::Request;
 use crate::testbed::{BULK_CUT, LOGS_CUT};
 
 const ALL: &str = "dc-a,dc-b,dc-c";
@@ -22,6 +24,7 @@ const RETAIN_BYTES: u64 = 16 << 10;
 pub fn all() -> Vec<Scenario> {
     let short_logs = shape(3, 1).partitions(2).with("log", "retain_bytes", RETAIN_BYTES);
     vec![
+        scenario!(backlog_of_large_blobs_on_a_long_link, shape(2, 1)),
         scenario!(one_way_cuts, shape(3, 1)),
         scenario!(relay_during_a_cut_of_one_pair, shape(3, 1), RelayClosesLog),
         scenario!(flapping_link, shape(3, 1).partitions(2), CursorBeforeRows),
@@ -262,4 +265,28 @@ async fn source_node_cut_off_from_its_siblings(scene: Scene<'_>) -> Result<()> {
         scene.settle().await?;
     }
     Ok(())
+}
+
+/// The ranges that are in flight together begin inside needles, of which some are deleted.
+async fn backlog_of_large_blobs_on_a_long_link(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let (cut, mut kept) = (scene.impair("dc-a", "dc-b", Link::CUT)?, Vec::new());
+    for (number, size) in [2, 5, 1, 3, 15, 4, 2, 1, 3].into_iter().enumerate() {
+        let assigned = scene.insist("dc-a", Request::rest("GET", "/dir/assign")).await?.json();
+        let (blob, value) = (format!("/{}", assigned["fid"].as_str().unwrap_or_default()), Value(size * 1_000_003));
+        scene.call("dc-a", Request::rest("PUT", &blob).body(value.bytes()), 201).await?;
+        match number % 2 {
+            0 => kept.push((blob, value)),
+            _ => drop(scene.insist("dc-a", Request::rest("DELETE", blob)).await?),
+        }
+    }
+    let long = scene.impair("dc-a", "dc-b", Link { delay_us: 75_000, ..Link::default() })?;
+    scene.heal_links(cut)?;
+    scene.settle().await?;
+    scene.kill("dc-a").await?;
+    for (blob, value) in kept {
+        ensure!(scene.call("dc-b", Request::rest("GET", &blob), 200).await?.body == value.bytes(), "{blob} differs");
+    }
+    scene.start("dc-a");
+    scene.heal_links(long)
 }

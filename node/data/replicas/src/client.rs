@@ -17,10 +17,11 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use meridian_wire::Dialer;
 use meridian_wire::tls::Identity;
+use meridian_wire::{Dialer, Pipe};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
+use tokio::io::BufReader;
 use tokio::sync::Semaphore;
 
 use crate::error::PeerError;
@@ -34,9 +35,15 @@ const CONNECTIONS_MAX: usize = 8;
 const HEAD_MAX: Duration = Duration::from_secs(3);
 /// How long the body of such a response may make no progress.
 const STALL_MAX: Duration = Duration::from_secs(10);
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The maximum size of an error response, and the number of its bytes that an error shows.
 const REFUSAL_SIZE_MAX: usize = 64 << 10;
 const REASON_LENGTH_MAX: usize = 300;
+
+/// Buffers the reads of a bulk connection below TLS, which would otherwise make a system call for every 4 KiB.
+pub fn buffered<S: Pipe>(pipe: S) -> BufReader<S> {
+    BufReader::with_capacity(READ_BUFFER_BYTES, pipe)
+}
 
 /// A pool of connections to one peer node.
 pub struct PeerClient {
@@ -201,7 +208,7 @@ impl PeerClient {
     {
         let connect = async {
             let pipe = self.dialer.connect(&self.address).await?;
-            self.identity.connect_bulk(self.server_name.clone(), pipe).await
+            self.identity.connect_bulk(self.server_name.clone(), buffered(pipe)).await
         };
         let stream = tokio::time::timeout(self.connect_timeout, connect)
             .await

@@ -38,7 +38,7 @@ mod routes;
 mod secondary_replica;
 
 pub use call::PATH_PREFIX;
-pub use client::{COMMITTED_HEADER, FetchedRange, PeerClient};
+pub use client::{COMMITTED_HEADER, FetchedRange, PeerClient, buffered};
 pub use deleting::KEYS_IN_CALL_MAX;
 pub use directory::MirrorReader;
 pub use directory::{NodeAddress, Placement, ReplicaDirectory, Stage};

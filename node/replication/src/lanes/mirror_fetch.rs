@@ -5,23 +5,27 @@
 //!
 //! `blob_lane` decides which volumes are fetched.
 //!
-//! Invariants: Each volume has at most one request in flight. The requests of a link stay within its byte budget
+//! Invariants: The ranges of a volume are appended in order. The requests of a link stay within its byte budget
 //! (`LinkBudget`). At most `mirror_waits_max` requests per source wait for bytes that are not written yet. A range that
 //! repeatedly fails its checks is *parked*: it is reported and retried slowly (ask-replicas-before-parking). Meanwhile
 //! the data watermark (W_data) does not advance (closed-before-watermark). After a restart, the node no longer knows
 //! which ranges were parked, but no range is skipped. A mirror is written in order, so the fetch resumes at the failing
 //! range and soon parks it again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::{Bytes, BytesMut};
+use meridian_replicas::FetchedRange;
+use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{FileGeneration, NodeId, VolumeId};
 use meridian_volume::{VOLUME_HEADER_SIZE, VolumeError};
 use parking_lot::Mutex;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::lanes::{Lanes, take_deletes};
 use crate::peers::{Link, RANGE_BYTES_MAX, Source, range_path};
@@ -32,6 +36,11 @@ const RANGE_DEADLINE: Duration = Duration::from_secs(300);
 const WAIT: Duration = Duration::from_secs(4);
 /// The maximum size of the response to a waiting request. Any further bytes are fetched as an ordinary range.
 const WAIT_BYTES: usize = 256 << 10;
+/// A range that continues another one begins this many bytes early, which are discarded. The source may replace the
+/// first 32 bytes of a range with the header of a gap. The number is odd, so that the source need not look for one.
+const OVERLAP: usize = 33;
+/// After this time, a fetch returns its share of the link's budget, so that other volumes get their turn.
+const TURN_MAX: Duration = Duration::from_secs(5);
 /// After this many empty responses the fetch ends. `blob_lane` starts it again when the source's list of volumes shows
 /// new bytes.
 const EMPTY_RESPONSES_MAX: u32 = 3;
@@ -105,6 +114,11 @@ impl Targets {
         Next::End
     }
 
+    /// The length up to which ranges may be requested in advance.
+    fn committed(&self, volume: VolumeId) -> u64 {
+        self.0.lock().get(&volume).filter(|target| !target.left).map_or(0, |target| target.committed)
+    }
+
     fn end(&self, volume: VolumeId) {
         if let Some(target) = self.0.lock().get_mut(&volume) {
             target.fetching = false;
@@ -131,6 +145,14 @@ pub(crate) struct MirrorFetch {
     /// The number of attempts that failed, or in which the node did not have the committed bytes. After each such
     /// attempt, the fetch tries another node, which may have a replica (ask-replicas-before-parking).
     pub failed_attempts: AtomicUsize,
+}
+
+/// Requests to one node.
+struct Attempt {
+    /// The value of `failed_attempts` that chose the node.
+    number: usize,
+    link: Arc<Link>,
+    is_fenced: Arc<tokio::sync::Mutex<bool>>,
 }
 
 struct FetchFailure {
@@ -227,7 +249,15 @@ impl MirrorFetch {
 
     /// Fetches a range that is known to be committed.
     async fn fetch_range(&self, have: u64, target: u64) -> Result<u64, FetchFailure> {
-        let mut length = self.source.range_size.lock().bytes().min(self.source.rate.range_bytes_max());
+        let mut length = self.range_bytes();
+        if target - have > length as u64 {
+            let mut reached = have;
+            let outcome = self.fetch_ahead(&mut reached).await;
+            if reached > have {
+                return Ok(reached); // a lasting failure shows in the next round
+            }
+            outcome?;
+        }
         loop {
             let known = usize::try_from(target - have).unwrap_or(usize::MAX).min(length);
             // Request more than is known to exist: bytes appended since then need no further round trip. A relay may
@@ -253,47 +283,126 @@ impl MirrorFetch {
         }
     }
 
+    fn range_bytes(&self) -> usize {
+        self.source.range_size.lock().bytes().min(self.source.rate.range_bytes_max())
+    }
+
+    /// Fetches consecutive ranges, several at a time, and advances `have`. It ends early if a response is short, or a
+    /// needle does not fit into the budget.
+    async fn fetch_ahead(&self, have: &mut u64) -> Result<(), FetchFailure> {
+        let Source { budget, rate, range_size, .. } = &*self.source;
+        // This is the only wait for the budget, because two fetches that wait with a share would block each other.
+        let mut share = budget.reserve(CHUNK_SIZE_MAX + self.range_bytes()).await;
+        let (attempt, first, began) = (self.attempt(), *have, Instant::now());
+        // `partial` is the beginning of the needle at `have`.
+        let (mut requested, mut in_flight, mut partial) = (first, VecDeque::new(), BytesMut::new());
+        loop {
+            // A limit on the rate counts bytes when they have arrived.
+            let requests_max = if rate.range_bytes_max() == usize::MAX { range_size.lock().requests() } else { 1 };
+            while in_flight.len() < requests_max && (*have == first || began.elapsed() < TURN_MAX) {
+                requested = requested.max(*have); // a gap may reach far ahead
+                let end = self.targets.committed(self.volume).min(requested + self.range_bytes() as u64);
+                let missing = (end.saturating_sub(*have) as usize).saturating_sub(share.num_permits());
+                let Some(more) = budget.try_reserve(missing).filter(|_| end > requested) else { break };
+                share.merge(more);
+                rate.admit().await;
+                let start = if requested == *have { requested } else { requested - OVERLAP as u64 };
+                let request = self.request(&attempt, start, (end - start) as usize, Duration::ZERO);
+                in_flight.push_back((start..end, AbortOnDropHandle::new(tokio::spawn(request))));
+                requested = end;
+            }
+            let Some((wanted, response)) = in_flight.pop_front() else { return Ok(()) };
+            let response = response.await.unwrap_or_else(|error| Err(error.to_string()));
+            let FetchedRange { bytes, committed } = response.map_err(|reason| self.failed(&attempt, reason))?;
+            let known = (*have + partial.len() as u64 - wanted.start) as usize;
+            partial.extend_from_slice(bytes.get(known..).unwrap_or_default());
+            let joined = partial.freeze();
+            let reached = self.append(&attempt, *have, joined.clone(), committed).await?;
+            partial = match (reached - *have) as usize {
+                0 => joined.into(),
+                appended => joined.get(appended..).unwrap_or_default().into(),
+            };
+            if std::mem::replace(have, reached) < reached {
+                self.source.update(|facts| facts.fetched(self.volume, self.generation, reached));
+            }
+            if wanted.start + (bytes.len() as u64) < wanted.end {
+                return Ok(());
+            }
+        }
+    }
+
     /// Sends one request and appends the response to the mirror. Returns how many bytes arrived, and the mirror's new
     /// durable length.
     async fn take(&self, have: u64, wanted: usize, wait: Duration) -> Result<(usize, u64), FetchFailure> {
         let _share = self.source.budget.reserve(wanted).await;
         self.source.rate.admit().await;
-        let path = range_path(self.volume, self.generation, have, wanted, wait);
-        let failed_attempts = self.failed_attempts.load(Ordering::Relaxed);
-        let link = self.link(failed_attempts);
+        let attempt = self.attempt();
+        let range = self.request(&attempt, have, wanted, wait).await.map_err(|reason| self.failed(&attempt, reason))?;
+        Ok((range.bytes.len(), self.append(&attempt, have, range.bytes, range.committed).await?))
+    }
+
+    fn attempt(&self) -> Attempt {
+        let number = self.failed_attempts.load(Ordering::Relaxed);
+        let link = self.link(number);
         let is_direct = self.source.links_in_turn().iter().any(|direct| Arc::ptr_eq(direct, &link));
         let is_fenced = if is_direct { self.lanes.peers.transfers().begin(self.volume) } else { Arc::default() };
-        let began = Instant::now();
-        let range = link.mirrors.get_range(&path, wanted, wait, RANGE_DEADLINE).await;
-        let range = range.map_err(|error| {
-            self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
-            FetchFailure { reason: error.to_string(), corrupt: false }
-        })?;
-        let received = range.bytes.len();
-        if wait.is_zero() {
-            self.source.range_size.lock().took(received, began.elapsed().as_millis() as u64);
+        Attempt { number, link, is_fenced }
+    }
+
+    fn failed(&self, attempt: &Attempt, reason: String) -> FetchFailure {
+        self.failed_attempts.store(attempt.number + 1, Ordering::Relaxed);
+        FetchFailure { reason, corrupt: false }
+    }
+
+    fn request(
+        &self,
+        attempt: &Attempt,
+        offset: u64,
+        wanted: usize,
+        wait: Duration,
+    ) -> impl Future<Output = Result<FetchedRange, String>> + use<> {
+        let path = range_path(self.volume, self.generation, offset, wanted, wait);
+        let (source, link) = (Arc::clone(&self.source), Arc::clone(&attempt.link));
+        async move {
+            let began = Instant::now();
+            let range = link.mirrors.get_range(&path, wanted, wait, RANGE_DEADLINE).await;
+            let received = range.as_ref().map_or(0, |range| range.bytes.len());
+            if wait.is_zero() {
+                source.range_size.lock().took(received, began.elapsed().as_millis() as u64);
+            }
+            source.rate.spend(received);
+            range.map_err(|error| error.to_string())
         }
-        self.source.rate.spend(received);
-        if received == 0 {
-            return Ok((0, have));
+    }
+
+    /// Returns the mirror's new durable length.
+    async fn append(
+        &self,
+        attempt: &Attempt,
+        have: u64,
+        bytes: Bytes,
+        committed: Option<u64>,
+    ) -> Result<u64, FetchFailure> {
+        if bytes.is_empty() {
+            return Ok(have);
         }
-        let is_fenced = is_fenced.lock().await; // held until the bytes are appended
+        let is_fenced = attempt.is_fenced.lock().await; // held until the bytes are appended
         if *is_fenced {
             return Err(FetchFailure { reason: "its owner is sealing the volume".to_owned(), corrupt: false });
         }
-        if let Some(committed) = range.committed {
+        if let Some(committed) = committed {
             self.targets.raise(self.volume, committed);
         }
-        let append = self.lanes.files.mirror_append(self.volume, self.generation, have, range.bytes);
+        let append = self.lanes.files.mirror_append(self.volume, self.generation, have, bytes);
         let reached = append.await.map_err(|error| {
             let corrupt = matches!(error, VolumeError::CorruptNeedle { .. });
             if corrupt {
                 // Another replica may have an intact copy of the needle.
-                self.failed_attempts.store(failed_attempts + 1, Ordering::Relaxed);
+                self.failed_attempts.store(attempt.number + 1, Ordering::Relaxed);
             }
             FetchFailure { reason: error.to_string(), corrupt }
         })?;
-        Ok((received, reached.max(have)))
+        Ok(reached.max(have))
     }
 }
 

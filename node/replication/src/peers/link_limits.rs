@@ -33,6 +33,11 @@ impl LinkBudget {
         self.shares.acquire_many(share).await.expect("the semaphore is never closed")
     }
 
+    /// Like `reserve`, but returns `None` instead of waiting.
+    pub fn try_reserve(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        self.shares.try_acquire_many(u32::try_from(bytes).ok()?).ok()
+    }
+
     /// Bytes of the budget that are in use.
     #[cfg(test)]
     fn in_use(&self) -> u64 {

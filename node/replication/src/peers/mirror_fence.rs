@@ -22,7 +22,7 @@ use crate::peers::Peers;
 /// Whether the response to a request must be discarded. The lock is held while the response is appended.
 type IsFenced = tokio::sync::Mutex<bool>;
 
-/// The running requests for the bytes of this node's mirrors. A volume has at most one.
+/// The running requests for the bytes of this node's mirrors. The requests of a volume share one entry.
 #[derive(Default)]
 pub(crate) struct Transfers(Mutex<BTreeMap<VolumeId, Weak<IsFenced>>>);
 

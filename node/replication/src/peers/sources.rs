@@ -287,7 +287,7 @@ impl Source {
             facts: Mutex::new(facts),
             budget: LinkBudget::new(limits.link_bytes_max),
             rate: LinkRate::new(clock, limits.link_bytes_per_second_max),
-            range_size: Mutex::new(RangeSize::new(limits.mirror_range_bytes)),
+            range_size: Mutex::new(RangeSize::new(limits.mirror_bytes_max)),
             waits: Semaphore::new(limits.mirror_waits_max),
             moved: watch::Sender::new(0),
             retry: Notify::new(),

@@ -123,7 +123,7 @@ pub async fn serve_bulk(
             }
         }
         let Some((_, acceptor)) = &tls else { continue };
-        let handshake = handshakes.begin(acceptor.accept(stream));
+        let handshake = handshakes.begin(acceptor.accept(meridian_replicas::buffered(stream)));
         let (volumes, watcher) = (volumes.clone(), graceful.watcher());
         let (stopping, members, identity) = (stop.subscribe(), members.clone(), identity.clone());
         let (replicas, forwarded, slots) = (Arc::clone(&replicas), Arc::clone(&forwarded), Arc::clone(&slots));

@@ -142,6 +142,9 @@ fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
     if offset < VOLUME_HEADER_SIZE || bytes.len() < NEEDLE_HEADER_SIZE || volume.space().deleted_bytes == 0 {
         return true;
     }
+    if !offset.is_multiple_of(crate::format::needle::ALIGNMENT) {
+        return true; // no needle begins here: the caller continues an earlier range
+    }
     let first = verify(volume.identity, offset, bytes);
     matches!(first, Ok(_) | Err(NeedleError::Short { .. })) || gap::decode(volume.identity, offset, bytes).is_some()
 }
