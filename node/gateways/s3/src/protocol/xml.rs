@@ -110,7 +110,8 @@ impl Xml {
 
     fn push_escaped(&mut self, text: &str, needs_escape: impl Fn(char) -> bool) {
         let mut rest = text;
-        while let Some(at) = rest.find(&needs_escape) {
+        // Only ASCII characters are escaped, so the text need not be decoded.
+        while let Some(at) = rest.bytes().position(|byte| needs_escape(char::from(byte))) {
             self.0.push_str(&rest[..at]);
             match rest.as_bytes()[at] {
                 b'&' => self.0.push_str("&amp;"),

@@ -15,8 +15,8 @@ use futures::stream::BoxStream;
 
 /// A lane's share is the page size divided by the number of lanes. A lane reads its share plus some extra rows. The
 /// number of extra rows is this factor times the square root of the share. Keys are distributed by hash, so with a
-/// factor of 3, only one page in a few hundred needs a second fetch.
-const SHARE_EXTRA_ROOTS: usize = 3;
+/// factor of 2, about one lane in fifty needs a second fetch. That costs less than more rows from every lane.
+const SHARE_EXTRA_ROOTS: usize = 2;
 
 /// An entry, or a common prefix when `value` is `None`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl<K: Ord, T, E> Lane<K, T, E> {
 pub(super) fn share_of(limit: usize, lanes: usize) -> usize {
     let all = limit + 1; // one more, to detect truncation
     let share = all.div_ceil(lanes.max(1));
-    (share + SHARE_EXTRA_ROOTS * (share.isqrt() + 1)).min(all)
+    (share + (SHARE_EXTRA_ROOTS.pow(2) * share).isqrt() + 1).min(all)
 }
 
 /// The next item of a lane. The order is reversed, so that `BinaryHeap`, a max-heap, returns the smallest item first.
