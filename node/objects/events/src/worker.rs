@@ -247,6 +247,10 @@ impl Deliveries {
         loop {
             let round = self.round().await.map_err(|error| error.to_string());
             health.note(&round.and_then(|()| self.inner.figures.any_problem().map_or(Ok(()), Err)));
+            if self.led.values().all(|led| led.started.is_empty()) {
+                tokio::time::sleep(ROUND_INTERVAL).await;
+                continue;
+            }
             let looks = (ROUND_INTERVAL.as_millis() / LOOK_INTERVAL.as_millis()) as u32;
             for _ in 0..looks {
                 tokio::time::sleep(LOOK_INTERVAL).await;
