@@ -4,7 +4,8 @@
 
 use std::error::Error;
 
-const PROTO_FILES: [&str; 5] = ["common.proto", "comparison.proto", "raft.proto", "replication.proto", "secrets.proto"];
+const PROTO_FILES: [&str; 6] =
+    ["common.proto", "comparison.proto", "raft.proto", "replication.proto", "secrets.proto", "streams.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");

@@ -38,12 +38,23 @@ impl Connections {
     /// `ready` is the content of `ready.json`.
     pub fn new(ready: &serde_json::Value) -> Result<Self> {
         let key = |name: &str| ready[name].as_str().map(str::to_owned).context("a key in ready.json");
-        let keys = Credentials { access_key: key("access_key")?, secret_key: SecretKey::new(key("secret_key")?) };
-        let clock = Arc::new(SystemClock::new());
         let tls = rustls::ClientConfig::builder().with_root_certificates(rustls::RootCertStore::empty());
         let http = HttpClient::new(tls.with_no_client_auth(), Some(Duration::from_secs(1)));
-        Ok(Self { http, signers: [Signer::for_s3(keys.clone(), clock.clone()), Signer::for_admin(keys, clock)] })
+        Ok(Self { http, signers: signers(&key("access_key")?, &key("secret_key")?) })
     }
+}
+
+fn signers(access_key: &str, secret_key: &str) -> [Signer; 2] {
+    let keys = Credentials { access_key: access_key.to_owned(), secret_key: SecretKey::new(secret_key) };
+    let clock = Arc::new(SystemClock::new());
+    [Signer::for_s3(keys.clone(), clock.clone()), Signer::for_admin(keys, clock)]
+}
+
+#[derive(Clone, Copy)]
+pub enum Sender {
+    Administrator,
+    Anonymous,
+    User { access_key: &'static str, secret_key: &'static str },
 }
 
 #[derive(Clone)]
@@ -52,13 +63,21 @@ pub struct Request {
     /// With the query.
     path: String,
     is_rest: bool,
+    sender: Sender,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
 }
 
 impl Request {
     pub fn s3(method: &'static str, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), is_rest: false, headers: Vec::new(), body: Bytes::new() }
+        Self {
+            method,
+            path: path.into(),
+            is_rest: false,
+            sender: Sender::Administrator,
+            headers: Vec::new(),
+            body: Bytes::new(),
+        }
     }
 
     pub fn rest(method: &'static str, path: impl Into<String>) -> Self {
@@ -67,6 +86,10 @@ impl Request {
 
     pub fn put(path: &str, value: Value) -> Self {
         Self::s3("PUT", path).naming(value).body(value.bytes())
+    }
+
+    pub fn by(self, sender: Sender) -> Self {
+        Self { sender, ..self }
     }
 
     pub fn naming(self, value: Value) -> Self {
@@ -106,8 +129,12 @@ impl Request {
         let head = http::Request::builder().method(self.method).uri(format!("http://127.0.0.1:{port}{}", self.path));
         let head = self.headers.iter().fold(head, |head, (name, value)| head.header(*name, value));
         let head = if self.method == "PUT" { head.header("content-length", self.body.len()) } else { head };
-        let (signer, claim) =
-            (&cluster.connections.signers[usize::from(self.is_rest)], PayloadClaim::Hash(PayloadHash::of(&self.body)));
+        let signers = match self.sender {
+            Sender::Anonymous => return head.body(self.body.clone()).expect("the suite makes valid requests"),
+            Sender::Administrator => &cluster.connections.signers,
+            Sender::User { access_key, secret_key } => &signers(access_key, secret_key),
+        };
+        let (signer, claim) = (&signers[usize::from(self.is_rest)], PayloadClaim::Hash(PayloadHash::of(&self.body)));
         signer.sign(head, &claim, self.body.clone()).expect("the suite makes valid requests")
     }
 

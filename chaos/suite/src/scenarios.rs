@@ -4,6 +4,7 @@
 mod clocks;
 mod datacenters;
 mod imports;
+mod leases;
 mod links;
 mod nodes;
 mod objects;
@@ -43,7 +44,7 @@ macro_rules! scenario {
 use scenario;
 
 pub fn all() -> Vec<Scenario> {
-    let of_clusters = [clocks::all, datacenters::all, links::all, nodes::all];
+    let of_clusters = [clocks::all, datacenters::all, leases::all, links::all, nodes::all];
     let of_data = [imports::all, objects::all, reclaim::all, renames::all, webhooks::all];
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()
 }

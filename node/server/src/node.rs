@@ -155,6 +155,8 @@ impl RunningNode {
         // Transfer leadership while this node still serves, so that writes continue elsewhere without an election
         // delay.
         self.consensus.host.hand_over().await;
+        self.consensus.host.resign_leases().await;
+        self.consensus.host.streams().close();
         self.storage.room.close();
         self.workers.serving.stop();
         self.replication.end_waits();

@@ -158,6 +158,12 @@ pub enum Planted {
     MissedCommitBlocksDeletes,
     /// A node that has stopped pulling logs keeps reporting the failure of its last pull.
     OldPullFailureReported,
+    /// Leases are measured with a clock that stops while the machine is suspended (apply-after-holders-know).
+    LeaseClockStops,
+    /// A leader applies an entry although a follower with a lease does not know of it (apply-after-holders-know).
+    LeaseHolderNotAwaited,
+    /// A new leader does not wait for the leases of earlier terms (apply-after-holders-know).
+    EarlierLeasesIgnored,
 }
 
 impl Planted {
@@ -220,6 +226,9 @@ impl Planted {
         Planted::SurvivorReportsEarly,
         Planted::MissedCommitBlocksDeletes,
         Planted::OldPullFailureReported,
+        Planted::LeaseClockStops,
+        Planted::LeaseHolderNotAwaited,
+        Planted::EarlierLeasesIgnored,
     ];
 
     /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.

@@ -154,6 +154,12 @@ impl Members {
         self.2.subscribe()
     }
 
+    /// Completes when `peer` is not a member.
+    pub async fn removal_of(&self, peer: Peer) {
+        let mut changes = self.changes();
+        while self.names().contains_key(&peer) && changes.changed().await.is_ok() {}
+    }
+
     /// Sets the certificate names of forgotten datacenters.
     pub fn forget(&self, forgotten: Vec<String>) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).forgotten = Arc::new(forgotten);

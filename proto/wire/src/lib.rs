@@ -76,6 +76,11 @@ mod generated {
             tonic::include_proto!("meridian.secrets.v1");
         }
     }
+    pub mod streams {
+        pub mod v1 {
+            tonic::include_proto!("meridian.streams.v1");
+        }
+    }
 }
 
 /// Messages that all services share.
@@ -90,3 +95,5 @@ pub use generated::raft::v1 as raft;
 pub use generated::replication::v1 as replication;
 /// The rotation of secrets: `secrets_client::SecretsClient`, `secrets_server::{Secrets, SecretsServer}`.
 pub use generated::secrets::v1 as secrets;
+/// The stream between two nodes: `streams_client::StreamsClient`, `streams_server::{Streams, StreamsServer}`.
+pub use generated::streams::v1 as streams;

@@ -11,6 +11,9 @@
 //! a counter that increases when the volume is sealed (closed for appends). The server refuses a call if the cluster,
 //! the datacenter, a node, the generation or the epoch differs from what the server expects. The refusal names the
 //! field that differs. Reads and deletes are accepted at any epoch.
+//!
+//! Small appends and reads use the stream between the two nodes instead, if it is open. The body is then the `Call`,
+//! encoded with postcard, and the data. A refusal is the status ABORTED, with the JSON as its message.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -25,7 +28,7 @@ use crate::protocol::Session;
 pub const PATH_PREFIX: &str = "/v1/replica/";
 
 /// The fields that every call has, and the operation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) cluster: ClusterId,
     pub(crate) datacenter: DatacenterId,
@@ -37,8 +40,9 @@ pub(crate) struct Call {
     pub(crate) verb: Verb,
 }
 
-/// The operation and its parameters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The operation and its parameters. On a stream, variants are identified by their position, so add new ones at
+/// the end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verb {
     /// Creates the volume's file; allowed only while the volume is being created.
     Create,

@@ -74,6 +74,8 @@ pub enum PeerError {
     Deadline { address: String, after_ms: u128 },
     #[error("the request to {address} was interrupted: {source}")]
     Exchange { address: String, source: hyper::Error },
+    #[error("the call to node {node} has failed: {reason}")]
+    Stream { node: NodeId, reason: String },
     #[error("{address} refuses: {refusal}")]
     Refused { address: String, refusal: Refusal },
     #[error("{address} sent a response that can't be decoded: {reason}")]

@@ -1,19 +1,21 @@
 //! The peers of this node: their addresses, their recent failures, and pools of connections to each.
 //!
-//! Invariants: appends and reads have separate connections, so that reads never delay an append; every call names its
-//! sender and its destination node.
+//! Invariants: large appends and reads have separate connections, so that reads do not delay an append; every call
+//! names its sender and its destination node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_streams::{BODY_SIZE_MAX, Method, PeerStreams};
 use meridian_types::{NodeId, VolumeId};
 use meridian_wire::tls::Identity;
 use meridian_wire::{Dialer, LocalNode};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
+use tonic::Code;
 
 use crate::call::{Call, Verb};
 use crate::client::PeerClient;
@@ -22,6 +24,10 @@ use crate::error::PeerError;
 
 /// Maximum size of a response that contains no object data, in bytes.
 pub(crate) const SMALL_RESPONSE_SIZE_MAX: usize = 64 << 10;
+
+/// Calls with more data go to the bulk port, where their bytes are copied less often.
+const STREAMED_SIZE_MAX: usize = 32 << 10;
+const _: () = assert!(STREAMED_SIZE_MAX < BODY_SIZE_MAX);
 
 /// For this long after a failure, a node gets no new volumes, and reads try it last. This is long enough for gossip to
 /// detect a lasting failure.
@@ -41,6 +47,7 @@ type AddressAndClient = (String, Arc<PeerClient>);
 pub(crate) struct Peers {
     pub(crate) local: LocalNode,
     identity: Option<Identity>,
+    pub(crate) streams: OnceLock<PeerStreams>,
     directory: OnceLock<Arc<dyn ReplicaDirectory>>,
     clients: Mutex<HashMap<(NodeId, Lane), AddressAndClient>>,
     /// Nodes that recently did not respond or failed an append, with the time of the failure. There is at most one
@@ -55,6 +62,7 @@ impl Peers {
         Self {
             local,
             identity,
+            streams: OnceLock::new(),
             directory: OnceLock::new(),
             clients: Mutex::default(),
             suspects: Mutex::default(),
@@ -115,7 +123,12 @@ impl Peers {
 
     fn note(&self, node: NodeId, response: &Result<Bytes, PeerError>) {
         match response {
-            Err(PeerError::Connect { .. } | PeerError::Deadline { .. } | PeerError::Exchange { .. }) => {
+            Err(
+                PeerError::Connect { .. }
+                | PeerError::Deadline { .. }
+                | PeerError::Exchange { .. }
+                | PeerError::Stream { .. },
+            ) => {
                 self.suspect(node);
             }
             Ok(_) => {
@@ -138,7 +151,6 @@ impl Peers {
             Verb::Begin { .. } | Verb::Write { .. } | Verb::Notify { .. } | Verb::Fence => Lane::Appends,
             _ => Lane::Others,
         };
-        let client = self.client(node, lane)?;
         let call = Call {
             cluster: self.local.cluster,
             datacenter: self.local.datacenter,
@@ -149,9 +161,37 @@ impl Peers {
             epoch: placement.epoch,
             verb,
         };
-        let response = client.post(&call.path(), body, size_max, deadline).await;
+        let response = match self.request_on_stream(&call, body, size_max, deadline).await {
+            Some(response) => response,
+            None => Box::pin(self.client(node, lane)?.post(&call.path(), body, size_max, deadline)).await,
+        };
         self.note(node, &response);
         response
+    }
+
+    /// Returns `None` if the call has to go to the bulk port.
+    async fn request_on_stream(
+        &self,
+        call: &Call,
+        body: &[Bytes],
+        size_max: usize,
+        deadline: Duration,
+    ) -> Option<Result<Bytes, PeerError>> {
+        let size = match call.verb {
+            Verb::Write { .. } | Verb::Append { .. } | Verb::Notify { .. } | Verb::Size { .. } => {
+                body.iter().map(Bytes::len).sum()
+            }
+            Verb::Read { .. } => size_max,
+            _ => return None,
+        };
+        let streams = self.streams.get().filter(|_| size <= STREAMED_SIZE_MAX)?;
+        let mut message = postcard::to_extend(call, Vec::with_capacity(128)).expect("a call serialises into memory");
+        body.iter().for_each(|piece| message.extend_from_slice(piece));
+        let (node, response) = (call.to, streams.call(call.to, Method::Volume, message.into(), deadline).await?);
+        Some(response.map_err(|status| match (status.code(), serde_json::from_str(status.message())) {
+            (Code::Aborted, Ok(refusal)) => PeerError::Refused { address: format!("node {node}"), refusal },
+            _ => PeerError::Stream { node, reason: status.message().to_owned() },
+        }))
     }
 
     /// Like `request`, but decodes the response as JSON.

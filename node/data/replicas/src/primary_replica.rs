@@ -38,13 +38,14 @@ const QUEUE_KIB_MAX: usize = 64 << 10;
 /// Maximum number of needles in one batch. Each needle needs three buffers of the vectored write, and Linux allows 1024
 /// buffers.
 const BATCH_NEEDLES_MAX: usize = 256;
-/// Once a batch has reached this many bytes, no further needle is added.
-const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Once a batch has reached this many bytes, no further needle is added. With one more chunk, a batch then stays below
+/// 8 MiB. jemalloc gets fresh pages from the kernel for each larger buffer.
+const BATCH_BYTES_MAX: usize = 3 << 20;
 /// Longest delay until secondaries learn the committed length.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum size of one batch. A nearly full batch may still get one needle of the largest size.
-pub(crate) const BATCH_SIZE_MAX: usize = BATCH_BYTES_MAX + meridian_volume::NEEDLE_SPAN_MAX as usize + (1 << 20);
+/// Maximum size of one batch. A node of the previous release adds a needle of the largest size to nearly 8 MiB.
+pub(crate) const BATCH_SIZE_MAX: usize = (9 << 20) + meridian_volume::NEEDLE_SPAN_MAX as usize;
 
 type Reply = oneshot::Sender<Result<Appended, ReplicaError>>;
 

@@ -12,12 +12,14 @@ use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
+use meridian_streams::{Handler, PeerStreams};
 use meridian_types::{Fid, NodeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, ReplicaRole, VolumeError, VolumeStatus, encode_deletes};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use serde::Serialize;
+use tonic::Status;
 
 use crate::call::{AppendedResponse, Call, Verb};
 use crate::deleting::decode_keys;
@@ -44,7 +46,36 @@ pub type PeerHandler = Arc<
         + Sync,
 >;
 
+/// The data of a call.
+enum CallBody {
+    Unread(Incoming),
+    /// The stream limits the memory of these.
+    Received(Bytes),
+}
+
 impl Replicas {
+    /// From now on, small calls to and from other nodes use `streams`.
+    pub fn use_streams(&self, streams: &PeerStreams) {
+        self.inner.peers.streams.get_or_init(|| streams.clone());
+        let inner = Arc::downgrade(&self.inner);
+        let handler: Handler = Arc::new(move |from, message| {
+            let inner = inner.upgrade();
+            Box::pin(async move {
+                let replicas = Replicas { inner: inner.ok_or_else(|| Status::unavailable("the node has stopped"))? };
+                let reply = replicas.reply_on_stream(from, message).await;
+                reply.map_err(|refusal| Status::aborted(serde_json::to_string(&refusal).unwrap_or_default()))
+            })
+        });
+        streams.handle(meridian_streams::Method::Volume, handler);
+    }
+
+    async fn reply_on_stream(&self, from: NodeId, message: Bytes) -> Result<Bytes, Refusal> {
+        let (call, data) =
+            postcard::take_from_bytes::<Call>(&message).map_err(|error| Refusal::Call(error.to_string()))?;
+        self.inner.check_caller(&call, call.from == from)?;
+        self.inner.perform(call, CallBody::Received(message.slice_ref(data)), self).await
+    }
+
     /// The handler of the bulk port for requests under `PATH_PREFIX`.
     pub fn handler(&self) -> PeerHandler {
         let replicas = self.clone();
@@ -80,7 +111,11 @@ impl Inner {
             return Err(Refusal::Call("only POST".to_owned()));
         }
         let call = Call::parse(request.uri().path(), request.uri().query().unwrap_or(""))?;
-        self.check_caller(&call, certificate.as_ref())?;
+        self.check_caller(&call, certificate.is_some_and(|certificate| self.is_of(&certificate, call.from)))?;
+        self.perform(call, CallBody::Unread(request.into_body()), replicas).await
+    }
+
+    async fn perform(&self, call: Call, body: CallBody, replicas: &Replicas) -> Result<Bytes, Refusal> {
         let Call { volume, generation, epoch, verb, .. } = call;
         let fid = |key, cookie| Fid { volume, key, cookie };
         if verb != Verb::Create {
@@ -102,11 +137,11 @@ impl Inner {
                 self.call_secondary(&call, SecondaryCall::Notify { session, committed }).await
             }
             Verb::Write { session, offset, committed } => {
-                let (data, _budget) = self.body(request.into_body()).await?;
+                let (data, _budget) = self.body(body).await?;
                 self.call_secondary(&call, SecondaryCall::Append { session, offset, committed, data }).await
             }
             Verb::Append { key, cookie } => {
-                let (data, _budget) = self.body(request.into_body()).await?;
+                let (data, _budget) = self.body(body).await?;
                 self.append_here(replicas, &call, (key, cookie), data).await
             }
             Verb::Read { key, cookie, start, end } => {
@@ -120,10 +155,14 @@ impl Inner {
             Verb::Delete { key, cookie } => {
                 let fid = fid(key, cookie);
                 self.volumes.delete(fid).await.map_err(|error| self.unread(fid, &error))?;
+                // Checked afterwards, because a replaced file may have passed on its deletes already.
+                if self.peers.placement(volume).is_some_and(|now| now.replicas().all(|node| node != call.to)) {
+                    return Err(Refusal::Failed(format!("volume {volume} is moving; repeat the delete")));
+                }
                 json_of(&())
             }
             Verb::DeleteAll { end } => {
-                let (body, _budget) = self.body(request.into_body()).await?;
+                let (body, _budget) = self.body(body).await?;
                 let keys = decode_keys(&body).ok_or_else(|| Refusal::Call("its body is not a key list".to_owned()))?;
                 self.volumes.delete_keys(volume, keys, end).await.map_err(|error| Refusal::from(&error))?;
                 json_of(&())
@@ -147,7 +186,7 @@ impl Inner {
         }
     }
 
-    fn check_caller(&self, call: &Call, certificate: Option<&CertificateDer<'_>>) -> Result<(), Refusal> {
+    fn check_caller(&self, call: &Call, has_certificate: bool) -> Result<(), Refusal> {
         let local = &self.config.local;
         if call.cluster != local.cluster {
             return Err(Refusal::OtherCluster);
@@ -158,7 +197,7 @@ impl Inner {
         if call.to != local.node {
             return Err(Refusal::OtherNode(call.to));
         }
-        if certificate.is_some_and(|certificate| self.is_of(certificate, call.from)) {
+        if has_certificate {
             return Ok(());
         }
         Err(Refusal::OtherCertificate(call.from))
@@ -249,7 +288,11 @@ impl Inner {
     }
 
     /// Reads the whole body. The body counts against the memory limit until the returned permit is dropped.
-    async fn body(&self, mut body: Incoming) -> Result<(Bytes, tokio::sync::OwnedSemaphorePermit), Refusal> {
+    async fn body(&self, body: CallBody) -> Result<(Bytes, Option<tokio::sync::OwnedSemaphorePermit>), Refusal> {
+        let mut body = match body {
+            CallBody::Unread(body) => body,
+            CallBody::Received(data) => return Ok((data, None)),
+        };
         let size = body.size_hint().exact().ok_or_else(|| Refusal::Call("Content-Length is missing".to_owned()))?;
         if size > BATCH_SIZE_MAX as u64 {
             return Err(Refusal::Call(format!("the body is larger than {BATCH_SIZE_MAX} bytes")));
@@ -264,6 +307,6 @@ impl Inner {
                 bytes.extend_from_slice(&data);
             }
         }
-        Ok((bytes.freeze(), budget))
+        Ok((bytes.freeze(), Some(budget)))
     }
 }

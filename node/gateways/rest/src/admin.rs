@@ -55,7 +55,12 @@ pub const SIGV4_SERVICE: &str = "meridian";
 #[async_trait]
 pub trait AdminKeys: Send + Sync + 'static {
     /// The secret key of an access key that has the admin policy.
-    async fn secret_of(&self, access_key: &str) -> Option<SecretKey>;
+    ///
+    /// # Errors
+    /// Why the users can't be read now.
+    async fn secret_of(&self, access_key: &str) -> Result<Option<SecretKey>, String>;
+    /// Like `secret_of`, from what this node knew when it lost its quorum.
+    fn last_known_secret_of(&self, access_key: &str) -> Option<SecretKey>;
 }
 
 /// Whether a node is ready to serve, and if not, what is missing.
@@ -143,6 +148,7 @@ pub(crate) async fn authenticate(State(state): State<AdminState>, request: Reque
         },
     };
     match verified(&state, &parts, &body).await {
+        Err(Unverified::UsersUnavailable(reason)) => refuse(StatusCode::SERVICE_UNAVAILABLE, &reason),
         Ok((access_key, secret)) => match Caller::take_place(&parts, &access_key) {
             Ok(()) => {
                 parts.extensions.insert(SignedWith(secret));
@@ -187,10 +193,32 @@ async fn unverified(places: &Arc<Places>, body: Body) -> Result<Bytes, Box<Respo
     }
 }
 
+/// Why the signature of a request is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unverified {
+    #[error(transparent)]
+    Signature(#[from] VerifyError),
+    #[error("{0}")]
+    UsersUnavailable(String),
+}
+
+/// The reports that explain an outage. If the users can't be read within `DIAGNOSIS_WAIT`, the administrators that this
+/// node knows may still read them.
+const DIAGNOSES: [&str; 4] =
+    ["/admin/v1/status", "/admin/v1/workers", "/admin/v1/nodes", "/admin/v1/replication/status"];
+const DIAGNOSIS_WAIT: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Verifies the signature. Returns the access key that signed the request, and the matching secret key.
-async fn verified(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<(String, SecretKey), VerifyError> {
+async fn verified(state: &AdminState, parts: &Parts, body: &Bytes) -> Result<(String, SecretKey), Unverified> {
     let claim = Claim::parse(parts)?;
-    let secret = state.keys.secret_of(claim.access_key()).await.ok_or(VerifyError::Mismatch)?;
+    let current = state.keys.secret_of(claim.access_key());
+    let secret = if parts.method == "GET" && DIAGNOSES.contains(&parts.uri.path()) {
+        let current = tokio::time::timeout(DIAGNOSIS_WAIT, current).await.ok().and_then(Result::ok);
+        current.unwrap_or_else(|| state.keys.last_known_secret_of(claim.access_key()))
+    } else {
+        current.await.map_err(Unverified::UsersUnavailable)?
+    };
+    let secret = secret.ok_or(VerifyError::Mismatch)?;
     state.verifier.verify(parts, &claim, &secret, Some(&PayloadHash::of(body)), state.view.now_unix_ms())?;
     Ok((claim.access_key().to_owned(), secret))
 }

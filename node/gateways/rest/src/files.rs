@@ -106,7 +106,9 @@ async fn file(State(state): State<BlobState>, request: Request) -> Response {
     let uri = &parts.uri;
     let authority = match state.signed(&parts).await {
         Ok(authority) => authority,
-        Err(error @ (NotAllowed::TooMany(_) | NotAllowed::Unavailable(_))) => return error.response(uri),
+        Err(error @ (NotAllowed::TooMany(_) | NotAllowed::Unavailable(_) | NotAllowed::UsersUnavailable(_))) => {
+            return error.response(uri);
+        }
         Err(NotAllowed::Unknown) => {
             let text =
                 "sign the request with SigV4 (service `meridian`) by a key with the admin policy, within 15 minutes";

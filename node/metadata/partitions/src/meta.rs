@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use meridian_boxed::boxed;
@@ -26,7 +25,7 @@ use meridian_index::{
     BucketHome, Command, Correction, EventMove, Operation, Outcome, ROWS_COUNTED_MAX, ReclaimName, RemoteOutcome,
     Response, WriteFreezeAttempt, queries,
 };
-use meridian_raft::{GroupMembers, Leadership, MemberChange, RaftHost, ReadAt};
+use meridian_raft::{EncodedQuery, GroupMembers, Leadership, MemberChange, RaftHost, ReadAt};
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
 use meridian_store::{GroupId, GroupView};
 use meridian_topology::GroupPlan;
@@ -231,8 +230,8 @@ impl Meta {
     }
 
     /// Runs a query on a state that includes everything that was acknowledged before this call. If this node has a
-    /// replica, the call waits until the replica has applied the log up to the leader's read index. Otherwise the query
-    /// is sent to the leader.
+    /// replica, it is read under its lease, or else at the leader's read index. Otherwise the query is
+    /// sent to the leader.
     ///
     /// # Errors
     /// `NotLeader`, `Unavailable`, `Stopped`; `Damaged` if a row can't be read.
@@ -245,11 +244,30 @@ impl Meta {
     /// # Errors
     /// `NotLeader`, `Unavailable`, `Stopped`.
     pub async fn read<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Reading<Q>, MetaError> {
+        // Every node has a replica of the catalog, and callers go on to read from that replica.
+        self.read_at(partition, query, partition.is_catalog()).await
+    }
+
+    /// Like `query` in the catalog, but another node serves it if the local replica is slow. See `lags`.
+    ///
+    /// # Errors
+    /// As `query`.
+    pub async fn query_any_catalog<Q: Query>(&self, query: Q) -> Result<Q::Reply, MetaError> {
+        self.read_at(PartitionId::CATALOG, query, false).await?.reply().await
+    }
+
+    async fn read_at<Q: Query>(
+        &self,
+        partition: PartitionId,
+        query: Q,
+        prefers_here: bool,
+    ) -> Result<Reading<Q>, MetaError> {
         self.inner.requests.fetch_add(1, Ordering::Relaxed);
         let slot = self.slot(partition)?;
+        let encode = || EncodedQuery { body: query::encode(&query), effort: query.effort() };
         let at = match slot.read_at_once()? {
             Some(view) => ReadAt::Here(view),
-            None => read_boxed(&slot, &|| query::encode(&query)).await?,
+            None => read_boxed(&slot, &encode, prefers_here).await?,
         };
         Ok(Reading::new(partition, query, at))
     }
@@ -277,6 +295,16 @@ impl Meta {
     /// `NoSuchPartition`, `NotHere`.
     pub fn local_view(&self, partition: PartitionId) -> Result<GroupView, MetaError> {
         Ok(self.slot(partition)?.group()?.view())
+    }
+
+    /// Whether a `local_view` that is taken after this call has everything that was acknowledged before it.
+    pub fn is_current(&self, partition: PartitionId) -> bool {
+        self.slot(partition).is_ok_and(|slot| slot.route.is_current())
+    }
+
+    /// Whether `local_view` may be older than the state in which an earlier query of this node has run.
+    pub fn lags(&self, partition: PartitionId) -> bool {
+        self.slot(partition).is_ok_and(|slot| slot.route.lags() && !slot.route.is_current())
     }
 
     /// Whether this node has a replica of the partition.
@@ -583,6 +611,10 @@ fn all_partitions(count: u16) -> impl Iterator<Item = PartitionId> + use<> {
 }
 
 /// Not generic, so that the large future is compiled once.
-fn read_boxed<'a>(slot: &'a Slot, query: &'a (dyn Fn() -> Bytes + Sync)) -> BoxFuture<'a, Result<ReadAt, MetaError>> {
-    slot.read(query).boxed()
+fn read_boxed<'a>(
+    slot: &'a Slot,
+    query: &'a (dyn Fn() -> EncodedQuery + Sync),
+    prefers_here: bool,
+) -> BoxFuture<'a, Result<ReadAt, MetaError>> {
+    slot.read(query, prefers_here).boxed()
 }

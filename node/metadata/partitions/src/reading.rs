@@ -34,7 +34,7 @@ impl<Q: Query> Reading<Q> {
     pub fn view(&self) -> Option<&GroupView> {
         match &self.at {
             ReadAt::Here(view) => Some(view),
-            ReadAt::There(_) => None,
+            ReadAt::There(_) | ReadAt::Replied(_) => None,
         }
     }
 
@@ -48,6 +48,9 @@ impl<Q: Query> Reading<Q> {
         match at {
             ReadAt::Here(view) if effort == Effort::Lookup => run(partition, &query, &view),
             ReadAt::Here(view) => on_blocking_thread(partition, move || run(partition, &query, &view)).await?,
+            ReadAt::Replied(reply) => {
+                decode_reply::<Q>(&reply).map_err(|reason| MetaError::Damaged { partition, reason })
+            }
             ReadAt::There(sent) => {
                 let reply = sent.reply(deadline(effort)).boxed().await;
                 let reply = reply.map_err(|error| MetaError::Unavailable { partition, reason: error.to_string() })?;

@@ -16,7 +16,7 @@ use meridian_boxed::boxed;
 use meridian_env::Room;
 use meridian_index::{BucketHome, Command, CopyReason, CopyRow, Operation, Outcome, Response, WriteFreezeAttempt};
 use meridian_raft::{
-    ForwardError, ForwardHandler, Group, ReadAt, ReadError, Route, decode_forwarded, encode_forwarded,
+    EncodedQuery, ForwardError, ForwardHandler, Group, ReadAt, ReadError, Route, decode_forwarded, encode_forwarded,
 };
 use meridian_store::GroupView;
 use meridian_types::limits::MUTATION_SIZE_MAX;
@@ -328,15 +328,18 @@ impl Slot {
         Ok(self.route.read_at_once())
     }
 
-    /// Chooses a linearizable state: the local replica, or else the leader, to which `query` is then sent.
-    pub(crate) async fn read(&self, query: &(dyn Fn() -> Bytes + Sync)) -> Result<ReadAt, MetaError> {
+    /// Chooses a linearizable state: the local replica, or else the leader, to which `query` is then sent. With
+    /// `prefers_here`, it waits for a local replica that can follow, however slow that is.
+    pub(crate) async fn read(
+        &self,
+        query: &(dyn Fn() -> EncodedQuery + Sync),
+        prefers_here: bool,
+    ) -> Result<ReadAt, MetaError> {
         let partition = self.partition;
         let unavailable = |reason: &str| MetaError::Unavailable { partition, reason: reason.to_owned() };
         // Fail at once: after a disk failure the group has stopped, and the read would wait in vain.
         self.check_disk()?;
-        // Every node has a replica of the catalog, and callers go on to read from that replica once this call returns.
-        // So the catalog is read locally whenever the replica can follow.
-        let view = match partition.is_catalog() {
+        let view = match prefers_here {
             true => self.route.read_or_send(self.wait, query).await,
             false => self.route.read_here_or_at_leader(self.wait, query).await,
         };

@@ -63,7 +63,7 @@ async fn host(node: u32, directory: &Path, memory: &SharedMemory, addresses: &Ar
     let host = RaftHost::new(HostConfig::new(local), store, addresses.clone(), &Workers::for_tests());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound");
-    let server = Server::builder().add_service(host.service());
+    let server = Server::builder().add_service(host.service()).add_service(host.streams().service());
     tokio::spawn(server.serve_with_incoming(meridian_wire::incoming(listener)));
     let channel = Endpoint::from_shared(format!("http://{address}")).expect("an address").connect_lazy();
     addresses.0.lock().insert(local.node, channel);

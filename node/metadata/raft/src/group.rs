@@ -4,6 +4,7 @@
 //! committed and applied here. An outcome that is not known is reported as `Unknown`, never as a refusal
 //! (retry-under-request-id).
 
+pub(crate) mod candidacy;
 pub(crate) mod leadership;
 pub(crate) mod member_changes;
 pub(crate) mod members;
@@ -30,6 +31,7 @@ use crate::error::{ProposeError, ReadError};
 use crate::group::leadership::Leadership;
 use crate::group::member_changes::{MemberChange, MemberPlan};
 use crate::group::members::GroupMembers;
+use crate::lease::Lease;
 use crate::storage::copies::Copies;
 use crate::storage::types::{Command, Raft, Reply, TypeConfig};
 
@@ -48,6 +50,7 @@ struct Inner {
     applied: watch::Receiver<u64>,
     members: Arc<MemberPlan>,
     copies: Arc<Copies>,
+    lease: Arc<Lease>,
 }
 
 impl Group {
@@ -57,8 +60,9 @@ impl Group {
         applied: watch::Receiver<u64>,
         members: Arc<MemberPlan>,
         copies: Arc<Copies>,
+        lease: Arc<Lease>,
     ) -> Self {
-        Self { inner: Arc::new(Inner { id, raft, store, leadership, applied, members, copies }) }
+        Self { inner: Arc::new(Inner { id, raft, store, leadership, applied, members, copies, lease }) }
     }
 
     pub fn id(&self) -> GroupId {
@@ -136,6 +140,10 @@ impl Group {
     /// group.
     pub(crate) fn is_alone(&self) -> bool {
         self.inner.members.is_alone()
+    }
+
+    pub(crate) fn lease(&self) -> &Lease {
+        &self.inner.lease
     }
 
     /// Compacts this key range of the state, which frees the disk space of removed rows. Blocks on the disk.

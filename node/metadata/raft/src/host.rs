@@ -4,6 +4,7 @@
 //! replica's rows are deleted only after the group has committed a membership without this node. After `shutdown`, no
 //! task of a group holds a reference to the store (the node's RocksDB database).
 
+mod heartbeats;
 pub(crate) mod held_views;
 pub(crate) mod service;
 
@@ -16,6 +17,7 @@ use std::time::Duration;
 use meridian_boxed::boxed;
 use meridian_index::Machine;
 use meridian_store::{Column, GroupId, Store};
+use meridian_streams::{PeerChannels, PeerStreams};
 use meridian_types::NodeId;
 use meridian_wire::common::Caller;
 use meridian_wire::raft::raft_server::RaftServer;
@@ -23,18 +25,20 @@ use meridian_wire::{CallerError, LocalNode, Members, Peer, PeerCertificates};
 use meridian_workers::{StopOnDrop, Workers};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::error::RaftError;
 use crate::forward::ForwardHandler;
+use crate::group::candidacy::Candidacy;
 use crate::group::leadership::{self, Leadership};
 use crate::group::member_changes::{self, MemberPlan};
 use crate::group::members::GroupMembers;
-use crate::group::network::{Network, PeerChannels};
+use crate::group::network::{Network, Peers};
 use crate::group::preferred_leader::{self, HAND_OVER_MAX};
 use crate::group::{Group, trim};
 use crate::host::held_views::HeldViews;
 use crate::host::service::RaftService;
+use crate::lease::{Lease, Leases};
 use crate::route::Route;
 use crate::storage::copies::Copies;
 use crate::storage::log_size::{LogSize, TrimLimits};
@@ -104,6 +108,8 @@ impl HostConfig {
             max_payload_entries: ENTRIES_IN_MESSAGE_MAX,
             api_channel_size: Some(PROPOSALS_QUEUED_MAX),
             enable_pre_vote: Some(true),
+            // The module `heartbeats` sends them for all groups together.
+            enable_heartbeat: false,
             // The applied state is not synced, so after a restart a leader's state may be missing entries that it had
             // applied. The node must therefore win a new term and apply an entry of that term before it serves
             // (stamps-only-rise).
@@ -121,7 +127,11 @@ impl HostConfig {
 pub struct RaftHost {
     config: HostConfig,
     store: Store,
-    channels: Arc<dyn PeerChannels>,
+    peers: Peers,
+    leases: Arc<Leases>,
+    /// Wakes the task that sends heartbeats. It sleeps while no group has another member.
+    changed: Arc<Notify>,
+    _heartbeats: StopOnDrop,
     workers: Workers,
     groups: Mutex<Groups>,
     /// The handlers of forwarded requests, by group. The references are weak to avoid a cycle, because the handlers
@@ -152,6 +162,10 @@ struct Running {
     leadership: watch::Receiver<Leadership>,
     workers: StopOnDrop,
     copies: Arc<Copies>,
+    lease: Arc<Lease>,
+    candidacy: Arc<Candidacy>,
+    /// The number of heartbeat intervals that have begun since the last message from a leader.
+    silent_beats: u8,
     /// Closed when log and state machine have released the store.
     released: mpsc::Receiver<Infallible>,
 }
@@ -161,6 +175,7 @@ impl Running {
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%group, %error, "the group did not stop cleanly");
         }
+        self.lease.stop();
         drop(self.workers);
         self.copies.clear();
         if tokio::time::timeout(RELEASE_WAIT_MAX, self.released.recv()).await.is_err() {
@@ -195,11 +210,31 @@ impl Drop for Reservation<'_> {
 
 impl RaftHost {
     pub fn new(config: HostConfig, store: Store, channels: Arc<dyn PeerChannels>, workers: &Workers) -> Arc<Self> {
-        let (groups, handlers, views) = (Mutex::default(), Mutex::default(), HeldViews::new(workers));
-        let declines_leads = AtomicBool::new(false);
-        let is_founded = AtomicBool::new(false);
-        let workers = workers.clone();
-        Arc::new(Self { config, store, channels, workers, groups, handlers, views, declines_leads, is_founded })
+        let streams = PeerStreams::new(config.local, config.members.clone(), channels, workers);
+        let timers = workers.group();
+        let host = Arc::new(Self {
+            peers: Peers { local: config.local, streams },
+            config,
+            store,
+            leases: Leases::new(),
+            changed: Arc::default(),
+            _heartbeats: timers.stop_on_drop(),
+            workers: workers.clone(),
+            groups: Mutex::default(),
+            handlers: Mutex::default(),
+            views: HeldViews::new(workers),
+            declines_leads: AtomicBool::new(false),
+            is_founded: AtomicBool::new(false),
+        });
+        service::serve_streams(&host);
+        let beats = heartbeats::run(Arc::downgrade(&host), host.leases.clone(), host.changed.clone(), host.heartbeat());
+        timers.task("heartbeats", beats);
+        host
+    }
+
+    /// The streams to the other nodes; add their service to the node's server.
+    pub fn streams(&self) -> &PeerStreams {
+        &self.peers.streams
     }
 
     /// The workers of the groups, and of the code that owns them.
@@ -225,7 +260,7 @@ impl RaftHost {
 
     /// Returns a route to the group from this node. `here` is this node's replica of the group, if there is one.
     pub fn route(&self, group: GroupId, members: GroupMembers, here: Option<Group>) -> Route {
-        Route::new(self.config.local, group, members, self.channels.clone(), here)
+        Route::new(self.peers.clone(), group, members, here)
     }
 
     /// From now on requests that other nodes forward for `group` are handled by `handler`, until the handler is
@@ -326,15 +361,24 @@ impl RaftHost {
         let config = self.config.openraft(group)?;
         let HostConfig { log_bytes_max: bytes, log_entries_max: entries, log_entries_kept: entries_kept, .. } =
             self.config;
-        let (progress, size) = (Progress::new(), LogSize::new(TrimLimits { bytes, entries, entries_kept }));
+        let lease = Lease::new(self.node(), self.leases.clone());
+        let (progress, size) =
+            (Progress::new(lease.clone()), LogSize::new(TrimLimits { bytes, entries, entries_kept }));
         let copies = Arc::new(Copies::default());
         let (applied, applied_term) = (progress.index.subscribe(), progress.term.subscribe());
         let (hold, released) = mpsc::channel(1);
-        let log = LogStore::new(self.store.clone(), group, size.clone(), hold.clone());
+        let log = LogStore::new(self.store.clone(), group, size.clone(), lease.clone(), hold.clone());
+        log.restore_lease().map_err(|error| failed(&error))?;
         let state = StateMachine::open(self.store.clone(), group, machine.clone(), progress, copies.clone(), hold);
         let state = state.map_err(|error| failed(&error))?;
-        let network =
-            Network { local: self.config.local, group, channels: self.channels.clone(), copies: copies.clone() };
+        let candidacy = Arc::new(Candidacy::default());
+        let network = Network {
+            peers: self.peers.clone(),
+            group,
+            lease: lease.clone(),
+            candidacy: candidacy.clone(),
+            copies: copies.clone(),
+        };
         let id = u64::from(self.config.local.node.0);
         let raft = Raft::new(id, config, network.clone(), log, state).await.map_err(|error| failed(&error))?;
         let (publish, leadership) = watch::channel(Leadership::default());
@@ -351,7 +395,10 @@ impl RaftHost {
         let workers = self.workers.group();
         let stop_on_drop = workers.stop_on_drop();
         // Only membership changes can fail while the group runs, so the other tasks would just lengthen the list.
-        workers.task("leadership", leadership::follow(raft.clone(), applied_term, publish));
+        workers.task(
+            "leadership",
+            leadership::follow(raft.clone(), applied_term, publish, (lease.clone(), self.changed.clone())),
+        );
         workers
             .task("trimming of a raft log", trim::run(raft.clone(), size, copies.clone(), network, self.heartbeat()));
         workers.task("preferred leader", restore_preferred_leader);
@@ -379,16 +426,20 @@ impl RaftHost {
             leadership: leadership.clone(),
             workers: stop_on_drop,
             copies: copies.clone(),
+            lease: lease.clone(),
+            candidacy,
+            silent_beats: heartbeats::SILENT_BEATS_MAX,
             released,
         };
         self.groups.lock().running.insert(group, Some(running));
+        self.changed.notify_one();
         if founds && is_first {
             bootstrap(&raft, voters).await.map_err(|reason| RaftError::Start { group, reason })?;
         } else if initialized && is_only_voter(&raft, id).await.map_err(|error| failed(&error))? {
             // No other node can lead: there is no reason to wait for an election timeout.
             raft.trigger().elect(false).await.map_err(|error| failed(&error))?;
         }
-        Ok(Group::new((group, raft, self.store.clone()), leadership, applied, plan, copies))
+        Ok(Group::new((group, raft, self.store.clone()), leadership, applied, plan, copies, lease))
     }
 
     /// The gRPC service that the other nodes call; add it to the node's server.
@@ -457,6 +508,7 @@ impl RaftHost {
     #[boxed]
     pub async fn shutdown(&self) {
         self.views.clear();
+        self.peers.streams.close();
         let running = {
             let mut groups = self.groups.lock();
             groups.stopped = true;
@@ -488,6 +540,14 @@ impl RaftHost {
 
     pub(crate) fn raft(&self, group: GroupId) -> Option<Raft> {
         self.groups.lock().running.get(&group)?.as_ref().map(|running| running.raft.clone())
+    }
+
+    pub(crate) fn lease(&self, group: GroupId) -> Option<Arc<Lease>> {
+        self.groups.lock().running.get(&group)?.as_ref().map(|running| running.lease.clone())
+    }
+
+    fn candidacy(&self, group: GroupId) -> Option<Arc<Candidacy>> {
+        self.groups.lock().running.get(&group)?.as_ref().map(|running| running.candidacy.clone())
     }
 
     pub(crate) fn machine(&self, group: GroupId) -> Option<Arc<dyn Machine>> {

@@ -15,22 +15,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use meridian_index::query::Effort;
 use meridian_store::{GroupId, GroupView, Room};
+use meridian_streams::Method;
 use meridian_types::NodeId;
 use meridian_wire::raft::{ForwardRequest, GroupRefusal, GroupRequest, QueryReply};
-use meridian_wire::{LocalNode, call, raft_client};
+use meridian_wire::{call, raft_client};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::error::{ForwardError, ReadError};
 use crate::group::Group;
 use crate::group::leadership::Leadership;
 use crate::group::members::GroupMembers;
-use crate::group::network::PeerChannels;
+use crate::group::network::Peers;
 
 /// The deadline of one request to a leader. It is long enough for a busy node to respond, and shorter than a client's
 /// timeout.
@@ -41,6 +43,8 @@ const LEADER_PAUSE: Duration = Duration::from_millis(40);
 /// If the local replica has not served a read within this time, the read is also sent to the leader. This is repeated
 /// at the same interval.
 const FOLLOWER_WAIT: Duration = Duration::from_millis(500);
+/// The first such wait, if the replica has not been current since another node had to serve a read.
+const LAGGING_FOLLOWER_WAIT: Duration = Duration::from_millis(20);
 
 /// Reaches one group. Cheap to clone.
 #[derive(Clone)]
@@ -49,9 +53,8 @@ pub struct Route {
 }
 
 struct Inner {
-    local: LocalNode,
+    peers: Peers,
     group: GroupId,
-    channels: Arc<dyn PeerChannels>,
     /// The replica on this node, if there is one.
     here: Option<Group>,
     /// Used to find the leader when this node has no replica, or its replica can't serve a read.
@@ -60,6 +63,9 @@ struct Inner {
     /// the reads have obtained a read index.
     arrived: AtomicU64,
     confirmed: tokio::sync::Mutex<Confirmed>,
+    /// The number of reads that other nodes have served, and that number when the local replica was last current.
+    served_elsewhere: AtomicU64,
+    caught_up: AtomicU64,
 }
 
 /// Where to search for the leader of a group.
@@ -85,11 +91,13 @@ pub struct Forwarded {
     pub index: u64,
 }
 
-/// Where a read is served. Both states contain everything that was acknowledged before the read began.
+/// Where a read is served. The state contains everything that was acknowledged before the read began.
 pub enum ReadAt {
     Here(GroupView),
-    /// The leader has confirmed a read index, and runs the query.
+    /// Another node has confirmed that its state is current, and runs the query.
     There(SentQuery),
+    /// Another node has run the query, and this is the encoded reply.
+    Replied(Bytes),
 }
 
 /// A query whose reply is on its way.
@@ -100,8 +108,14 @@ pub struct SentQuery {
     receiving: JoinSet<Result<Vec<u8>, Status>>,
 }
 
+/// A query for the group's `Machine` on another node.
+pub struct EncodedQuery {
+    pub body: Bytes,
+    pub effort: Effort,
+}
+
 /// Returns the encoded query. It is called only if the query has to be sent.
-type Encode<'q> = &'q (dyn Fn() -> Bytes + Sync);
+type Encode<'q> = &'q (dyn Fn() -> EncodedQuery + Sync);
 
 impl SentQuery {
     fn new(node: NodeId, mut pieces: Box<Streaming<QueryReply>>) -> Self {
@@ -133,16 +147,10 @@ impl SentQuery {
 }
 
 impl Route {
-    pub(crate) fn new(
-        local: LocalNode,
-        group: GroupId,
-        members: GroupMembers,
-        channels: Arc<dyn PeerChannels>,
-        here: Option<Group>,
-    ) -> Self {
+    pub(crate) fn new(peers: Peers, group: GroupId, members: GroupMembers, here: Option<Group>) -> Self {
         let search = Mutex::new(Search { next: members.first(), voters: members.voters().clone() });
-        let (arrived, confirmed) = (AtomicU64::new(0), tokio::sync::Mutex::default());
-        Self { inner: Arc::new(Inner { local, group, channels, here, search, arrived, confirmed }) }
+        let (arrived, confirmed, served_elsewhere, caught_up) = Default::default();
+        Self { inner: Arc::new(Inner { peers, group, here, search, arrived, confirmed, served_elsewhere, caught_up }) }
     }
 
     /// Records that the members of the group are changing from `before` to `after`. The leader is searched for among
@@ -177,7 +185,7 @@ impl Route {
 
     /// The channel to another node's raft port.
     fn channel(&self, node: NodeId) -> Option<Channel> {
-        self.inner.channels.channel(node).filter(|_| node != self.inner.local.node)
+        self.inner.peers.streams.channel(node)
     }
 
     /// Chooses the node to try next after `node` has refused a request or not responded. If the refusal named a leader,
@@ -201,16 +209,17 @@ impl Route {
     /// # Errors
     /// `NoLeader` if nothing was sent. `Unknown` if the request may have been received.
     pub async fn forward(&self, body: Bytes, deadline: Duration) -> Result<Forwarded, ForwardError> {
-        let Some(node) = self.leader().filter(|node| *node != self.inner.local.node) else {
+        let Some(node) = self.leader().filter(|node| *node != self.inner.peers.local.node) else {
             return Err(ForwardError::NoLeader);
         };
         let channel = self.channel(node).ok_or_else(|| {
             self.look_elsewhere(node, 0);
             ForwardError::NoLeader
         })?;
-        let request = ForwardRequest { caller: self.inner.local.caller(), group: self.inner.group.0, to: node.0, body };
-        let mut client = raft_client(channel);
-        let exchange = call(deadline, request, |request| async move { client.forward(request).await });
+        let request =
+            ForwardRequest { caller: self.inner.peers.local.caller(), group: self.inner.group.0, to: node.0, body };
+        let ordinary = |request| async move { raft_client(channel).forward(request).await };
+        let exchange = self.inner.peers.call((node, Method::Forward), request, deadline, ordinary);
         let response = tokio::select! {
             response = exchange => response,
             () = self.deposed(node) => Err(Status::aborted("another node leads now")),
@@ -267,7 +276,7 @@ impl Route {
     pub async fn read(&self, deadline: Duration) -> Result<GroupView, ReadError> {
         match self.read_at(deadline, None).await? {
             ReadAt::Here(view) => Ok(view),
-            ReadAt::There(_) => unreachable!("no query was sent"),
+            ReadAt::There(_) | ReadAt::Replied(_) => unreachable!("no query was sent"),
         }
     }
 
@@ -282,7 +291,9 @@ impl Route {
     async fn read_at(&self, deadline: Duration, query: Option<Encode<'_>>) -> Result<ReadAt, ReadError> {
         let until = Instant::now() + deadline;
         loop {
-            let error = match self.try_read(until, query).await {
+            // The time limit also covers the wait behind the requests of other reads.
+            let attempt = tokio::time::timeout_at(until, self.try_read(until, query)).await;
+            let error = match attempt.unwrap_or(Err(ReadError::NoQuorum)) {
                 Ok(view) => return Ok(view),
                 Err(ReadError::Stopped) => return Err(ReadError::Stopped),
                 Err(error) => error,
@@ -302,18 +313,20 @@ impl Route {
     /// As `read`.
     pub async fn read_here_or_at_leader(&self, deadline: Duration, query: Encode<'_>) -> Result<ReadAt, ReadError> {
         let at_leader = async {
+            let mut lags = self.lags();
             loop {
-                tokio::time::sleep(FOLLOWER_WAIT).await;
+                // The node that has served the last read is tried first. It may be a follower with a lease.
+                let repeats = std::mem::take(&mut lags);
+                tokio::time::sleep(if repeats { LAGGING_FOLLOWER_WAIT } else { FOLLOWER_WAIT }).await;
                 let Some(group) = self.follower().filter(|_| !self.is_serving()) else { continue };
                 let leader = group.leadership().borrow().leader;
-                if let Some(leader) = leader {
+                if let Some(leader) = leader.filter(|_| !repeats) {
                     self.inner.search.lock().next = leader;
                 }
-                // Try twice, because the first node may not be the leader. Its refusal then names the leader for the
-                // second try.
-                for _ in 0..2 {
+                // A refusal names the leader for the next try. After a failure, the next voter is tried.
+                for _ in 0..3 {
                     if let Ok(sent) = self.send(query()).await {
-                        return ReadAt::There(sent);
+                        return sent;
                     }
                 }
             }
@@ -325,18 +338,41 @@ impl Route {
         }
     }
 
-    /// Like `read`, but without any request to another node. Returns `None` unless this node leads the group and is its
-    /// only member. If this node is the only member, a read of its applied state is linearizable for three reasons.
-    /// First, no other node can become the leader, so no lease is needed. Second, a proposal is acknowledged only when
-    /// its effect is visible here. Third, no other node applies the log, so no reader can have seen an entry that is
-    /// not yet applied here. A learner could apply an entry before this node does, so a group with a learner uses a
-    /// read index.
+    /// Like `read`, but returns `None` if it would have to wait.
     pub fn read_at_once(&self) -> Option<GroupView> {
-        let group = self.inner.here.as_ref()?;
+        self.if_current(Group::view)
+    }
+
+    /// Whether the local replica is known to have applied everything that was acknowledged before this call.
+    pub fn is_current(&self) -> bool {
+        self.if_current(|_| ()).is_some()
+    }
+
+    /// Whether another node has served a read, and the local replica is not known to have caught up since.
+    pub fn lags(&self) -> bool {
+        self.inner.caught_up.load(Ordering::Acquire) < self.inner.served_elsewhere.load(Ordering::Acquire)
+    }
+
+    /// Call this before a local read, and call the result if that read succeeds.
+    fn catching_up(&self) -> impl Fn() {
+        let (served, caught_up) = (self.inner.served_elsewhere.load(Ordering::Acquire), &self.inner.caught_up);
+        move || {
+            if caught_up.load(Ordering::Acquire) < served {
+                caught_up.fetch_max(served, Ordering::AcqRel);
+            }
+        }
+    }
+
+    /// The only member of a group needs no lease: no other node can become the leader, or apply an entry first.
+    fn if_current<V>(&self, view: impl FnOnce(&Group) -> V) -> Option<V> {
+        let (group, caught_up) = (self.inner.here.as_ref()?, self.catching_up());
         let is_alone = || group.is_alone() && self.is_serving();
-        let view = is_alone().then(|| group.view());
-        // Check again, because the group may have stopped or gained a member while the view was taken.
-        view.filter(|_| is_alone())
+        let view = match is_alone() {
+            // Check again, because the group may have stopped or gained a member while the view was taken.
+            true => Some(view(group)).filter(|_| is_alone()),
+            false => group.lease().read_at_once(|| view(group)),
+        };
+        view.inspect(|_| caught_up())
     }
 
     async fn try_read(&self, until: Instant, query: Option<Encode<'_>>) -> Result<ReadAt, ReadError> {
@@ -347,10 +383,16 @@ impl Route {
             let unusable =
                 || ReadError::Unconfirmed { reason: "this node has no replica that follows the leader".to_owned() };
             let query = query.ok_or_else(unusable)?();
-            return self.send(query).await.map(ReadAt::There);
+            return self.send(query).await;
         };
+        let caught_up = self.catching_up();
+        if let Some(view) = group.lease().read(|| group.view()).await {
+            caught_up();
+            return Ok(ReadAt::Here(view));
+        }
         let index = self.shared_read_index(group).await?;
         self.applied(index, until.saturating_duration_since(Instant::now())).await?;
+        caught_up();
         Ok(ReadAt::Here(group.view()))
     }
 
@@ -374,11 +416,12 @@ impl Route {
     }
 
     async fn remote_read_index(&self, leadership: watch::Receiver<Leadership>) -> Result<u64, ReadError> {
-        let leader = leadership.borrow().leader.filter(|node| *node != self.inner.local.node);
+        let leader = leadership.borrow().leader.filter(|node| *node != self.inner.peers.local.node);
         let node = leader.ok_or(ReadError::NotLeader { leader: None })?;
         let mut client = self.channel(node).map(raft_client).ok_or(ReadError::NotLeader { leader: None })?;
+        let ordinary = |request| async move { client.read_index(request).await };
         let exchange =
-            call(READ_INDEX_DEADLINE, self.request(node), |request| async move { client.read_index(request).await });
+            self.inner.peers.call((node, Method::ReadIndex), self.request(node), READ_INDEX_DEADLINE, ordinary);
         let response = tokio::select! {
             response = exchange => response,
             () = self.deposed(node) => return Err(ReadError::NotLeader { leader: None }),
@@ -388,28 +431,43 @@ impl Route {
         Ok(reply.index)
     }
 
-    async fn send(&self, body: Bytes) -> Result<SentQuery, ReadError> {
+    async fn send(&self, EncodedQuery { body, effort }: EncodedQuery) -> Result<ReadAt, ReadError> {
         let node = self.inner.search.lock().next;
         let channel = self.channel(node).ok_or_else(|| {
             self.look_elsewhere(node, 0);
             ReadError::NotLeader { leader: None }
         })?;
-        let request = ForwardRequest { caller: self.inner.local.caller(), group: self.inner.group.0, to: node.0, body };
+        let request =
+            ForwardRequest { caller: self.inner.peers.local.caller(), group: self.inner.group.0, to: node.0, body };
+        let failed = |status: Status| {
+            self.look_elsewhere(node, 0);
+            ReadError::Unconfirmed { reason: status.message().to_owned() }
+        };
+        let accepted = |reply: &QueryReply| {
+            check(reply.refusal(), reply.leader).inspect_err(|_| self.look_elsewhere(node, reply.leader))?;
+            self.inner.served_elsewhere.fetch_add(1, Ordering::AcqRel);
+            Ok(())
+        };
+        if effort <= Effort::Range {
+            let method = if effort == Effort::Lookup { Method::Lookup } else { Method::Scan };
+            match self.inner.peers.streams.call_with(node, method, &request, READ_INDEX_DEADLINE).await {
+                Some(Ok(reply)) => return accepted(&reply).map(|()| ReadAt::Replied(reply.body)),
+                Some(Err(status)) if status.code() != Code::OutOfRange => return Err(failed(status)),
+                // There is no stream, or the query is too large for it.
+                Some(Err(_)) | None => {}
+            }
+        }
         let exchange = call(READ_INDEX_DEADLINE, request, |request| async move {
             let mut pieces = Box::new(raft_client(channel).query(request).await?.into_inner());
             let first = pieces.message().await?.ok_or_else(|| Status::data_loss("the reply is empty"))?;
             Ok(tonic::Response::new((first, pieces)))
         });
-        let (reply, pieces) = exchange.await.map_err(|status| {
-            self.look_elsewhere(node, 0);
-            ReadError::Unconfirmed { reason: status.message().to_owned() }
-        })?;
-        check(reply.refusal(), reply.leader).inspect_err(|_| self.look_elsewhere(node, reply.leader))?;
-        Ok(SentQuery::new(node, pieces))
+        let (reply, pieces) = Box::pin(exchange).await.map_err(failed)?;
+        accepted(&reply).map(|()| ReadAt::There(SentQuery::new(node, pieces)))
     }
 
     fn request(&self, node: NodeId) -> GroupRequest {
-        GroupRequest { caller: self.inner.local.caller(), group: self.inner.group.0, to: node.0 }
+        GroupRequest { caller: self.inner.peers.local.caller(), group: self.inner.group.0, to: node.0 }
     }
 }
 

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_store::{Column, GroupId, Salvage};
+use meridian_streams::PeerChannels;
 use meridian_types::NodeId;
 use meridian_wire::raft::{GroupRequest, ReadViewRequest, RowRange};
 use meridian_wire::{LocalNode, call, raft_client};
 use tokio::runtime::Handle;
 
 use crate::error::RaftError;
-use crate::group::network::PeerChannels;
 use crate::storage::record::{
     APPLIED_ROW, COMMITTED_ROW, LEFT_ROW, PURGED_ROW, VOTE_ROW, decode_applied, decode_committed, decode_entry,
     decode_vote, encode_committed, encode_purged, entry_row, entry_rows_from,

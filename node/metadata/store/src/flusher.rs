@@ -10,6 +10,7 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use meridian_env::Thread;
 use parking_lot::Mutex;
@@ -25,6 +26,8 @@ pub(crate) type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 #[derive(Default)]
 struct Waiting {
     callbacks: Vec<Done>,
+    /// Since when requests have waited without any sync ending.
+    since: Option<Instant>,
     stopping: bool,
 }
 
@@ -46,6 +49,10 @@ impl Flusher {
         Ok(Self { queue, thread: Some(thread) })
     }
 
+    pub(crate) fn delay(&self) -> Duration {
+        self.queue.waiting.lock().since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
     pub(crate) fn sync(&self, done: Done) {
         let mut waiting = self.queue.waiting.lock();
         if waiting.stopping {
@@ -53,6 +60,7 @@ impl Flusher {
             return done(Err(StoreError::Closed));
         }
         waiting.callbacks.push(done);
+        waiting.since.get_or_insert_with(Instant::now);
         drop(waiting);
         // Wake the sync thread if it sleeps. If it is busy, it checks the queue again after its current sync.
         self.queue.changed.notify_one();
@@ -74,6 +82,7 @@ async fn run(engine: Arc<Engine>, queue: Arc<Queue>) {
     loop {
         let (callbacks, stopping) = {
             let mut waiting = queue.waiting.lock();
+            waiting.since = (!waiting.callbacks.is_empty()).then(Instant::now);
             (mem::take(&mut waiting.callbacks), waiting.stopping)
         };
         if callbacks.is_empty() {

@@ -157,6 +157,11 @@ impl Store {
         self.inner.flusher.sync(Box::new(done));
     }
 
+    /// How long the current sync has taken so far. Zero if none is requested.
+    pub fn sync_delay(&self) -> std::time::Duration {
+        self.inner.flusher.delay()
+    }
+
     /// Waits until all that was written before the call is durable.
     ///
     /// # Errors

@@ -4,8 +4,8 @@
 //! The catalog (the partition that stores buckets and users) counts the changes of users and groups, whichever node
 //! made them. The cache is discarded when that count changes.
 //!
-//! Invariants: an access key that is absent from this node's replica of the catalog is looked up linearizably before it
-//! is reported as unknown; at most `IDENTITIES_MAX` keys are cached.
+//! Invariants: access keys are looked up linearizably, so a revoked key stops working on all nodes of the datacenter
+//! at once; at most `IDENTITIES_MAX` keys are cached.
 
 use std::sync::Arc;
 
@@ -28,6 +28,10 @@ use crate::user::unsealed_text;
 /// first.
 const IDENTITIES_MAX: usize = 4096;
 
+fn holder_of(access_key: &str) -> query::KeyHolder {
+    query::KeyHolder { access_key: access_key.to_owned(), administrator: ADMINISTRATOR.to_owned() }
+}
+
 impl Accounts {
     /// The user of an access key; `None` when there is no such key, or when the key or its user is disabled.
     ///
@@ -36,19 +40,15 @@ impl Accounts {
     #[boxed]
     pub async fn key_holder(&self, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
         check_key_version(&self.cluster_keys, access_key)?;
-        let view = self.rows.local_view(PartitionId::CATALOG)?;
-        let changes = queries::user_changes(&view).map_err(index_error)?;
-        if let Some(found) = self.identities.at(changes, |remembered| remembered.keys.get(access_key).cloned()) {
-            return Ok(Some(found));
-        }
-        let holder = query::KeyHolder { access_key: access_key.to_owned(), administrator: ADMINISTRATOR.to_owned() };
-        let (found, changes) = match self.opened(holder.run(&view).map_err(index_error)?, access_key)? {
-            Some(found) => (Some(found), changes),
-            None => {
-                let (rights, changes) = self.rows.query(PartitionId::CATALOG, (holder, query::UserChanges {})).await?;
-                (self.opened(rights, access_key)?, changes)
+        if self.rows.meta().is_current(PartitionId::CATALOG) {
+            let changes = queries::user_changes(&self.rows.local_view(PartitionId::CATALOG)?).map_err(index_error)?;
+            if let Some(found) = self.identities.at(changes, |remembered| remembered.keys.get(access_key).cloned()) {
+                return Ok(Some(found));
             }
-        };
+        }
+        let query = (holder_of(access_key), query::UserChanges {});
+        let (rights, changes) = self.rows.look_up(query, |(rights, _)| rights.is_some()).await?;
+        let found = self.opened(rights, access_key)?;
         if let Some(found) = &found {
             self.identities.at(changes, |remembered| {
                 if remembered.keys.len() >= IDENTITIES_MAX {
@@ -58,6 +58,15 @@ impl Accounts {
             });
         }
         Ok(found)
+    }
+
+    /// Like `key_holder`, but needs no quorum. The key may have been revoked since this node lost contact.
+    ///
+    /// # Errors
+    /// As `key_holder`.
+    pub fn last_known_key_holder(&self, access_key: &str) -> Result<Option<KeyHolder>, ObjectError> {
+        let view = self.rows.local_view(PartitionId::CATALOG)?;
+        self.opened(holder_of(access_key).run(&view).map_err(index_error)?, access_key)
     }
 
     /// A user with all policies that apply to it.

@@ -21,10 +21,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use meridian_boxed::boxed;
 use meridian_env::entropy;
 use meridian_index::MemberKind;
-use meridian_index::query::{self, Query, Rights};
-use meridian_rows::{ObjectError, index_error};
+use meridian_index::query::{self, Rights};
+use meridian_rows::ObjectError;
 use meridian_sigv4::{ClusterKey, KeyVersion, NONCE_LENGTH, Purpose, SecretKey};
-use meridian_types::PartitionId;
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::Accounts;
@@ -175,12 +174,7 @@ impl Accounts {
         };
         let (is_wanted, rights) =
             (|rights: &Rights| rights.user.profile.kind == kind, query::RightsOf { name: name.clone() });
-        let found =
-            match rights.run(&self.rows.local_view(PartitionId::CATALOG)?).map_err(index_error)?.filter(is_wanted) {
-                Some(rights) => Some(rights),
-                // A role that was just created may not be applied here yet.
-                None => self.rows.query(PartitionId::CATALOG, rights).await?.filter(is_wanted),
-            };
+        let found = self.rows.look_up(rights, Option::is_some).await?.filter(is_wanted);
         Ok(found.map(identity).map(|mut identity| {
             identity.tags.extend(claims.tags.clone());
             if let SessionOf::Role { session, .. } = &claims.of {

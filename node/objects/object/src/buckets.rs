@@ -204,8 +204,11 @@ impl Buckets {
     }
 
     /// The active bucket with this name. It is read from this node's applied state. The raft leader is asked only if
-    /// the bucket is missing from that state.
+    /// no lease shows that this state is current.
     pub(crate) async fn bucket_row(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
+        if !self.rows.meta().is_current(PartitionId::CATALOG) {
+            return self.bucket_row_without_lease(name).await;
+        }
         // Read the counter `applied` before taking the view. A row is cached under this counter value, so the row must
         // be at least as recent as the value.
         let applied = self.rows.meta().applied(PartitionId::CATALOG).map_err(meta_error)?;
@@ -227,6 +230,16 @@ impl Buckets {
     #[boxed]
     pub(crate) async fn bucket_row_linearizable(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.rows.query(PartitionId::CATALOG, query::Bucket { name: name.clone() }).await?;
+        self.existing(name, row)
+    }
+
+    #[boxed]
+    async fn bucket_row_without_lease(&self, name: &BucketName) -> Result<Arc<BucketRow>, ObjectError> {
+        let is_found = |row: &Option<BucketRow>| row.as_ref().is_some_and(BucketRow::is_active);
+        self.existing(name, self.rows.look_up(query::Bucket { name: name.clone() }, is_found).await?)
+    }
+
+    fn existing(&self, name: &BucketName, row: Option<BucketRow>) -> Result<Arc<BucketRow>, ObjectError> {
         let row = self.if_active(row).ok_or_else(|| ObjectError::NoSuchBucket(name.clone()))?;
         self.rows.trace().note_copies(self.code_of(&row).other_datacenters());
         Ok(row)

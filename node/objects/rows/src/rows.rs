@@ -141,6 +141,14 @@ impl Rows {
         self.read(partition, query).await?.reply().await.map_err(meta_error)
     }
 
+    /// Like `query`, for the look-ups in the catalog that every request needs. They also work while the local replica
+    /// can't follow. While this datacenter copies its rows, only a reply for which `is_found` holds is returned.
+    pub async fn look_up<Q: Query>(&self, query: Q, is_found: fn(&Q::Reply) -> bool) -> Result<Q::Reply, ObjectError> {
+        let completeness = self.check_complete();
+        let reply = self.node.meta.query_any_catalog(query).await.map_err(meta_error)?;
+        if is_found(&reply) { Ok(reply) } else { completeness.map(|()| reply) }
+    }
+
     /// Like `query`, for a response that reveals the state of the whole partition. The trace records that state.
     pub async fn query_noted<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Q::Reply, ObjectError> {
         let (reply, stamps) = self.query(partition, (query, LastStamps { own: self.node.datacenter })).await?;
@@ -205,11 +213,14 @@ impl Rows {
             .filter(|row| row.kind != VersionKind::Tombstone))
     }
 
+    /// # Errors
+    /// `Unavailable` while this datacenter copies its rows from another one. Missing rows would appear not to exist.
+    fn check_complete(&self) -> Result<(), ObjectError> {
+        self.node.remote.missing_metadata().map_or(Ok(()), |reason| Err(ObjectError::unavailable(reason)))
+    }
+
     async fn read<Q: Query>(&self, partition: PartitionId, query: Q) -> Result<Reading<Q>, ObjectError> {
-        if let Some(reason) = self.node.remote.missing_metadata() {
-            // Refuse the read, because rows that are not copied yet would appear not to exist.
-            return Err(ObjectError::unavailable(reason));
-        }
+        self.check_complete()?;
         match tokio::time::timeout(READ_WAIT, self.node.meta.read(partition, query)).await {
             Ok(reading) => reading.map_err(meta_error),
             Err(_) => Err(ObjectError::unavailable(format!("partition {partition} does not respond to reads"))),

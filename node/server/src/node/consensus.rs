@@ -50,6 +50,8 @@ const RENEWAL_WAIT_MAX: Duration = Duration::from_secs(30);
 /// `UNFIT_MIN`, the node transfers its leaderships.
 const LEAD_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const UNFIT_MIN: Duration = Duration::from_secs(3);
+/// A sync that takes longer fails that check.
+const SYNC_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How long a control command waits for its outcome. In a datacenter of one node, this is also how long the starting
 /// node waits to become leader.
 const CONTROL_WAIT_MS_MAX: u64 = 20_000;
@@ -101,6 +103,7 @@ impl Consensus {
         let incoming = meridian_wire::gated(incoming, &members, &tls);
         let grpc = meridian_wire::server(members.clone(), &timings)
             .add_service(host.service())
+            .add_service(host.streams().service())
             .add_service(meridian_wire::replication_server(service.clone()))
             .add_service(meridian_wire::comparison_server(comparison.clone()))
             .add_service(secrets.service())
@@ -129,6 +132,7 @@ impl Consensus {
         let replication = replication_config(config, boot_counter, timings).with_gate(members.gate());
 
         let replicas = replicas(config, boot_counter, tls.clone(), Arc::clone(volumes), &workers.all);
+        replicas.use_streams(host.streams());
         let forwarded = ForwardedRequests::default();
         let bulk = serve_bulk(
             listeners.bulk,
@@ -174,6 +178,7 @@ impl Consensus {
             identity.renewed()?;
         }
         workers.serving.run("follow live nodes", |_| follow_liveness(gossip.watch(), control.clone()));
+        workers.serving.task("start of leases", enable_leases(Arc::clone(&host), control.clone()));
         workers.serving.spawn(Fitness { host: Arc::clone(&host), storage: storage.clone(), unfit_since: None });
         let maintenance = maintenance_config(config);
         let identity = Arc::new(Mutex::new(identity));
@@ -198,9 +203,9 @@ impl Consensus {
     }
 }
 
-/// While this node's clock can't be trusted, its disk is full or its store is damaged, transfers its leaderships to
-/// other nodes. A leader needs a correct clock, because it assigns the timestamps of writes. It needs free disk space,
-/// because it refuses writes that do not fit on its own disk.
+/// While this node's clock can't be trusted, its disk is full or hangs, or its store is damaged, transfers its
+/// leaderships to other nodes. A leader needs a correct clock, because it assigns the timestamps of writes. It needs
+/// free disk space, because it refuses writes that do not fit on its own disk.
 struct Fitness {
     host: Arc<RaftHost>,
     storage: Storage,
@@ -214,7 +219,8 @@ impl Worker for Fitness {
 
     async fn step(&mut self) -> Result<Next, WorkError> {
         let Self { host, storage, unfit_since } = self;
-        if storage.clock.refusal().is_none() && storage.room.room() == Room::Metadata && storage.damage().is_none() {
+        let writes = storage.room.room() == Room::Metadata && storage.store.sync_delay() < SYNC_DELAY_MAX;
+        if storage.clock.refusal().is_none() && writes && storage.damage().is_none() {
             *unfit_since = None;
             host.set_takes_leads(true);
         } else if unfit_since.get_or_insert_with(Instant::now).elapsed() >= UNFIT_MIN || !host.takes_leads() {
@@ -224,6 +230,14 @@ impl Worker for Fitness {
         }
         Ok(Next::After(LEAD_LOOK_INTERVAL))
     }
+}
+
+/// Enables read leases once no node can run a release that would ignore them.
+async fn enable_leases(host: Arc<RaftHost>, control: Control) {
+    while control.feature_level() < meridian_raft::LEASES_LEVEL {
+        tokio::time::sleep(LEAD_LOOK_INTERVAL).await;
+    }
+    host.enable_leases();
 }
 
 /// Notifies `control` as soon as gossip reports a change in the set of live nodes.

@@ -100,6 +100,9 @@ impl View {
     }
 }
 
+/// A node is not ready while a sync of its store takes this many seconds.
+const HANGING_SYNC_S_MIN: u64 = 10;
+
 #[async_trait]
 impl NodeView for View {
     fn readiness(&self) -> Readiness {
@@ -128,6 +131,10 @@ impl NodeView for View {
         };
         missing.extend(full_disk.map(str::to_owned));
         missing.extend(self.storage.damage());
+        let sync_s = self.storage.store.sync_delay().as_secs();
+        if sync_s >= HANGING_SYNC_S_MIN && full_disk.is_none() {
+            missing.push(format!("its disk has not completed a sync for {sync_s} s"));
+        }
         if !self.meta.ready() {
             missing.push("a partition or the catalog has no leader yet".to_owned());
         }

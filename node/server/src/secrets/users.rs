@@ -43,14 +43,17 @@ impl Users {
 
 #[async_trait]
 impl AdminKeys for Users {
-    async fn secret_of(&self, access_key: &str) -> Option<SecretKey> {
-        match self.principal(access_key).await {
-            Ok(principal) => principal.filter(Principal::is_admin).map(|principal| principal.secret_key),
-            Err(error) => {
-                tracing::warn!(%error, "the users can't be read");
-                None
-            }
-        }
+    async fn secret_of(&self, access_key: &str) -> Result<Option<SecretKey>, String> {
+        let principal = self.principal(access_key).await.map_err(|CredentialsError(reason)| {
+            format!("the users can't be read ({reason}); try another node, or use the keys from `meridian init`")
+        })?;
+        Ok(principal.filter(Principal::is_admin).map(|principal| principal.secret_key))
+    }
+
+    fn last_known_secret_of(&self, access_key: &str) -> Option<SecretKey> {
+        let holder = self.objects.accounts().last_known_key_holder(access_key).ok()??;
+        let principal = Principal { secret_key: holder.secret_key, identity: holder.identity, session: None };
+        principal.is_admin().then_some(principal.secret_key)
     }
 }
 

@@ -19,6 +19,7 @@ use meridian_sigv4::{Claim, PayloadClaim, PayloadHash, VerifyError};
 
 use super::BlobState;
 use super::responses::{argument, refuse};
+use crate::admin::Unverified;
 
 /// `rest.blob_auth` of `node.toml`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +49,8 @@ pub(crate) enum NotAllowed {
     /// The validity of the token can't be determined now.
     #[error(transparent)]
     Unavailable(#[from] BlobError),
+    #[error("{0}")]
+    UsersUnavailable(String),
 }
 
 impl NotAllowed {
@@ -55,7 +58,9 @@ impl NotAllowed {
         match self {
             Self::Unknown => refuse(uri, StatusCode::FORBIDDEN, &self.to_string()),
             Self::TooMany(too_many) => too_many.response(),
-            Self::Unavailable(error) => refuse(uri, StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
+            Self::Unavailable(_) | Self::UsersUnavailable(_) => {
+                refuse(uri, StatusCode::SERVICE_UNAVAILABLE, &self.to_string())
+            }
         }
     }
 }
@@ -88,15 +93,19 @@ impl BlobState {
     pub(crate) async fn signed(&self, parts: &Parts) -> Result<Authority, NotAllowed> {
         let (authority, access_key) = self.verified(parts).await.map_err(|error| {
             tracing::info!(%error, path = parts.uri.path(), "a call of the blob API is refused");
-            NotAllowed::Unknown
+            match error {
+                Unverified::Signature(_) => NotAllowed::Unknown,
+                Unverified::UsersUnavailable(reason) => NotAllowed::UsersUnavailable(reason),
+            }
         })?;
         Caller::take_place(parts, &access_key)?;
         Ok(authority)
     }
 
-    async fn verified(&self, parts: &Parts) -> Result<(Authority, String), VerifyError> {
+    async fn verified(&self, parts: &Parts) -> Result<(Authority, String), Unverified> {
         let claim = Claim::parse(parts)?;
-        let secret = self.keys.secret_of(claim.access_key()).await.ok_or(VerifyError::Mismatch)?;
+        let secret = self.keys.secret_of(claim.access_key()).await.map_err(Unverified::UsersUnavailable)?;
+        let secret = secret.ok_or(VerifyError::Mismatch)?;
         // Without the header `x-amz-content-sha256`, the signature covers the hash of the body itself. The body has not
         // been read yet, so this check assumes an empty body. A request with a body must therefore send the header.
         let nothing = PayloadHash::of(b"");

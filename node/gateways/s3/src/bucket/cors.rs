@@ -90,8 +90,9 @@ fn wildcard_matches(pattern: &str, text: &str) -> bool {
 }
 
 /// The rules of a bucket; `None` if it has none or does not exist.
-pub(crate) async fn rules_of(objects: &Objects, bucket: &str) -> Option<dto::CORSConfiguration> {
-    let row = objects.buckets().head_bucket(&bucket_name(bucket).ok()?).await.ok()?;
+/// They are for the response to a request that has read the bucket already, or has failed to.
+pub(crate) fn rules_of(objects: &Objects, bucket: &str) -> Option<dto::CORSConfiguration> {
+    let row = objects.buckets().last_known_bucket(&bucket_name(bucket).ok()?)?;
     from_text(row.settings.document(DocumentKind::Cors)?).ok()
 }
 

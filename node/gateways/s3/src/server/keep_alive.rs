@@ -53,7 +53,7 @@ impl Responder {
         let mut response = Response::new(late_document(late, self.keep_alive_interval));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
         add_ids(response.headers_mut(), &context);
-        self.add_cross_origin(cross_origin, &context, response.headers_mut()).await;
+        self.add_cross_origin(cross_origin, &context, response.headers_mut());
         if may_send_body && !context.body.has_ended() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             context.connection.unread_body.set();

@@ -172,7 +172,7 @@ impl Responder {
             response.headers_mut().insert(WRITTEN_HEADER, places);
         }
         if method != Method::OPTIONS {
-            self.add_cross_origin(cross_origin, context, response.headers_mut()).await;
+            self.add_cross_origin(cross_origin, context, response.headers_mut());
         }
         if may_send_body && !context.body.has_ended() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -234,7 +234,7 @@ impl Responder {
     }
 
     /// For a cross-origin request, adds the response headers that the bucket's CORS rules define.
-    pub(crate) async fn add_cross_origin(
+    pub(crate) fn add_cross_origin(
         &self,
         cross_origin: Option<CrossOrigin>,
         context: &RequestContext,
@@ -242,7 +242,7 @@ impl Responder {
     ) {
         if let (Some(cross_origin), Some(bucket), Some(objects)) =
             (cross_origin, context.target.bucket(), self.objects())
-            && let Some(rules) = rules_of(objects, bucket).boxed().await
+            && let Some(rules) = rules_of(objects, bucket)
             && let Some(allowed) = cross_origin.response_headers(&rules)
         {
             headers.extend(allowed);

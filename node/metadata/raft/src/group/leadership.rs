@@ -3,12 +3,15 @@
 //! Invariants: `serving` is true only while this node leads and has applied an entry of its own term
 //! (stamps-only-rise). After the group stops on this node, the value reports no leader, and `serving` is false.
 
+use std::sync::Arc;
+
 use meridian_types::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
+use crate::lease::Lease;
 use crate::storage::types::{Raft, TypeConfig};
 
 /// What a node knows about the leadership of a group.
@@ -34,19 +37,17 @@ impl Leadership {
 }
 
 /// Publishes the leadership of a group until the group stops. The task wakes only when something has changed.
-///
-/// The task also disables raft's timer ticks if this node is the only member of the group. Such a group needs no timer,
-/// because no other node can lead or follow. Without the ticks, these groups do not wake an idle process.
-pub(crate) async fn follow(raft: Raft, mut applied_term: watch::Receiver<u64>, publish: watch::Sender<Leadership>) {
+/// It notifies `changed` whenever the members or the leader may have changed.
+pub(crate) async fn follow(
+    raft: Raft,
+    mut applied_term: watch::Receiver<u64>,
+    publish: watch::Sender<Leadership>,
+    (lease, changed): (Arc<Lease>, Arc<Notify>),
+) {
     let mut metrics = raft.server_metrics();
     loop {
-        let (now, alone) = {
-            let metrics = metrics.borrow_watched();
-            let mut members = metrics.membership_config.nodes().map(|(id, ())| *id);
-            let alone = members.next() == Some(metrics.id) && members.next().is_none();
-            (Leadership::of(&metrics, *applied_term.borrow_and_update()), alone)
-        };
-        raft.runtime_config().tick(!alone);
+        let now = Leadership::of(&metrics.borrow_watched(), *applied_term.borrow_and_update());
+        changed.notify_one();
         publish.send_if_modified(|last| std::mem::replace(last, now) != now);
         let going_on = tokio::select! {
             changed = metrics.changed() => changed.is_ok(),
@@ -56,5 +57,6 @@ pub(crate) async fn follow(raft: Raft, mut applied_term: watch::Receiver<u64>, p
             break;
         }
     }
+    lease.stop();
     publish.send_modify(|last| *last = Leadership { leader: None, serving: false, ..*last });
 }

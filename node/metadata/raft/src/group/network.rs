@@ -6,6 +6,7 @@
 //! Invariants: every call has a deadline. A failed call is reported as an error, never as a granted vote or an
 //! acknowledgement.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::ops::RangeInclusive;
@@ -13,7 +14,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
 use meridian_store::GroupId;
+use meridian_streams::{Method, PeerStreams};
 use meridian_types::NodeId;
 use meridian_wire::raft::{MessageKind, RaftMessage, StatePart};
 use meridian_wire::{LocalNode, call, raft_client};
@@ -21,20 +26,24 @@ use openraft::alias::SnapshotOf;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EntryPayload, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, StorageError};
+use parking_lot::Mutex;
+use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Response, Status};
 
+use crate::group::candidacy::Candidacy;
 use crate::group::member_changes::Members;
+use crate::lease::Lease;
 use crate::storage::copies::Copies;
 use crate::storage::record::io_error;
 use crate::storage::snapshot::{Rows, SnapshotData, SnapshotHead, checksum, read_rows};
-use crate::storage::types::{TypeConfig, Vote};
+use crate::storage::types::{LogId, TypeConfig, Vote, log_id};
 
 const BODY_VERSION: u8 = 1;
 /// The base deadline of a message with entries. A follower may need this long to write the entries to its disk. A
@@ -52,10 +61,53 @@ const PART_TIME_MAX: Duration = Duration::from_secs(1);
 /// The deadline of one part. It is shorter than the channel's own timeout for calls.
 const PART_DEADLINE: Duration = Duration::from_secs(100);
 
-/// Channels to the other nodes of the datacenter.
-pub trait PeerChannels: Send + Sync + 'static {
-    /// The channel to `node`, or `None` while its address is unknown. Called for each message: keep it cheap.
-    fn channel(&self, node: NodeId) -> Option<Channel>;
+/// The deadline of a message that only announces a commit.
+const NOTICE_DEADLINE: Duration = Duration::from_millis(500);
+
+/// Calls the other nodes of the datacenter.
+#[derive(Clone)]
+pub(crate) struct Peers {
+    pub local: LocalNode,
+    pub streams: PeerStreams,
+}
+
+impl Peers {
+    /// Makes a call over the stream to `node`, or else with `ordinary`.
+    pub async fn call<M: Message, R: Message + Default, F: Future<Output = Result<Response<R>, Status>>>(
+        &self,
+        (node, method): (NodeId, Method),
+        request: M,
+        deadline: Duration,
+        ordinary: impl FnOnce(Request<M>) -> F,
+    ) -> Result<R, Status> {
+        match self.streams.call_with(node, method, &request, deadline).await {
+            Some(reply) => reply,
+            None => Box::pin(call(deadline, request, ordinary)).await,
+        }
+    }
+
+    /// The members of the group, if the node leads it.
+    pub async fn members(&self, to: (NodeId, GroupId), deadline: Duration) -> Option<CommittedMembers> {
+        self.exchange::<(), _>(to, MessageKind::Members, &(), deadline).await.ok()
+    }
+
+    fn message(&self, (node, group): (NodeId, GroupId), kind: MessageKind, body: Bytes) -> RaftMessage {
+        RaftMessage { caller: self.local.caller(), group: group.0, kind: kind.into(), to: node.0, body }
+    }
+
+    pub async fn exchange<M: Serialize, R: DeserializeOwned>(
+        &self,
+        to: (NodeId, GroupId),
+        kind: MessageKind,
+        message: &M,
+        deadline: Duration,
+    ) -> Result<R, CallError> {
+        let channel = self.streams.channel(to.0).ok_or(CallError::NoAddress)?;
+        let ordinary = |request| async move { raft_client(channel).exchange(request).await };
+        let reply =
+            self.call((to.0, Method::Exchange), self.message(to, kind, encode_body(message)), deadline, ordinary);
+        decode_body(&reply.await.map_err(CallError::Status)?.body).map_err(CallError::Body)
+    }
 }
 
 pub(crate) fn encode_body<T: Serialize>(message: &T) -> Bytes {
@@ -88,9 +140,10 @@ pub(crate) struct CommittedMembers {
 /// Sends messages from this node to the other members of one group.
 #[derive(Clone)]
 pub(crate) struct Network {
-    pub local: LocalNode,
+    pub peers: Peers,
     pub group: GroupId,
-    pub channels: Arc<dyn PeerChannels>,
+    pub lease: Arc<Lease>,
+    pub candidacy: Arc<Candidacy>,
     pub copies: Arc<Copies>,
 }
 
@@ -110,13 +163,8 @@ impl Network {
         }
     }
 
-    /// The members of the group, if `node` leads it.
-    pub async fn members(&self, node: NodeId, deadline: Duration) -> Option<CommittedMembers> {
-        self.to(node).exchange::<(), _>(MessageKind::Members, &(), deadline).await.ok()
-    }
-
     fn to(&self, node: NodeId) -> Connection {
-        Connection { network: self.clone(), target: u64::from(node.0) }
+        Connection { network: self.clone(), target: u64::from(node.0), delivered: Mutex::default() }
     }
 }
 
@@ -124,7 +172,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, _node: &()) -> Connection {
-        Connection { network: self.clone(), target }
+        Connection { network: self.clone(), target, delivered: Mutex::default() }
     }
 }
 
@@ -133,10 +181,22 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Connection {
     network: Network,
     target: u64,
+    delivered: Mutex<Delivered>,
 }
 
+/// What a member has got over one `Connection`.
+#[derive(Default)]
+struct Delivered {
+    /// The last entry that it has acknowledged, and the vote with which the entry was sent.
+    stored: Option<(Vote, LogId)>,
+    committed: Option<LogId>,
+}
+
+type Append = AppendEntriesRequest<TypeConfig>;
+type Appended = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
 /// Why a call failed. It is converted later to the error type that openraft expects for that call.
-enum CallError {
+pub(crate) enum CallError {
     NoAddress,
     Status(Status),
     Body(BodyError),
@@ -148,7 +208,7 @@ impl Connection {
     }
 
     fn channel(&self) -> Result<Channel, CallError> {
-        self.network.channels.channel(NodeId(self.to())).ok_or(CallError::NoAddress)
+        self.network.peers.streams.channel(NodeId(self.to())).ok_or(CallError::NoAddress)
     }
 
     async fn exchange<M: Serialize, R: DeserializeOwned>(
@@ -157,17 +217,77 @@ impl Connection {
         message: &M,
         deadline: Duration,
     ) -> Result<R, CallError> {
-        let mut client = raft_client(self.channel()?);
-        let message = RaftMessage {
-            caller: self.network.local.caller(),
-            group: self.network.group.0,
-            kind: kind.into(),
-            to: self.to(),
-            body: encode_body(message),
-        };
-        let reply = call(deadline, message, |request| async move { client.exchange(request).await });
-        let reply = reply.await.map_err(CallError::Status)?;
-        decode_body(&reply.body).map_err(CallError::Body)
+        self.network.peers.exchange((NodeId(self.to()), self.network.group), kind, message, deadline).await
+    }
+
+    /// The commit position that members may learn of. They apply entries only after the leader has
+    /// (apply-after-holders-know).
+    fn applied(&self) -> Option<LogId> {
+        self.network.lease.applied().borrow().map(|(term, index)| log_id(term, index))
+    }
+
+    async fn append(
+        &self,
+        mut rpc: Append,
+        option: &RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let bytes = rpc.entries.iter().map(|entry| match &entry.payload {
+            EntryPayload::Normal(command) => command.0.len() as u64,
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        });
+        let on_link = Duration::from_millis(bytes.sum::<u64>() / LINK_BYTES_PER_MS_MIN);
+        let deadline = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_DEADLINE + on_link };
+        rpc.leader_commit = rpc.leader_commit.min(self.applied());
+        self.delivered.lock().committed = rpc.leader_commit.min(last_of(&rpc));
+        let response = self.exchange(MessageKind::Append, &rpc, deadline).await;
+        let stored = last_of(&rpc).filter(|_| response.as_ref().is_ok_and(AppendEntriesResponse::is_success));
+        self.delivered.lock().stored = stored.map(|last| (rpc.vote, last));
+        if let Some(last) = stored {
+            self.network.lease.update(|state, _| state.stored(NodeId(self.to()), rpc.vote.leader_id.term, last.index));
+        }
+        response.map_err(|error| self.error(RPCTypes::AppendEntries, deadline, error))
+    }
+
+    /// Sends the next of `requests`. After the first, a request without entries would only announce a commit, too
+    /// early, and is skipped. Also returns whether more may be sent.
+    async fn append_next(
+        &self,
+        requests: &mut (impl Stream<Item = Append> + Unpin),
+        is_first: bool,
+        option: &RPCOption,
+    ) -> Option<(Appended, bool)> {
+        let mut rpc = requests.next().await?;
+        while !is_first && rpc.entries.is_empty() {
+            rpc = requests.next().await?;
+        }
+        let (previous, last) = (rpc.prev_log_id, last_of(&rpc));
+        let response = self.append(rpc, option).await;
+        let goes_on = response.as_ref().is_ok_and(AppendEntriesResponse::is_success);
+        Some((response.map(|response| response.into_stream_result(previous, last)), goes_on))
+    }
+
+    /// Announces each commit that no other message has carried. If a notice is lost, a heartbeat makes up for it.
+    async fn announce_commits(&self) -> Infallible {
+        let Network { peers, group, lease, .. } = &self.network;
+        let (node, mut applied) = (NodeId(self.to()), lease.applied());
+        loop {
+            let Delivered { stored, committed } = *self.delivered.lock();
+            if let Some((vote, last)) = stored
+                // A deposed leader may have applied the entries of its successor.
+                && let own = self.applied().filter(|id| id.leader_id.term == vote.leader_id.term)
+                && let leader_commit = own.min(Some(last))
+                && leader_commit > committed
+            {
+                let notice = Append { vote, prev_log_id: Some(last), entries: Vec::new(), leader_commit };
+                let message = peers.message((node, *group), MessageKind::Append, encode_body(&notice));
+                if !peers.streams.notify(node, Method::Exchange, &message, NOTICE_DEADLINE) {
+                    let _: Result<AppendEntriesResponse<TypeConfig>, _> =
+                        Box::pin(self.exchange(MessageKind::Append, &notice, NOTICE_DEADLINE)).await;
+                }
+                self.delivered.lock().committed = leader_commit;
+            }
+            applied.changed().await.expect("the lease has the sender");
+        }
     }
 
     /// Whether the member would accept the leadership. A member that runs an older release does not know this request
@@ -186,7 +306,7 @@ impl Connection {
         match error {
             CallError::NoAddress => Unreachable::from_string(format!("no address of node {}", self.target)).into(),
             CallError::Status(status) if status.code() == Code::DeadlineExceeded => {
-                Timeout { action, id: u64::from(self.network.local.node.0), target: self.target, timeout }.into()
+                Timeout { action, id: u64::from(self.network.peers.local.node.0), target: self.target, timeout }.into()
             }
             CallError::Status(status) => Unreachable::from_string(status).into(),
             CallError::Body(error) => NetworkError::new(&error).into(),
@@ -210,7 +330,7 @@ impl Connection {
         loop {
             self.network.copies.sending(&checkpoint, self.target, &after);
             let part = StatePart {
-                caller: self.network.local.caller(),
+                caller: self.network.peers.local.caller(),
                 group: self.network.group.0,
                 to: self.to(),
                 meta: meta.clone(),
@@ -241,6 +361,10 @@ impl Connection {
     }
 }
 
+fn last_of(rpc: &Append) -> Option<LogId> {
+    rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id)
+}
+
 fn read_error(error: io::Error) -> StreamingError<TypeConfig> {
     StorageError::from_io_error(openraft::ErrorSubject::Snapshot(None), openraft::ErrorVerb::Read, error).into()
 }
@@ -250,17 +374,31 @@ impl RaftNetworkV2<TypeConfig> for Connection {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: Append,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let bytes = rpc.entries.iter().map(|entry| match &entry.payload {
-            EntryPayload::Normal(command) => command.0.len() as u64,
-            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        self.append(rpc, &option).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Appended>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
+    {
+        let this = &*self;
+        let responses = futures::stream::unfold(Some((requests, true, option)), move |state| async move {
+            let (mut requests, is_first, option) = state?;
+            let (response, goes_on) = tokio::select! {
+                biased;
+                next = this.append_next(&mut requests, is_first, &option) => next?,
+                never = this.announce_commits() => match never {},
+            };
+            Some((response, goes_on.then_some((requests, false, option))))
         });
-        let on_link = Duration::from_millis(bytes.sum::<u64>() / LINK_BYTES_PER_MS_MIN);
-        let deadline = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_DEADLINE + on_link };
-        let response = self.exchange(MessageKind::Append, &rpc, deadline).await;
-        response.map_err(|error| self.error(RPCTypes::AppendEntries, deadline, error))
+        Box::pin(std::future::ready(Ok(responses.boxed())))
     }
 
     async fn vote(
@@ -279,6 +417,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let deadline = option.soft_ttl();
+        self.network.candidacy.begin(&rpc);
         let response = self.exchange(MessageKind::PreVote, &rpc, deadline).await;
         response.map_err(|error| self.error(RPCTypes::Vote, deadline, error))
     }

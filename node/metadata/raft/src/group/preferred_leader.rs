@@ -60,7 +60,7 @@ pub(crate) async fn restore_preferred_leader(
             return;
         }
         let home = wanted.borrow_and_update().members.first();
-        if home == network.local.node {
+        if home == network.peers.local.node {
             let deposed = async { leadership.wait_for(|leadership| !leadership.serving).await.is_ok() };
             let is_going_on = tokio::select! {
                 deposed = deposed => deposed,

@@ -4,8 +4,6 @@
 //! this node is not a member. The node's vote and the group's commit index remain stored, so that the node can vote
 //! safely if it rejoins.
 
-use std::sync::Arc;
-
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use meridian_boxed::boxed;
@@ -17,9 +15,8 @@ use super::{RaftHost, Reservation};
 use crate::error::RaftError;
 use crate::group::member_changes;
 use crate::group::members::GroupMembers;
-use crate::group::network::{CommittedMembers, Network};
+use crate::group::network::CommittedMembers;
 use crate::group::preferred_leader::HEARTBEATS_FRESH;
-use crate::storage::copies::Copies;
 use crate::storage::record::{LEFT_ROW, PURGED_ROW, encode_left};
 
 impl RaftHost {
@@ -95,10 +92,9 @@ impl RaftHost {
         {
             return Some(known);
         }
-        let copies = Arc::new(Copies::default());
-        let network = Network { local: self.config.local, group, channels: self.channels.clone(), copies };
         let others = members.voters().iter().filter(|voter| **voter != own);
-        let questions = others.map(|voter| Box::pin(network.members(*voter, self.heartbeat() * HEARTBEATS_FRESH)));
+        let questions =
+            others.map(|voter| Box::pin(self.peers.members((*voter, group), self.heartbeat() * HEARTBEATS_FRESH)));
         let mut questions: FuturesUnordered<_> = questions.collect();
         while let Some(response) = questions.next().await {
             if response.is_some() {

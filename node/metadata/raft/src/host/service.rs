@@ -3,15 +3,18 @@
 //! Invariants: A message for another cluster, datacenter or node id is refused before it is decoded. So a node whose
 //! disk was wiped, and which comes back under a new id, does not accept messages for its old id. A message for a group
 //! that does not run here gets the reply NOT_FOUND, so that the sender backs off before it retries. Only the leader
-//! executes reads and proposals from other nodes; a follower refuses them and names the leader.
+//! executes proposals, and reads without a lease; a follower refuses them and names the leader.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use meridian_index::Machine;
 use meridian_index::kv::{KvRead, Step};
-use meridian_store::GroupId;
+use meridian_store::{GroupId, GroupView};
+use meridian_streams::{Handler, Method};
 use meridian_types::NodeId;
 use meridian_wire::PeerCertificates;
 use meridian_wire::raft::raft_server::Raft as RaftRpc;
@@ -20,6 +23,8 @@ use meridian_wire::raft::{
     RaftReply, ReadIndexReply, ReadViewReply, ReadViewRequest, Row, RowRange, StatePart, StateReply,
 };
 use openraft::Snapshot;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use prost::Message;
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
@@ -28,12 +33,15 @@ use crate::group::confirm;
 use crate::group::member_changes::committed_members;
 use crate::group::network::{decode_body, encode_body};
 use crate::host::RaftHost;
+use crate::lease::state::Renewal;
 use crate::storage::copies::Taken;
 use crate::storage::record::{APPLIED_ROW, VOTE_ROW};
 use crate::storage::snapshot::{SnapshotData, SnapshotError, SnapshotHead};
 use crate::storage::state::applied_in;
-use crate::storage::types::Raft;
+use crate::storage::types::{Raft, TypeConfig};
 
+/// A scan that takes longer is refused on the stream, where the caller can't tell it from a failure of this node.
+const SCAN_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of rows in one reply.
 const ROWS_MAX: u32 = 512;
 /// The size of the pieces in which the reply to a query is sent, in bytes.
@@ -61,6 +69,7 @@ impl RaftService {
     /// these entries.
     #[allow(clippy::result_large_err)] // tonic's own error type
     fn check_votes(&self, group: u32) -> Result<(), Status> {
+        self.group(group)?;
         let votes = self.host.may_vote(GroupId(group));
         votes.then_some(()).ok_or_else(|| Status::failed_precondition("this replica has not caught up with the group"))
     }
@@ -70,10 +79,152 @@ impl RaftService {
         let takes = self.host.takes_leads();
         takes.then_some(()).ok_or_else(|| Status::failed_precondition("this node can't stamp writes, so it can't lead"))
     }
+
+    async fn serve_message(&self, from: NodeId, message: RaftMessage) -> Result<RaftReply, Status> {
+        let raft = || self.group(message.group);
+        let body = &message.body;
+        match MessageKind::try_from(message.kind).unwrap_or(MessageKind::Unspecified) {
+            MessageKind::Append => {
+                let (group, raft) = (GroupId(message.group), raft()?);
+                let append: AppendEntriesRequest<TypeConfig> = decode_body(body).map_err(malformed)?;
+                if let Some((lease, committed)) = self.host.lease(group).zip(append.leader_commit) {
+                    lease.update(|state, _| state.released_elsewhere(committed.index));
+                }
+                let response = raft.append_entries(append).await.map_err(stopped)?;
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                    self.host.heard(group);
+                }
+                Ok(reply(&response))
+            }
+            MessageKind::RenewLeases => {
+                let renewals: Vec<(u32, Renewal)> = decode_body(body).map_err(malformed)?;
+                let promise = |(group, renewal)| {
+                    self.host.lease(GroupId(group))?.update(|state, now| state.promise(renewal, now))
+                };
+                Ok(reply(&renewals.into_iter().map(promise).collect::<Vec<_>>()))
+            }
+            MessageKind::ResignLeases => {
+                for (group, session) in decode_body::<Vec<(u32, u64)>>(body).map_err(malformed)? {
+                    if let Some(lease) = self.host.lease(GroupId(group)) {
+                        lease.update(|state, _| state.resigned(from, session));
+                    }
+                }
+                Ok(reply(&()))
+            }
+            MessageKind::Vote => {
+                self.check_votes(message.group)?;
+                let response = raft()?.vote(decode_body(body).map_err(malformed)?).await;
+                Ok(reply(&response.map_err(stopped)?))
+            }
+            MessageKind::PreVote => {
+                self.check_votes(message.group)?;
+                let request: VoteRequest<TypeConfig> = decode_body(body).map_err(malformed)?;
+                let mut response = raft()?.pre_vote(request.clone()).await.map_err(stopped)?;
+                let own = self.host.candidacy(GroupId(message.group));
+                response.vote_granted &= !own.is_some_and(|own| own.outranks(&request));
+                Ok(reply(&response))
+            }
+            MessageKind::TransferLeader => {
+                self.check_takes_leads()?;
+                let response = raft()?.handle_transfer_leader(decode_body(body).map_err(malformed)?).await;
+                Ok(reply(&response.map_err(stopped)?))
+            }
+            MessageKind::TakesLead => raft().and_then(|_| self.check_takes_leads()).map(|()| reply(&())),
+            MessageKind::HoldLog => {
+                if let Some(copies) = self.host.copies(GroupId(message.group)) {
+                    copies.hold(decode_body(body).map_err(malformed)?);
+                }
+                Ok(reply(&()))
+            }
+            MessageKind::Members => match committed_members(&raft()?).await {
+                Some(members) => Ok(reply(&members)),
+                None => Err(Status::failed_precondition("this node does not lead the group, or members are changing")),
+            },
+            MessageKind::Unspecified => Err(malformed(format!("raft message of kind {}", message.kind))),
+        }
+    }
+
+    async fn serve_read_index(&self, request: GroupRequest) -> Result<ReadIndexReply, Status> {
+        Ok(match confirm(&self.group(request.group)?).await {
+            Ok(index) => ReadIndexReply { index, ..ReadIndexReply::default() },
+            Err(error) => {
+                let (refusal, leader) = refusal_of(&error);
+                ReadIndexReply { refusal, leader, index: 0 }
+            }
+        })
+    }
+
+    async fn serve_forwarded(&self, request: ForwardRequest) -> Result<ForwardReply, Status> {
+        self.group(request.group)?;
+        let handler = self.host.handler(GroupId(request.group));
+        let handler = handler.ok_or_else(|| Status::not_found("the group's request handler has not started here"))?;
+        let body = handler.handle(request.body).await.map_err(malformed)?;
+        // Read the applied index from the state after the handler has replied, so that the index covers all effects of
+        // the request. openraft's metrics can't be used, because they are updated later.
+        let view = self.host.store().view(GroupId(request.group));
+        let index = applied_in(&view).map_err(stopped)?.last.map_or(0, |applied| applied.index);
+        Ok(ForwardReply { body, index })
+    }
+
+    /// The group's machine and a linearizable view for it, or else the refusal.
+    async fn current(&self, group: GroupId) -> Result<Result<(Arc<dyn Machine>, GroupView), QueryReply>, Status> {
+        let parts = self.host.machine(group).zip(self.host.lease(group));
+        let (machine, lease) = parts.ok_or_else(|| Status::not_found(format!("group {group} does not run here")))?;
+        let view = || self.host.store().view(group);
+        self.host.store().check().map_err(stopped)?;
+        if let Some(view) = lease.read(view).await {
+            return Ok(Ok((machine, view)));
+        }
+        Ok(crate::group::linearizable(&self.group(group.0)?).await.map(|()| (machine, view())).map_err(|error| {
+            let (refusal, leader) = refusal_of(&error);
+            QueryReply { refusal, leader, body: Bytes::new() }
+        }))
+    }
+
+    async fn serve_query(&self, request: ForwardRequest, scans: bool) -> Result<QueryReply, Status> {
+        let (machine, view) = match self.current(GroupId(request.group)).await? {
+            Ok(current) => current,
+            Err(refusal) => return Ok(refusal),
+        };
+        let query = move || machine.query(&view, &request.body);
+        let body = if scans {
+            let scanned = tokio::time::timeout(SCAN_MAX, meridian_env::spawn_blocking(query)).await;
+            scanned.map_err(|_| Status::out_of_range("the scan takes too long for the stream"))?.map_err(stopped)?
+        } else {
+            query()
+        };
+        Ok(QueryReply { body, ..QueryReply::default() })
+    }
 }
 
-fn reply<T: Serialize>(message: &T) -> Response<RaftReply> {
-    Response::new(RaftReply { body: encode_body(message) })
+/// Serves the calls that arrive over the host's streams, which have checked the caller already.
+pub(super) fn serve_streams(host: &Arc<RaftHost>) {
+    handle(host, Method::Exchange, |service, from, message| async move { service.serve_message(from, message).await });
+    handle(host, Method::ReadIndex, |service, _, request| async move { service.serve_read_index(request).await });
+    handle(host, Method::Forward, |service, _, request| async move { service.serve_forwarded(request).await });
+    handle(host, Method::Lookup, |service, _, request| async move { service.serve_query(request, false).await });
+    handle(host, Method::Scan, |service, _, request| async move { service.serve_query(request, true).await });
+}
+
+fn handle<M, R, F>(host: &Arc<RaftHost>, method: Method, serve: fn(RaftService, NodeId, M) -> F)
+where
+    M: Message + Default + 'static,
+    R: Message,
+    F: Future<Output = Result<R, Status>> + Send + 'static,
+{
+    let weak = Arc::downgrade(host);
+    let handler: Handler = Arc::new(move |from, body| {
+        let host = weak.upgrade();
+        Box::pin(async move {
+            let service = RaftService::new(host.ok_or_else(|| stopped("the node has stopped"))?);
+            Ok(serve(service, from, M::decode(body).map_err(malformed)?).await?.encode_to_vec().into())
+        })
+    });
+    host.streams().handle(method, handler);
+}
+
+fn reply<T: Serialize>(message: &T) -> RaftReply {
+    RaftReply { body: encode_body(message) }
 }
 
 fn malformed(error: impl std::fmt::Display) -> Status {
@@ -95,42 +246,8 @@ fn refused(error: SnapshotError) -> Status {
 impl RaftRpc for RaftService {
     async fn exchange(&self, request: Request<RaftMessage>) -> Result<Response<RaftReply>, Status> {
         let (shown, message) = (PeerCertificates::of(&request), request.into_inner());
-        self.host.check(&shown, message.caller.as_ref(), message.to)?;
-        let raft = self.group(message.group)?;
-        let body = &message.body;
-        match MessageKind::try_from(message.kind).unwrap_or(MessageKind::Unspecified) {
-            MessageKind::Append => {
-                let response = raft.append_entries(decode_body(body).map_err(malformed)?).await;
-                Ok(reply(&response.map_err(stopped)?))
-            }
-            MessageKind::Vote => {
-                self.check_votes(message.group)?;
-                let response = raft.vote(decode_body(body).map_err(malformed)?).await;
-                Ok(reply(&response.map_err(stopped)?))
-            }
-            MessageKind::PreVote => {
-                self.check_votes(message.group)?;
-                let response = raft.pre_vote(decode_body(body).map_err(malformed)?).await;
-                Ok(reply(&response.map_err(stopped)?))
-            }
-            MessageKind::TransferLeader => {
-                self.check_takes_leads()?;
-                let response = raft.handle_transfer_leader(decode_body(body).map_err(malformed)?).await;
-                Ok(reply(&response.map_err(stopped)?))
-            }
-            MessageKind::TakesLead => self.check_takes_leads().map(|()| reply(&())),
-            MessageKind::HoldLog => {
-                if let Some(copies) = self.host.copies(GroupId(message.group)) {
-                    copies.hold(decode_body(body).map_err(malformed)?);
-                }
-                Ok(reply(&()))
-            }
-            MessageKind::Members => match committed_members(&raft).await {
-                Some(members) => Ok(reply(&members)),
-                None => Err(Status::failed_precondition("this node does not lead the group, or members are changing")),
-            },
-            MessageKind::Unspecified => Err(malformed(format!("raft message of kind {}", message.kind))),
-        }
+        let peer = self.host.check(&shown, message.caller.as_ref(), message.to)?;
+        self.serve_message(peer.node, message).await.map(Response::new)
     }
 
     async fn copy_state(&self, request: Request<StatePart>) -> Result<Response<StateReply>, Status> {
@@ -153,27 +270,13 @@ impl RaftRpc for RaftService {
     async fn read_index(&self, request: Request<GroupRequest>) -> Result<Response<ReadIndexReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.host.check(&shown, request.caller.as_ref(), request.to)?;
-        Ok(Response::new(match confirm(&self.group(request.group)?).await {
-            Ok(index) => ReadIndexReply { index, ..ReadIndexReply::default() },
-            Err(error) => {
-                let (refusal, leader) = refusal_of(&error);
-                ReadIndexReply { refusal, leader, index: 0 }
-            }
-        }))
+        self.serve_read_index(request).await.map(Response::new)
     }
 
     async fn forward(&self, request: Request<ForwardRequest>) -> Result<Response<ForwardReply>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.host.check(&shown, request.caller.as_ref(), request.to)?;
-        self.group(request.group)?;
-        let handler = self.host.handler(GroupId(request.group));
-        let handler = handler.ok_or_else(|| Status::not_found("the group's request handler has not started here"))?;
-        let body = handler.handle(request.body).await.map_err(malformed)?;
-        // Read the applied index from the state after the handler has replied, so that the index covers all effects of
-        // the request. openraft's metrics can't be used, because they are updated later.
-        let view = self.host.store().view(GroupId(request.group));
-        let index = applied_in(&view).map_err(stopped)?.last.map_or(0, |applied| applied.index);
-        Ok(Response::new(ForwardReply { body, index }))
+        self.serve_forwarded(request).await.map(Response::new)
     }
 
     type QueryStream = BoxStream<'static, Result<QueryReply, Status>>;
@@ -181,13 +284,10 @@ impl RaftRpc for RaftService {
     async fn query(&self, request: Request<ForwardRequest>) -> Result<Response<Self::QueryStream>, Status> {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.host.check(&shown, request.caller.as_ref(), request.to)?;
-        let (group, raft) = (GroupId(request.group), self.group(request.group)?);
-        let machine = self.host.machine(group).ok_or_else(|| Status::not_found("the group has stopped"))?;
-        if let Err(error) = crate::group::linearizable(&raft).await {
-            let (refusal, leader) = refusal_of(&error);
-            return Ok(Response::new(stream::iter([Ok(QueryReply { refusal, leader, body: Bytes::new() })]).boxed()));
-        }
-        let view = self.host.store().view(group);
+        let (machine, view) = match self.current(GroupId(request.group)).await? {
+            Ok(current) => current,
+            Err(refusal) => return Ok(Response::new(stream::iter([Ok(refusal)]).boxed())),
+        };
         // Use a blocking thread, because a scan takes milliseconds, or longer if it waits for the disk.
         let reply = meridian_env::spawn_blocking(move || machine.query(&view, &request.body));
         let pieces = stream::once(reply).flat_map(|reply| {

@@ -26,13 +26,14 @@ use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::lease::Lease;
 use crate::storage::log_size::LogSize;
 use crate::storage::recent::RecentEntries;
 use crate::storage::record::{
     COMMITTED_ROW, PURGED_ROW, VOTE_ROW, decode_committed, decode_entry, decode_purged, decode_vote, encode_committed,
     encode_entry, encode_purged, encode_vote, entry_row, entry_rows_from, io_error,
 };
-use crate::storage::types::{Entry, LogId, TypeConfig, Vote};
+use crate::storage::types::{Entry, LogId, TypeConfig, Vote, log_id};
 
 /// If more entries than this are removed, one range tombstone is used instead of single deletes.
 const SINGLE_DELETES_MAX: u64 = 8192;
@@ -46,6 +47,7 @@ pub(crate) struct LogStore {
     store: Store,
     group: GroupId,
     size: Arc<LogSize>,
+    lease: Arc<Lease>,
     recent: Arc<Mutex<RecentEntries>>,
     /// The committed position, if it has changed since the last append.
     committed: Option<LogId>,
@@ -55,8 +57,24 @@ pub(crate) struct LogStore {
 impl LogStore {
     /// `hold` is dropped together with the last clone of this log. The `RaftHost` then knows that the log no longer
     /// uses the store.
-    pub(crate) fn new(store: Store, group: GroupId, size: Arc<LogSize>, hold: mpsc::Sender<Infallible>) -> Self {
-        Self { store, group, size, recent: Arc::default(), committed: None, _hold: hold }
+    pub(crate) fn new(
+        store: Store,
+        group: GroupId,
+        size: Arc<LogSize>,
+        lease: Arc<Lease>,
+        hold: mpsc::Sender<Infallible>,
+    ) -> Self {
+        Self { store, group, size, lease, recent: Arc::default(), committed: None, _hold: hold }
+    }
+
+    /// Passes the stored vote and committed position to the lease. Call this before raft starts.
+    pub(crate) fn restore_lease(&self) -> io::Result<()> {
+        let (vote, committed) = (self.row(VOTE_ROW, decode_vote)?, self.row(COMMITTED_ROW, decode_committed)?);
+        self.lease.update(|state, now| {
+            state.voted(vote.map_or(0, |vote| vote.leader_id.term), false, now);
+            state.released_elsewhere(committed.map_or(0, |id| id.index));
+        });
+        Ok(())
     }
 
     fn row<T>(
@@ -189,7 +207,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.write(|batch| batch.put(Column::Log, self.group, VOTE_ROW, &encode_vote(vote)))?;
-        self.store.synced().await.map_err(io_error)
+        self.store.synced().await.map_err(io_error)?;
+        let leads = vote.committed && vote.leader_id.voted_for == u64::from(self.lease.node.0);
+        self.lease.update(|state, now| state.voted(vote.leader_id.term, leads, now));
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -212,7 +233,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in &entries {
             batch.put(Column::Log, self.group, &entry_row(entry.log_id.index), &encode_entry(entry));
         }
-        if let Some(committed) = self.committed.take() {
+        let released = self.lease.update(|state, _| {
+            for entry in &entries {
+                state.appended(entry.log_id.index, matches!(entry.payload, EntryPayload::Membership(_)));
+            }
+            state.released()
+        });
+        // A restart applies the entries up to the stored position at once (apply-after-holders-know).
+        let committed = match self.committed {
+            Some(id) if id.index > released => self.lease.applied().borrow().map(|(term, index)| log_id(term, index)),
+            _ => self.committed.take(),
+        };
+        if let Some(committed) = committed {
             batch.put(Column::Log, self.group, COMMITTED_ROW, &encode_committed(&committed));
         }
         let (bytes, count) = (batch.size_bytes(), entries.len());

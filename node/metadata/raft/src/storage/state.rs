@@ -4,6 +4,7 @@
 //! - The machine's writes and the applied position are written to the store in the same batch. The batch is not synced.
 //!   The log is synced, and changes that were lost in a crash are applied again from the log.
 //! - A reply is sent after its batch is visible.
+//! - A batch waits until the holders of read leases know of its entries (apply-after-holders-know).
 //! - If the machine returns an error, the group stops, and nothing of the current batch is written.
 //! - A snapshot is a view of the store at the time when the snapshot is requested. It is kept only while it is being
 //!   sent to a member (see the module `copies`), because overwritten rows of all groups stay on disk as long as a view
@@ -17,11 +18,14 @@ use futures::{Stream, StreamExt};
 use meridian_index::Machine;
 use meridian_index::kv::Overlay;
 use meridian_store::{Column, GroupId, GroupView, LiveView, Store};
+use meridian_types::NodeId;
 use openraft::alias::SnapshotOf;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use tokio::sync::{mpsc, watch};
 
+use crate::lease::Lease;
+use crate::lease::state::Roster;
 use crate::storage::copies::{Checkpoint, Copies};
 use crate::storage::record::{APPLIED_ROW, Applied, decode_applied, encode_applied, io_error};
 use crate::storage::snapshot::{SnapshotData, copy};
@@ -32,23 +36,33 @@ const BATCH_COMMAND_BYTES: usize = 4 << 20;
 const BATCH_ENTRIES_MAX: usize = 1024;
 
 /// The part of a state machine that others can watch.
-#[derive(Debug, Clone)]
 pub(crate) struct Progress {
     /// The index of the last applied entry; 0 before the first.
     pub index: watch::Sender<u64>,
     /// The term of the last applied entry.
     pub term: watch::Sender<u64>,
+    lease: Arc<Lease>,
 }
 
 impl Progress {
-    pub(crate) fn new() -> Self {
-        Self { index: watch::Sender::new(0), term: watch::Sender::new(0) }
+    pub(crate) fn new(lease: Arc<Lease>) -> Self {
+        Self { index: watch::Sender::new(0), term: watch::Sender::new(0), lease }
     }
 
-    fn publish(&self, last: Option<&LogId>) {
-        let Some(last) = last else { return };
+    fn publish(&self, applied: &Applied, members_changed: bool) {
+        let Some(last) = applied.last else { return };
         self.index.send_replace(last.index);
         self.term.send_if_modified(|term| std::mem::replace(term, last.leader_id.term) != last.leader_id.term);
+        self.lease.set_applied((last.leader_id.term, last.index), members_changed.then(|| roster(&applied.membership)));
+    }
+}
+
+fn roster(stored: &StoredMembership) -> Roster {
+    let node = |id: &u64| NodeId(u32::try_from(*id).expect("raft ids are node ids, which have 32 bits"));
+    Roster {
+        index: stored.log_id().map_or(0, |id| id.index),
+        voters: stored.membership().get_joint_config().iter().map(|set| set.iter().map(node).collect()).collect(),
+        members: stored.nodes().map(|(id, ())| node(id)).collect(),
     }
 }
 
@@ -76,12 +90,14 @@ impl StateMachine {
         let live = store.live(group);
         let row = store.get(Column::Log, group, APPLIED_ROW).map_err(io_error)?;
         let applied = row.map(|row| decode_applied(&row)).transpose().map_err(io_error)?.unwrap_or_default();
-        progress.publish(applied.last.as_ref());
+        progress.publish(&applied, true);
         Ok(Self { store, group, machine, live, applied, progress, copies, _hold: hold })
     }
 
     /// Applies consecutive entries as one batch, then replies.
-    fn apply_batch(&mut self, entries: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> io::Result<()> {
+    async fn apply_batch(&mut self, entries: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> io::Result<()> {
+        let Some(last) = entries.last().map(|(entry, _)| entry.log_id.index) else { return Ok(()) };
+        self.progress.lease.released(last).await?;
         let mut applied = self.applied.clone();
         let mut overlay = Overlay::new(&self.live);
         let mut responses = Vec::new();
@@ -107,8 +123,8 @@ impl StateMachine {
         batch.extend(self.group, &overlay.into_writes());
         batch.put(Column::Log, self.group, APPLIED_ROW, &encode_applied(&applied));
         self.store.write(batch).map_err(io_error)?;
+        self.progress.publish(&applied, applied.membership.log_id() != self.applied.membership.log_id());
         self.applied = applied;
-        self.progress.publish(self.applied.last.as_ref());
         for (responder, response) in responses {
             responder.send(response);
         }
@@ -154,13 +170,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if let EntryPayload::Normal(command) = &entry.payload {
                 bytes += command.0.len();
             }
+            // The next entry has to wait for the new members.
+            let changes_members = matches!(entry.payload, EntryPayload::Membership(_));
             batch.push((entry, responder));
-            if bytes >= BATCH_COMMAND_BYTES || batch.len() >= BATCH_ENTRIES_MAX {
-                self.apply_batch(std::mem::take(&mut batch))?;
+            if changes_members || bytes >= BATCH_COMMAND_BYTES || batch.len() >= BATCH_ENTRIES_MAX {
+                self.apply_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
         }
-        if batch.is_empty() { Ok(()) } else { self.apply_batch(batch) }
+        self.apply_batch(batch).await
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -181,7 +199,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.store.synced().await.map_err(io_error)?;
         tracing::info!(%group, last = ?meta.last_log_id, "installed a snapshot");
         self.applied = applied;
-        self.progress.publish(self.applied.last.as_ref());
+        self.progress.publish(&self.applied, true);
         Ok(())
     }
 

@@ -16,6 +16,7 @@ use openraft::{EntryPayload, RaftLogReader, StorageError};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
+use crate::lease::{Lease, Leases};
 use crate::storage::copies::Copies;
 use crate::storage::log_size::{LogSize, TrimLimits};
 use crate::storage::log_store::LogStore;
@@ -32,15 +33,22 @@ impl Machine for NoMachine {
     }
 }
 
+/// There is no leader here, so all entries are released in advance.
+fn lease() -> Arc<Lease> {
+    let lease = Lease::new(meridian_types::NodeId(1), Leases::new());
+    lease.update(|state, _| state.released_elsewhere(u64::MAX));
+    lease
+}
+
 fn hold() -> mpsc::Sender<Infallible> {
     mpsc::channel(1).0
 }
 
 fn open(path: &Path) -> (LogStore, StateMachine) {
     let store = Store::open(path, &SharedMemory::new(1 << 20, 8 << 20)).unwrap();
-    let log = LogStore::new(store.clone(), GROUP, LogSize::new(TrimLimits::NEVER), hold());
+    let log = LogStore::new(store.clone(), GROUP, LogSize::new(TrimLimits::NEVER), lease(), hold());
     let (machine, copies) = (Arc::new(NoMachine), Arc::new(Copies::default()));
-    (log, StateMachine::open(store, GROUP, machine, Progress::new(), copies, hold()).unwrap())
+    (log, StateMachine::open(store, GROUP, machine, Progress::new(lease()), copies, hold()).unwrap())
 }
 
 /// Builds empty stores. Each is closed and reopened `reopens` times before it is used.
@@ -143,7 +151,7 @@ async fn a_hole_in_the_log_is_an_error() {
 async fn groups_of_one_store_keep_their_logs_apart() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path(), &SharedMemory::new(1 << 20, 8 << 20)).unwrap();
-    let log = |group| LogStore::new(store.clone(), GroupId(group), LogSize::new(TrimLimits::NEVER), hold());
+    let log = |group| LogStore::new(store.clone(), GroupId(group), LogSize::new(TrimLimits::NEVER), lease(), hold());
     let mut logs: Vec<_> = (0..3).map(log).collect();
     for (count, log) in logs.iter_mut().enumerate() {
         append(log, (0..=count as u64).map(|index| entry(1, index))).await;

@@ -57,6 +57,11 @@ impl Buckets {
 
     /// The bucket's home, if that is another datacenter. Uses only this node's state, and sends no request.
     pub fn home_elsewhere(&self, bucket: &BucketName) -> Option<DatacenterId> {
+        self.last_known_bucket(bucket)?.settings.home.filter(|home| *home != self.rows.datacenter())
+    }
+
+    /// The active bucket in this node's replica of the catalog, which may lag.
+    pub fn last_known_bucket(&self, bucket: &BucketName) -> Option<Arc<BucketRow>> {
         // The cache stores each row with the catalog's applied log position (`applied`). Read that position before the
         // row, as in `bucket_row`, so that the row is never older than the position. This read is not added to the
         // causal token, which records the writes that the client has seen: if the request is forwarded, its response
@@ -71,7 +76,7 @@ impl Buckets {
                 row
             }
         };
-        row.settings.home.filter(|home| *home != self.rows.datacenter())
+        Some(row)
     }
 
     /// Makes `home` the only datacenter that accepts a bucket's writes. If `home` is `None`, all datacenters accept

@@ -201,11 +201,15 @@ impl Kms {
         key.map(|key| key.versions).ok_or_else(missing)
     }
 
-    /// Looks up a key in this node's replica of the catalog, which may lag.
+    /// Looks up a key in this node's replica of the catalog. The request has read its bucket before, so the replica is
+    /// current unless another node had to serve that read.
     ///
     /// # Errors
     /// `Refused` if the key is disabled; `Unavailable`, `Storage`.
     pub(super) fn enabled_kms_key(&self, id: &str) -> Result<Option<KmsKey>, ObjectError> {
+        if self.rows.meta().lags(PartitionId::CATALOG) {
+            return Err(ObjectError::unavailable("this node may have missed changes of KMS keys; try another node"));
+        }
         let view = self.rows.local_view(PartitionId::CATALOG)?;
         match self.with_listed(id, kms_key_row(&view, id).map_err(index_error)?) {
             Some(key) if key.disabled => {

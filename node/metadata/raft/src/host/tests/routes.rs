@@ -1,5 +1,7 @@
 //! Tests reads through followers, learners and nodes without a replica.
 
+use meridian_index::query::Effort;
+
 use super::*;
 use crate::{GroupMembers, ReadAt};
 
@@ -12,11 +14,22 @@ async fn a_node_without_a_replica_reads_what_the_leader_has() {
     }
     let host = RaftHost::new(config(4), open_store(&cluster.path(4)), cluster.addresses.clone(), &Workers::for_tests());
     let route = host.route(GROUP, members(1..=3).into(), None);
-    let send = async || match route.read_or_send(TIMEOUT, &|| "query".into()).await.unwrap() {
+    let query = |effort| crate::EncodedQuery { body: "query".into(), effort };
+    let send = async || match route.read_or_send(TIMEOUT, &|| query(Effort::Partition)).await.unwrap() {
         ReadAt::There(sent) => sent,
         ReadAt::Here(_) => panic!("this node has no replica"),
+        ReadAt::Replied(_) => panic!("the stream is not for long queries"),
     };
     let (first, mut expected) = (send().await, [b"query", &commands(0..1500).concat()[..]].concat());
+    // The first short query opens the stream.
+    let replied = async {
+        loop {
+            if let ReadAt::Replied(reply) = route.read_or_send(TIMEOUT, &|| query(Effort::Range)).await.unwrap() {
+                return reply;
+            }
+        }
+    };
+    assert!(timeout(TIMEOUT, replied).await.unwrap() == expected);
 
     // The reply is from the time when the query was sent. A large reply arrives in pieces.
     let large = Bytes::from(vec![7; 1 << 20]);
@@ -26,6 +39,9 @@ async fn a_node_without_a_replica_reads_what_the_leader_has() {
     assert!(first.reply(TIMEOUT).await.unwrap() == expected);
     expected.extend(large.repeat(2));
     assert!(send().await.reply(TIMEOUT).await.unwrap() == expected);
+    let too_large = route.read_or_send(TIMEOUT, &|| query(Effort::Lookup)).await.unwrap();
+    let ReadAt::There(too_large) = too_large else { panic!("the reply does not fit into the stream") };
+    assert!(too_large.reply(TIMEOUT).await.unwrap() == expected);
 
     // Replies that nobody waits for yet do not block the connection, even if they exceed its window.
     let mut waiting = Vec::new();

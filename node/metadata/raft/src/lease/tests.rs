@@ -1,0 +1,175 @@
+//! Tests of the rules of leases. The replicas 1 to 3 vote, and their clocks have different origins.
+
+use meridian_types::NodeId;
+use proptest::prelude::*;
+
+use crate::lease::state::{LEASE_MS, LeaseState, MARGIN_MS, Roster};
+
+struct Group {
+    replicas: Vec<LeaseState>,
+    time: u64,
+    /// The rate of each clock, in per cent.
+    rates: [u64; 4],
+}
+
+fn id(node: usize) -> NodeId {
+    NodeId(node as u32)
+}
+
+fn roster(index: u64) -> Option<Roster> {
+    Some(Roster { index, voters: vec![(1..4).map(id).collect()], members: (0..4).map(id).collect() })
+}
+
+impl Group {
+    /// Replica 1 leads term 1, all have applied entry 1, and all have a lease. Replica 0 is a learner.
+    fn new(rates: [u64; 4]) -> Self {
+        let mut group = Self { replicas: Vec::new(), time: 0, rates };
+        for node in 0..4 {
+            let mut replica = LeaseState::new(id(node), 7, group.now(node));
+            replica.voted(1, node == 1, group.now(node));
+            replica.appended(1, false);
+            replica.applied((1, 1), roster(0));
+            group.replicas.push(replica);
+        }
+        group.time = 5000;
+        for node in [2, 3, 0, 2, 3, 0] {
+            group.replicas[1].stored(id(node), 1, 1);
+            group.renew(1, node, [0, 0]);
+        }
+        assert_eq!(group.readers(), [0, 1, 2, 3]);
+        group
+    }
+
+    fn now(&self, node: usize) -> u64 {
+        node as u64 * 77_000 + self.time * self.rates[node] / 100
+    }
+
+    fn at<T>(&mut self, node: usize, step: impl FnOnce(&mut LeaseState, u64) -> T) -> T {
+        let now = self.now(node);
+        step(&mut self.replicas[node], now)
+    }
+
+    fn renew(&mut self, leader: usize, node: usize, delays: [u64; 2]) {
+        let sent = self.at(leader, |state, now| (state.renewal(id(node), true, now), now));
+        self.time += delays[0];
+        let Some(promise) = self.at(node, |state, now| state.promise(sent.0, now)) else { return };
+        self.time += delays[1];
+        self.at(leader, |state, now| state.promised(id(node), sent, promise, now));
+    }
+
+    /// The replicas that would serve a read at once.
+    fn readers(&self) -> Vec<usize> {
+        let reads =
+            |(node, state): &(usize, &LeaseState)| state.ticket(self.now(*node)).is_some_and(|it| state.admits(it));
+        self.replicas.iter().enumerate().filter(reads).map(|(node, _)| node).collect()
+    }
+
+    /// Replica 3 elects replica 2.
+    fn elect(&mut self) {
+        self.at(3, |state, now| state.voted(2, false, now));
+        self.at(2, |state, now| state.voted(2, true, now));
+    }
+
+    /// Commits entry 2 with the help of replica 3.
+    fn commit(&mut self, leader: usize, changes_members: bool) {
+        self.replicas[leader].appended(2, changes_members);
+        self.replicas[3].appended(2, changes_members);
+        self.replicas[leader].stored(id(3), leader as u64, 2);
+    }
+
+    /// Lets time pass until entry 2 is released. Returns how long that took.
+    fn release(&mut self, leader: usize) -> u64 {
+        let began = self.time;
+        while !self.at(leader, |state, now| state.release(2, now)) {
+            self.time += 1;
+        }
+        self.time - began
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_other_replica_reads_without_a_released_entry(
+        rates in prop::array::uniform4(96..=104u64),
+        renewals in prop::collection::vec((prop::sample::select(vec![0, 2, 3]), [0..120u64, 0..120], 0..400u64), 0..12),
+        leader in 1..=2usize,
+        voter_restarts: bool,
+        voter_reports: bool,
+    ) {
+        let mut group = Group::new(rates);
+        for (node, delays, pause) in renewals {
+            group.renew(1, node, delays);
+            group.time += pause;
+        }
+        if voter_restarts {
+            group.at(3, |state, now| *state = LeaseState::new(id(3), 8, now));
+        }
+        if leader == 2 {
+            group.elect();
+            group.renew(1, 3, [1, 1]);
+            group.renew(1, 0, [1, 1]);
+        }
+        group.commit(leader, false);
+        if voter_reports {
+            group.renew(leader, 3, [0, 0]);
+        }
+        prop_assert!(group.release(leader) <= (LEASE_MS + MARGIN_MS) * 105 / 100);
+        prop_assert!(group.readers().iter().all(|node| *node == leader), "{:?}", group.readers());
+    }
+}
+
+#[test]
+fn an_entry_does_not_wait_for_holders_that_have_heard_of_it_or_resigned() {
+    let mut group = Group::new([100; 4]);
+    group.commit(1, false);
+    group.renew(1, 2, [0, 0]);
+    group.replicas[1].resigned(id(0), 6);
+    assert!(!group.at(1, |state, now| state.release(2, now)), "an earlier session has resigned");
+    let session = group.replicas[0].resign().unwrap();
+    group.replicas[1].resigned(id(0), session);
+    assert_eq!((group.release(1), group.readers()), (0, vec![1]));
+}
+
+#[test]
+fn a_new_leader_does_not_wait_for_leases_that_ended_before_its_election() {
+    let mut group = Group::new([100; 4]);
+    group.time += LEASE_MS + MARGIN_MS;
+    group.elect();
+    group.commit(2, false);
+    group.renew(2, 3, [0, 0]);
+    assert_eq!(group.release(2), 0);
+}
+
+#[test]
+fn a_change_of_members_ends_the_leases_and_the_reads_that_wait() {
+    let mut group = Group::new([100; 4]);
+    group.commit(1, true);
+    let ticket = group.at(3, |state, now| state.ticket(now)).unwrap();
+    group.replicas[3].applied((1, 2), roster(2));
+    assert!(!group.replicas[3].admits(ticket));
+    assert_eq!(group.readers(), [0, 2]);
+}
+
+#[test]
+fn a_restarted_replica_ignores_a_grant_for_its_earlier_clock() {
+    let mut group = Group::new([100; 4]);
+    group.at(3, |state, now| {
+        *state = LeaseState::new(id(3), 8, now);
+        state.voted(1, false, now);
+        state.applied((1, 1), roster(0));
+    });
+    group.renew(1, 3, [0, 0]);
+    assert_eq!(group.readers(), [0, 1, 2]);
+    group.renew(1, 3, [0, 0]);
+    assert_eq!(group.readers(), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_member_that_is_slow_or_behind_gets_no_lease() {
+    let mut group = Group::new([100; 4]);
+    group.renew(1, 3, [150, 150]);
+    group.commit(1, false);
+    group.renew(1, 2, [0, 0]);
+    let granted = [0, 2, 3].map(|node| group.at(1, |state, now| state.renewal(id(node), true, now).grant.is_some()));
+    assert_eq!(granted, [true, false, false]);
+}
