@@ -107,7 +107,7 @@ bench: release ## run `meridian bench` against a new cluster; writes bench.md an
 	    --markdown "$$CARGO_TARGET_DIR/bench.md" --report "$$CARGO_TARGET_DIR/bench.json" $(ARGS)
 	echo "wrote $$CARGO_TARGET_DIR/bench.md and bench.json"
 
-bench-peers: dist-binary ## compare clusters of Meridian, Garage, SeaweedFS and MinIO in turns; takes half an hour
+bench-peers: dist-binary ## compare clusters of Meridian, Garage, SeaweedFS and MinIO in turns; takes 45 minutes
 	. .ci/env.sh
 	python3 -B tests/peers/bench.py "$$CARGO_TARGET_DIR/dist/meridian" "$(or $(DIR),$$CARGO_TARGET_DIR/peers)" $(ARGS)
 
