@@ -1,6 +1,6 @@
 //! LIST: merges the ordered pages of the partitions into one.
 //!
-//! Invariants: for every page, each partition is read at a raft read index that is taken after the request arrived. If
+//! Invariants: for every page, each partition is read with all writes acknowledged before the request. If
 //! any partition can't be read, the whole page fails (listing-complete-or-error). Each partition is read through a view
 //! that does not change while the page is merged.
 
@@ -37,7 +37,7 @@ pub struct ListPage {
 }
 
 impl Objects {
-    /// Returns one page of a bucket's objects. Every partition is read at a raft read index that is taken after the
+    /// Returns one page of a bucket's objects. Every partition is read with all writes acknowledged before the
     /// request arrived (listing-complete-or-error).
     ///
     /// # Errors

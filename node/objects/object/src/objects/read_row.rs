@@ -1,6 +1,6 @@
 //! Reads an object's row from the index, for a GET, a HEAD or the source of a copy.
 //!
-//! Invariant: a row is read at a raft read index, so that every write acknowledged in this datacenter is visible.
+//! Invariant: a row is read linearizably, so that every write acknowledged in this datacenter is visible.
 
 use std::ops::Range;
 use std::sync::Arc;

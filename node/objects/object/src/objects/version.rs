@@ -1,8 +1,8 @@
 //! Versions as clients see them: their visible ids, the default retention of new versions, and listings of all
 //! versions.
 //!
-//! Invariants: a bucket that never had versioning shows no version ids. For every page, each partition is read at a
-//! raft read index that was obtained after the request arrived (listing-complete-or-error).
+//! Invariants: a bucket that never had versioning shows no version ids. For every page, each partition is read with all
+//! writes acknowledged before the request arrived (listing-complete-or-error).
 
 use std::cmp::Reverse;
 
