@@ -22,6 +22,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(failed_sync_of_the_second_copy, shape(1, 3), AcknowledgedBeforeSync),
         scenario!(blob_deletes_while_a_replica_moves, shape(1, 3)),
         scenario!(blob_deletes_while_the_only_replica_moves, shape(1, 3).code([0, 0, 0])),
+        scenario!(remote_blob_deletes_while_a_replica_moves, shape(2, 3)),
         scenario!(blobs_at_a_node_that_is_cut_off, shape(1, 3)),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
         scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
@@ -173,10 +174,17 @@ async fn blob_deletes_while_a_replica_moves(scene: Scene<'_>) -> Result<()> {
     scene.begin().await?;
     let blobs = scene.put_blobs("dc-a-1", 300).await?;
     let slow = scene.impair("dc-a", "dc-a", Link { delay_us: 50_000, ..Link::default() })?;
+    let clients = &scene.nodes()[1..];
+    // The removed node reaches no replica in the end. If there is a mirror, it reads that, and a mirror may lag.
+    let readers = scene.at(if scene.nodes().len() == 3 { "dc-a" } else { "dc-a-2,dc-a-3" });
     let deletes = blobs.iter().enumerate().map(async |(number, blob)| {
         tokio::time::sleep(Duration::from_millis(50) * number as u32).await;
-        let response = Request::rest("DELETE", blob).send(&scene, &scene.nodes()[1 + number % 2]).await;
+        let response = Request::rest("DELETE", blob).send(&scene, &clients[number % clients.len()]).await;
         ensure!(response.status != 404, "{blob} was not found");
+        for node in readers.iter().cycle().skip(number).take(3).filter(|_| response.call.is_done()) {
+            let read = Request::rest("GET", blob).send(&scene, node).await;
+            ensure!(read.status != 200, "{blob} was read after its delete");
+        }
         Ok(response.call.is_done().then_some(blob))
     });
     let (deleted, _) = tokio::try_join!(try_join_all(deletes), scene.run("dc-a-2", "node remove dc-a-1"))?;
@@ -191,6 +199,10 @@ async fn blob_deletes_while_a_replica_moves(scene: Scene<'_>) -> Result<()> {
 }
 
 async fn blob_deletes_while_the_only_replica_moves(scene: Scene<'_>) -> Result<()> {
+    blob_deletes_while_a_replica_moves(scene).await
+}
+
+async fn remote_blob_deletes_while_a_replica_moves(scene: Scene<'_>) -> Result<()> {
     blob_deletes_while_a_replica_moves(scene).await
 }
 

@@ -115,6 +115,14 @@ impl Replicas {
 }
 
 impl Inner {
+    /// Whether the local file is an unfinished copy on a node that is not a replica yet. Such a file may miss
+    /// acknowledged deletes. It fetches them after its last byte (deletes-travel-first).
+    pub(crate) fn is_unfinished_move(&self, volume: VolumeId) -> bool {
+        let is_replica = |placement: Placement| placement.replicas().any(|node| node == self.config.local.node);
+        self.volumes.state(volume).is_some_and(|status| status.filling)
+            && !self.peers.placement(volume).is_some_and(is_replica)
+    }
+
     /// Returns the offset of the first missing byte.
     async fn begin_filling(&self, placement: &Placement) -> Result<u64, VolumeError> {
         let (volumes, header) = (Arc::clone(&self.volumes), placement.header());
@@ -185,6 +193,13 @@ impl Inner {
                     // the durable data.
                     offset = self.volumes.state(volume).map_or(offset, |status| status.durable);
                 }
+            }
+        }
+        if self.is_unfinished_move(volume) {
+            let taken = self.take_deletes(placement).await;
+            // If all replicas have died, this file may be the last copy.
+            if self.peers.directory().is_some_and(|nodes| placement.replicas().any(|node| nodes.is_live(node))) {
+                taken?;
             }
         }
         Ok(self.volumes.seal_at(volume, epoch, length).await?)

@@ -1,4 +1,4 @@
-//! Deletes many needles (stored blobs) of a volume on all of its replicas in this datacenter.
+//! Deletes needles (stored blobs) of a volume on all of its replicas in this datacenter.
 //!
 //! Invariants: success means that the deletes are durable on every replica, so the caller may then remove the metadata
 //! rows that refer to the needles; needles that are already deleted are skipped, so that a batch may be repeated after
@@ -6,11 +6,12 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use meridian_types::{NeedleKey, NodeId, VolumeId};
+use meridian_types::{Fid, NeedleKey, NodeId, VolumeId};
+use meridian_volume::VolumeError;
 
 use crate::call::Verb;
 use crate::directory::{Placement, Stage};
-use crate::error::ReplicaError;
+use crate::error::{PeerError, Refusal, ReplicaError};
 use crate::replicas::Replicas;
 
 /// Maximum number of needles in one call.
@@ -37,6 +38,53 @@ impl Replicas {
         let placement = self.inner.peers.placement(volume).ok_or(ReplicaError::NoSuchVolume(volume))?;
         let deletes = placement.replicas().map(|node| self.delete_on(node, &placement, &keys, end_offset));
         join_all(deletes).await.into_iter().collect()
+    }
+
+    /// Like `delete`, but also reaches the old and the new file of a replica that is moving. Use this for a needle that
+    /// clients address directly, so that it is not read again (deletes-travel-first).
+    ///
+    /// # Errors
+    /// As `delete`. `Unreadable` if the registry can't be read. The failure of a replaced file is not an error.
+    pub async fn delete_in_all_files(&self, fid: Fid) -> Result<(), ReplicaError> {
+        let Some((directory, placement)) = self.inner.peers.directory().zip(self.inner.peers.placement(fid.volume))
+        else {
+            return self.delete(fid).await;
+        };
+        let outcome = self.delete(fid).await;
+        if outcome.as_ref().is_err_and(|error| !error.is_no_such_needle()) {
+            return outcome;
+        }
+        // If the placement has changed meanwhile, it is not known which one `delete` has used.
+        let is_unchanged = directory.volume(fid.volume).as_ref() == Some(&placement);
+        let mut reached: Vec<NodeId> = placement.replicas().filter(|_| is_unchanged).collect();
+        // Each round reaches another node. A copy that begins after the last round gets the delete from its source.
+        loop {
+            let holders = directory.file_holders(fid.volume).await;
+            let holders = holders.map_err(|reason| ReplicaError::Unreadable { volume: fid.volume, reason })?;
+            let former = holders.former.iter().filter(|node| directory.is_live(**node));
+            let Some(&node) = holders.current.iter().chain(former).find(|node| !reached.contains(node)) else {
+                return outcome;
+            };
+            let deleted = self.delete_if_present(node, &placement, fid).await;
+            if holders.current.contains(&node) {
+                deleted?;
+            }
+            reached.push(node);
+        }
+    }
+
+    async fn delete_if_present(&self, node: NodeId, placement: &Placement, fid: Fid) -> Result<(), ReplicaError> {
+        if node == self.node() {
+            return match self.inner.volumes.delete(fid).await {
+                Err(VolumeError::NoSuchNeedle(_) | VolumeError::NoSuchVolume(_)) => Ok(()),
+                outcome => Ok(outcome?),
+            };
+        }
+        let verb = Verb::Delete { key: fid.key, cookie: fid.cookie };
+        match self.inner.peers.request_from(node, placement, verb, &[], self.inner.config.timings.call_max).await {
+            Err(PeerError::Refused { refusal: Refusal::NoSuchNeedle | Refusal::NoSuchVolume(_), .. }) => Ok(()),
+            outcome => Ok(outcome?),
+        }
     }
 
     /// Passes the deletes of a replaced file to the current replicas. Call this before the file is removed, because it

@@ -46,6 +46,15 @@ impl Placement {
     }
 }
 
+/// The nodes that may have a file of a volume, and may therefore serve its needles.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FileHolders {
+    /// The replicas, followed by the node to which the volume is being copied.
+    pub current: Vec<NodeId>,
+    /// The nodes whose file has been replaced, but not yet removed.
+    pub former: Vec<NodeId>,
+}
+
 /// How a node of this datacenter is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeAddress {
@@ -60,6 +69,12 @@ pub struct NodeAddress {
 pub trait ReplicaDirectory: Send + Sync + 'static {
     /// Looks up a volume of this datacenter.
     fn volume(&self, volume: VolumeId) -> Option<Placement>;
+
+    /// Unlike the other lookups, this one reflects every change that was committed before the call.
+    ///
+    /// # Errors
+    /// The reason, if this node has neither a lease nor a quorum.
+    async fn file_holders(&self, volume: VolumeId) -> Result<FileHolders, String>;
 
     /// The volumes with a replica on `node`.
     fn volumes_on(&self, node: NodeId) -> Vec<Placement>;

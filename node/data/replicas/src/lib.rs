@@ -41,7 +41,7 @@ pub use call::PATH_PREFIX;
 pub use client::{COMMITTED_HEADER, FetchedRange, PeerClient, buffered};
 pub use deleting::KEYS_IN_CALL_MAX;
 pub use directory::MirrorReader;
-pub use directory::{NodeAddress, Placement, ReplicaDirectory, Stage};
+pub use directory::{FileHolders, NodeAddress, Placement, ReplicaDirectory, Stage};
 pub use error::{PeerError, Refusal, ReplicaError};
 pub use protocol::sealing::{Decision, Undecided};
 pub use replicas::{ReplicaTimings, Replicas, ReplicasConfig};

@@ -54,7 +54,9 @@ impl Replicas {
     /// # Errors
     /// As `read`.
     pub async fn read_prefix(&self, fid: Fid, size_max: u32) -> Result<(Bytes, u32), ReplicaError> {
-        if let Ok(found) = self.inner.volumes.read_prefix(fid, size_max).await {
+        if !self.inner.is_unfinished_move(fid.volume)
+            && let Ok(found) = self.inner.volumes.read_prefix(fid, size_max).await
+        {
             return Ok(found);
         }
         let length = self.needle_size(fid).await?;
@@ -66,7 +68,9 @@ impl Replicas {
     /// # Errors
     /// As `read`.
     pub async fn needle_size(&self, fid: Fid) -> Result<u32, ReplicaError> {
+        let may_miss_deletes = self.inner.is_unfinished_move(fid.volume);
         let error = match self.inner.volumes.needle_size(fid) {
+            Ok(_) if may_miss_deletes => VolumeError::Filling(fid.volume),
             Ok(size) => return Ok(size),
             Err(error) => error,
         };

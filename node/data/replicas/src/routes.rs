@@ -154,11 +154,10 @@ impl Inner {
             }
             Verb::Delete { key, cookie } => {
                 let fid = fid(key, cookie);
-                self.volumes.delete(fid).await.map_err(|error| self.unread(fid, &error))?;
-                // Checked afterwards, because a replaced file may have passed on its deletes already.
-                if self.peers.placement(volume).is_some_and(|now| now.replicas().all(|node| node != call.to)) {
-                    return Err(Refusal::Failed(format!("volume {volume} is moving; repeat the delete")));
-                }
+                self.volumes.delete(fid).await.map_err(|error| match error {
+                    VolumeError::NoSuchNeedle(_) if self.is_unfinished_move(volume) => Refusal::NoSuchNeedle,
+                    error => self.unread(fid, &error),
+                })?;
                 json_of(&())
             }
             Verb::DeleteAll { end } => {

@@ -6,7 +6,7 @@
 use std::sync::Weak;
 
 use async_trait::async_trait;
-use meridian_replicas::{NodeAddress, Placement, ReplicaDirectory, Stage};
+use meridian_replicas::{FileHolders, NodeAddress, Placement, ReplicaDirectory, Stage};
 use meridian_types::{DatacenterName, NodeId, VolumeId};
 use meridian_wire::tls::server_name;
 
@@ -43,6 +43,17 @@ pub(crate) fn placement(record: &VolumeRecord) -> Placement {
 impl ReplicaDirectory for Directory {
     fn volume(&self, volume: VolumeId) -> Option<Placement> {
         self.writable.upgrade()?.proposing.registry().volume(volume).map(placement)
+    }
+
+    async fn file_holders(&self, volume: VolumeId) -> Result<FileHolders, String> {
+        let writable = self.writable.upgrade().ok_or("the node is stopping")?;
+        let registry = writable.proposing.current_registry().await.map_err(|error| error.to_string())?;
+        let replicas = registry.volume(volume).into_iter().flat_map(VolumeRecord::replicas);
+        let replaced = registry.replaced_files.iter().filter(|file| file.volume == volume);
+        Ok(FileHolders {
+            current: replicas.chain(registry.copies.get(&volume).map(|copy| copy.to)).collect(),
+            former: replaced.map(|file| file.node).collect(),
+        })
     }
 
     fn volumes_on(&self, node: NodeId) -> Vec<Placement> {

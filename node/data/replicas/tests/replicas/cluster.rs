@@ -13,7 +13,8 @@ use bytes::Bytes;
 use meridian_env::disk::{Fault, FaultDisk, SimulatedDisk};
 use meridian_env::{ClockConfig, Disk, HybridClock, RealDisk, SystemClock};
 use meridian_replicas::{
-    NodeAddress, Placement, ReplicaDirectory, ReplicaError, ReplicaTimings, Replicas, ReplicasConfig, Stage,
+    FileHolders, NodeAddress, Placement, ReplicaDirectory, ReplicaError, ReplicaTimings, Replicas, ReplicasConfig,
+    Stage,
 };
 use meridian_types::{
     ClusterId, Cookie, DatacenterId, DatacenterName, Epoch, Fid, FileGeneration, NeedleKey, NodeId, NodeName, VolumeId,
@@ -87,6 +88,11 @@ struct Directory {
 impl ReplicaDirectory for Directory {
     fn volume(&self, volume: VolumeId) -> Option<Placement> {
         self.registry.lock().volumes.get(&volume).cloned()
+    }
+
+    async fn file_holders(&self, volume: VolumeId) -> Result<FileHolders, String> {
+        let current = self.volume(volume).iter().flat_map(Placement::replicas).collect();
+        Ok(FileHolders { current, former: Vec::new() })
     }
 
     fn volumes_on(&self, node: NodeId) -> Vec<Placement> {

@@ -33,7 +33,7 @@ impl Blobs {
         let (size, fid) = (opened.info.size, opened.fid());
         drop(opened);
         if fid.volume.datacenter() == self.rows.datacenter() {
-            self.replicas.delete(fid).await.map_err(|error| match error {
+            self.replicas.delete_in_all_files(fid).await.map_err(|error| match error {
                 error if error.is_no_such_needle() => BlobError::NotFound,
                 error => {
                     tracing::warn!(?fid, %error, "a blob was not deleted on every replica");
@@ -61,7 +61,7 @@ impl Blobs {
             && fid.volume.datacenter() == self.rows.datacenter()
             && matches!(self.read_first(fid).await, Err(BlobError::NotFound))
         {
-            let outcome = self.replicas.delete(fid).await;
+            let outcome = self.replicas.delete_in_all_files(fid).await;
             tracing::debug!(?fid, ?outcome, "repeated the delete of a blob that was not found");
         }
     }

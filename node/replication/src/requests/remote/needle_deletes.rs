@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{Either, join_all};
 use http::StatusCode;
 use meridian_object::RemoteError;
 use meridian_replicas::{PeerClient, PeerError};
@@ -96,7 +96,14 @@ async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
         let path = &path;
         async move { bulk.delete(path, DELETE_DEADLINE).await }
     };
-    combine(join_all(source.links_in_turn().into_iter().map(|link| delete(Arc::clone(&link.bulk)))).await)
+    let links = source.links_in_turn();
+    let first = join_all(links.iter().map(|link| delete(Arc::clone(&link.bulk)))).await;
+    // A node without the needle may have copied it before its source deleted it. A later copy includes the delete.
+    let second = links.iter().zip(first).map(|(link, response)| match response {
+        Err(PeerError::Status { status: StatusCode::CONFLICT, .. }) => Either::Left(delete(Arc::clone(&link.bulk))),
+        response => Either::Right(std::future::ready(response)),
+    });
+    combine(join_all(second).await)
 }
 
 fn combine(responses: Vec<Result<(), PeerError>>) -> DeleteOutcome {
