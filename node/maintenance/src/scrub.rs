@@ -233,7 +233,7 @@ impl Scrub {
             let volume = file.split('-').next().and_then(|id| VolumeId::from_raw(id.parse().ok()?).ok());
             volume.is_some_and(|volume| self.local.volumes.role(volume).is_some())
         };
-        let unopened = self.checks.unopened().iter().filter(|(file, _)| !is_open(file));
+        let unopened = self.checks.unopened().into_iter().filter(|(file, _)| !is_open(file));
         let missing_volumes = self.missing_volumes();
         let shared = self.state.shared.lock();
         let runs = shared.runs.iter().map(|(began, run)| {

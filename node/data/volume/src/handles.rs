@@ -73,7 +73,7 @@ handle! {
     FileChecks {
         fn committed_lengths() -> Vec<(VolumeId, u64)>;
         fn damaged_volumes() -> Vec<VolumeId>;
-        fn unopened() -> &[(String, String)];
+        fn unopened() -> Vec<(String, String)>;
         async fn check(volume: VolumeId, offset: u64) -> VolumeCheck;
         async fn recheck_damage(volume: VolumeId) -> ();
         async fn record_damage(volume: VolumeId) -> ();

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,9 +53,9 @@ pub struct VolumeSet {
     clock: Arc<HybridClock>,
     size_max: u64,
     slots: RwLock<BTreeMap<VolumeId, Arc<Slot>>>,
-    /// Held while a volume is created or reopened, so that only one creation runs at a time.
+    /// Held while a volume is created, reopened or removed.
     creating: Mutex<()>,
-    unopened: Vec<(String, String)>,
+    unopened: Mutex<Vec<(String, String)>>,
     pub(crate) changes: Arc<Changes>,
 }
 
@@ -85,20 +86,20 @@ impl VolumeSet {
         options: VolumeOptions,
     ) -> Result<Arc<Self>, VolumeError> {
         disk.create_directory(directory)?;
-        let mut set = Self {
+        let set = Self {
             directory: directory.to_owned(),
             disk,
             clock,
             size_max: options.size_max.min(VOLUME_SIZE_MAX),
             slots: RwLock::default(),
             creating: Mutex::default(),
-            unopened: Vec::new(),
+            unopened: Mutex::default(),
             changes: Arc::new(Changes::new()),
         };
         for (stem, has_state) in stems(&set.disk.list(directory)?) {
             if let Err(error) = set.open_one(&stem, has_state) {
                 tracing::error!(file = stem, %error, "volume not opened");
-                set.unopened.push((stem, error.to_string()));
+                set.unopened.lock().push((stem, error.to_string()));
             }
         }
         Ok(Arc::new(set))
@@ -395,8 +396,8 @@ impl VolumeSet {
     }
 
     /// The volume files that could not be opened, with the reasons.
-    pub fn unopened(&self) -> &[(String, String)] {
-        &self.unopened
+    pub fn unopened(&self) -> Vec<(String, String)> {
+        self.unopened.lock().clone()
     }
 
     /// Ensures that every later append to a volume of this datacenter gets a stamp above `t` (closed-before-watermark).
@@ -539,22 +540,26 @@ impl VolumeSet {
     ///
     /// # Errors
     /// `Disk`: some files are left.
-    pub async fn remove(&self, volume: VolumeId) -> Result<(), VolumeError> {
-        let slot = self.slots.write().remove(&volume);
-        self.changes.report(volume);
-        let (disk, directory) = (Arc::clone(&self.disk), self.directory.clone());
+    pub async fn remove(self: &Arc<Self>, volume: VolumeId) -> Result<(), VolumeError> {
+        let set = Arc::clone(self);
         blocking(move || {
-            if let Some(slot) = slot {
+            // A creation or a seal goes on although its caller was cancelled.
+            let (_creating, disk, directory) = (set.creating.lock(), &set.disk, &set.directory);
+            if let Ok(slot) = set.slot(volume) {
+                set.close(volume);
                 slot.volume.stop();
                 if let Some(appender) = &slot.appender {
                     appender.stop();
                 }
+                let _lifecycle = slot.volume.locks.lifecycle.lock();
+                slot.volume.locks.is_removed.store(true, Ordering::Relaxed);
             }
             let prefix = format!("{volume}-");
-            for name in disk.list(&directory)?.iter().filter(|name| name.starts_with(&prefix)) {
+            for name in disk.list(directory)?.iter().filter(|name| name.starts_with(&prefix)) {
                 disk.remove(&directory.join(name))?;
             }
-            Ok(disk.sync_directory(&directory)?)
+            set.unopened.lock().retain(|(stem, _)| !stem.starts_with(&prefix));
+            Ok(disk.sync_directory(directory)?)
         })
         .await
     }

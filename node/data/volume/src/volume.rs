@@ -34,7 +34,7 @@ pub(crate) mod sorting;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use meridian_env::{Disk, DiskError, DiskFile};
 use meridian_types::{Epoch, FileGeneration, NeedleKey, ReplicaCode, Timestamp, VolumeId};
@@ -168,6 +168,8 @@ pub(crate) struct Locks {
     pub(crate) sorting: Mutex<()>,
     /// Held while the state file is written.
     pub(crate) lifecycle: Mutex<()>,
+    /// Set under `lifecycle` before the files are removed. A state file must not be written after that.
+    pub(crate) is_removed: AtomicBool,
     /// Held while the bytes of deleted needles change, so that a read of raw bytes never sees a partial change.
     pub(crate) raw: RwLock<()>,
 }
@@ -572,6 +574,10 @@ impl Volume {
     }
 
     fn write_state_of(&self, phase: Phase, epoch: Epoch, committed: u64) -> Result<(), DiskError> {
+        if self.locks.is_removed.load(Ordering::Relaxed) {
+            let (path, source) = (self.files.state.clone(), std::io::ErrorKind::NotFound.into());
+            return Err(DiskError::Io { act: "write", path, source });
+        }
         let FileIdentity { volume, generation } = self.identity;
         let state = VolumeState { volume, generation, epoch, code: self.code, role: self.role, phase, committed };
         state.write(&*self.disk, &self.files.state)

@@ -224,6 +224,20 @@ async fn a_damaged_state_file_makes_the_volume_read_only() {
     let set = VolumeSet::open(std::path::Path::new(crate::setup::DIRECTORY), disk.clone(), clock).unwrap();
     assert_eq!(set.unopened().len(), 1);
     assert!(matches!(set.create(header(1)), Err(VolumeError::BadFile { .. })), "a creation would drop needles");
+    set.remove(volume(1)).await.unwrap();
+    assert_eq!(set.unopened(), []);
+}
+
+#[tokio::test]
+async fn a_seal_that_races_with_a_removal_leaves_no_file() {
+    let (disk, clock) = (SimulatedDisk::new(), clock());
+    let set = open(&disk, &clock);
+    for counter in 1..2000 {
+        set.begin_filling(header(counter)).unwrap();
+        let seal = set.seal_at(volume(counter), header(counter).epoch, meridian_volume::VOLUME_HEADER_SIZE);
+        tokio::join!(seal, set.remove(volume(counter))).1.unwrap();
+    }
+    assert_eq!(disk.list(std::path::Path::new(crate::setup::DIRECTORY)).unwrap(), [""; 0]);
 }
 
 #[tokio::test]
