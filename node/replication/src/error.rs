@@ -11,6 +11,8 @@ pub enum ReplicationError {
     NoSuchDatacenter { name: String, members: String },
     #[error("there is no node {name:?} here; the nodes are {nodes}")]
     NoSuchNode { name: String, nodes: String },
+    #[error("node {name} does not respond ({reason}); repeat the command, or use `node remove --lost` if it is lost")]
+    NodeSilent { name: String, reason: String },
     #[error("node {name} is running, or was running a moment ago; stop it first")]
     NodeRuns { name: String },
     #[error("{name:?} can't be the name of a node: {reason}")]

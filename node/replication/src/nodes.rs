@@ -16,10 +16,12 @@ use std::time::Duration;
 use meridian_control::{MapNode, NodeAddresses, NodeInfo, NodeState, VolumeRecord};
 use meridian_topology::FileHolder;
 use meridian_types::{NodeId, NodeName, VolumeId};
+use meridian_wire::call;
+use meridian_wire::replication::VolumesRequest;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::error::ReplicationError;
+use crate::error::{ReplicationError, reason_of};
 use crate::local::Local;
 use crate::peers::Peers;
 use crate::report::Reporter;
@@ -29,6 +31,8 @@ use crate::report::Reporter;
 const COPY_SPEED_ASSUMED: u64 = 100 << 20;
 /// How long the removal of a lost node waits for the other datacenters to list their files.
 const LOSS_REPORT_WAIT: Duration = Duration::from_secs(3);
+/// How long a node may take to respond before it is allowed to leave.
+const RESPONSE_WAIT: Duration = Duration::from_secs(3);
 
 /// A node of a datacenter and its addresses. Field names are part of the API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -127,7 +131,7 @@ impl Nodes {
     /// Lets a node leave: its data moves to other nodes, and then the node is removed. With `is_trial` nothing changes.
     ///
     /// # Errors
-    /// `NoSuchNode`; `Nodes` when a replica code can't be met without the node.
+    /// `NoSuchNode`; `NodeSilent`; `Nodes` when a replica code can't be met without the node.
     pub async fn leave_node(&self, name: &str, is_trial: bool) -> Result<RemovedNode, ReplicationError> {
         let control = &self.local.control;
         // The command may be repeated after the node has left.
@@ -147,9 +151,23 @@ impl Nodes {
         control.check_without(node.id).map_err(ReplicationError::Nodes)?;
         let content = self.content(node.id, node.info.name.to_string());
         if !is_trial {
+            if control.node_state(node.id) != Some(NodeState::Leaving) {
+                self.check_responds(node.id).await?;
+            }
             control.leave(node.id, true).await.map_err(ReplicationError::Nodes)?;
         }
         Ok(content)
+    }
+
+    /// A dead node can't leave, and gossip may not know yet that it is dead.
+    async fn check_responds(&self, node: NodeId) -> Result<(), ReplicationError> {
+        let Some(sibling) = self.peers.siblings().get(node) else { return Ok(()) };
+        let request = VolumesRequest { caller: self.local.caller(), ..VolumesRequest::default() };
+        let mut client = sibling.client();
+        let reply = call(RESPONSE_WAIT, request, |request| async move { client.node_volumes(request).await }).await;
+        let silent =
+            |status| ReplicationError::NodeSilent { name: sibling.name.to_string(), reason: reason_of(&status) };
+        reply.map(drop).map_err(silent)
     }
 
     /// Cancels the departure of a node. Data that has already left the node moves back when the nodes are rebalanced.

@@ -23,6 +23,8 @@ pub fn all() -> Vec<Scenario> {
         scenario!(blob_deletes_while_a_replica_moves, shape(1, 3)),
         scenario!(blob_deletes_while_the_only_replica_moves, shape(1, 3).code([0, 0, 0])),
         scenario!(remote_blob_deletes_while_a_replica_moves, shape(2, 3)),
+        scenario!(blob_deletes_while_an_inherited_mirror_moves, shape(2, 3)),
+        scenario!(replacement_of_a_node_that_has_just_died, shape(1, 3)),
         scenario!(blobs_at_a_node_that_is_cut_off, shape(1, 3)),
         scenario!(dead_node_with_a_mirror, small_volumes, LostCopyCounted),
         scenario!(node_lost_after_a_seal_without_the_other_replica, shape(1, 3), LostTailAwaited),
@@ -204,6 +206,51 @@ async fn blob_deletes_while_the_only_replica_moves(scene: Scene<'_>) -> Result<(
 
 async fn remote_blob_deletes_while_a_replica_moves(scene: Scene<'_>) -> Result<()> {
     blob_deletes_while_a_replica_moves(scene).await
+}
+
+/// No owner keeps the deletes of a forgotten datacenter's volume. A delete that is on its way to the old holder of the
+/// mirror must reach the new one too.
+async fn blob_deletes_while_an_inherited_mirror_moves(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let blobs = scene.put_blobs("dc-a-1", 200).await?;
+    scene.settle().await?;
+    let volumes = scene.json("dc-a", "volume list").await;
+    let volume = rows(&volumes).max_by_key(|volume| volume["committed"].as_u64()).context("a volume")?;
+    let holder = row(&volume["copies"], "role", "mirror")["node"].as_str().context("a mirror")?;
+    scene.forget("dc-b", "dc-a").await?;
+    let mut others = scene.at("dc-b");
+    others.retain(|node| node.machine.name != holder);
+    let client = &others[1].machine.name;
+    let slow = scene.impair(client, holder, Link { delay_us: 300_000, ..Link::default() })?;
+    let deletes = blobs.iter().enumerate().map(async |(number, blob)| {
+        tokio::time::sleep(Duration::from_millis(100) * number as u32).await;
+        let response = scene.send(client, Request::rest("DELETE", blob)).await;
+        ensure!(response.status != 404, "{blob} was not found");
+        Ok(response.call.is_done().then_some(blob))
+    });
+    let drain = async {
+        pass(5).await;
+        scene.run(&others[0].machine.name, &format!("node drain {holder}")).await
+    };
+    let (deleted, _) = tokio::try_join!(try_join_all(deletes), drain)?;
+    scene.heal_links(slow)?;
+    pass(15).await;
+    ensure!(deleted.iter().any(Option::is_some), "no delete has succeeded");
+    for blob in deleted.into_iter().flatten() {
+        scene.call(client, Request::rest("GET", blob), 404).await?;
+    }
+    Ok(())
+}
+
+/// Gossip still counts the node as live. If it were asked to leave, the removal would wait for it for ever.
+async fn replacement_of_a_node_that_has_just_died(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put("dc-a-3", "kept", 50_000).await?;
+    scene.retire(&scene.at("dc-a-3")).await?;
+    scene.run("dc-a-1", "node replace dc-a-3 dc-a-4").await?;
+    scene.adopt_new_nodes()?;
+    scene.shown("dc-a-1", "node list", |nodes| nodes.is_array() && row(nodes, "name", "dc-a-3").is_null()).await?;
+    scene.expect("dc-a-4", "kept", Some(50_000)).await
 }
 
 /// A node may never learn of its own removal. The command must end, and say how to go on.

@@ -244,6 +244,9 @@ async fn wait_until_gone(client: &AdminClient, name: &str) -> Result<()> {
             printed = Instant::now();
             let (replicas, mirrors, bytes) = (node.replicas, node.mirrors, short_bytes(node.bytes));
             remark(format!("{replicas} replicas and {mirrors} mirrors ({bytes}) are left on {name}"));
+            if node.gossip != "live" {
+                remark(format!("{name} is down; start it, or use `meridian node remove {name} --lost`"));
+            }
         }
         tokio::time::sleep(LEAVING_POLL).await;
     }

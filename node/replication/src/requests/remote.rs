@@ -200,6 +200,34 @@ impl Remote {
         limit: usize,
         is_whole: &(dyn Fn(&Bytes) -> bool + Sync),
     ) -> Result<Bytes, RemoteError> {
+        let control = &self.local.control;
+        let place = || (control.mirror_node(fid.volume), control.is_whole_mirror(fid.volume));
+        let before = place();
+        match self.query_each(fid, path, limit, is_whole).await {
+            // The only mirror may have moved meanwhile, and no owner would respond in its place.
+            Err(missing @ RemoteError::NotFound { .. }) if self.peers.is_forgotten(fid.volume.datacenter()) => {
+                let datacenter = self.local.config.datacenter_name.to_string();
+                let reason = match control.catch_up().await {
+                    Ok(()) if place() == before => return Err(missing),
+                    Ok(()) => match self.query_each(fid, path, limit, is_whole).await {
+                        Ok(bytes) => return Ok(bytes),
+                        Err(_) => format!("the mirror of volume {} is moving", fid.volume),
+                    },
+                    Err(error) => error.to_string(),
+                };
+                Err(RemoteError::Unreachable { datacenter, reason })
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn query_each(
+        &self,
+        fid: Fid,
+        path: &str,
+        limit: usize,
+        is_whole: &(dyn Fn(&Bytes) -> bool + Sync),
+    ) -> Result<Bytes, RemoteError> {
         let mut waiting = self.holders(fid);
         let mut requests = FuturesUnordered::new();
         let mut unreachable = Vec::new();

@@ -85,6 +85,14 @@ impl Control {
         self.inner.proposing.registry().volume(volume).cloned()
     }
 
+    /// Makes the lookups of this node reflect every change that was committed before the call.
+    ///
+    /// # Errors
+    /// `Unavailable` if this node has neither a lease nor a quorum.
+    pub async fn catch_up(&self) -> Result<(), ControlError> {
+        self.inner.proposing.current_registry().await.map(drop)
+    }
+
     /// Whether this datacenter has ever created the volume. If so, `volume` returns it after the call.
     ///
     /// # Errors

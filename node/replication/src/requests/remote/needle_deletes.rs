@@ -19,6 +19,8 @@ use crate::requests::Remote;
 
 /// Deadline of one delete at one node.
 const DELETE_DEADLINE: Duration = Duration::from_secs(5);
+/// A delete fails if its mirror moves this many times meanwhile.
+const MOVES_MAX: usize = 3;
 
 /// The combined responses of a datacenter's nodes.
 #[derive(Debug)]
@@ -49,14 +51,8 @@ impl Remote {
     /// Deletes a needle in every mirror of a volume whose datacenter was forgotten.
     async fn delete_at_survivors(&self, fid: Fid) -> Result<(), RemoteError> {
         let unreachable = |datacenter, reason| RemoteError::Unreachable { datacenter, reason };
-        // While a mirror moves, its former holders serve it too (`old-mirror-counts`).
-        let holder = self.local.control.mirror_node(fid.volume).unwrap_or(self.local.node());
-        let former = self.peers.former_holders().remove(&fid.volume).into_iter().flatten();
-        let former: Vec<NodeId> = former.filter(|node| self.peers.length_at(*node, fid.volume).is_some()).collect();
-        for node in former.into_iter().chain([holder]) {
-            let own = self.delete_on(node, fid).await;
-            own.map_err(|reason| unreachable(self.local.config.datacenter_name.to_string(), reason))?;
-        }
+        let own = self.delete_in_own_files(fid).await;
+        own.map_err(|reason| unreachable(self.local.config.datacenter_name.to_string(), reason))?;
         let others = self.peers.sources().all();
         for (outcome, source) in join_all(others.iter().map(|source| delete_in(source, fid))).await.iter().zip(&others)
         {
@@ -65,6 +61,25 @@ impl Remote {
             }
         }
         Ok(())
+    }
+
+    /// Deletes a needle in this datacenter's mirror and, while that moves, in the files of its former holders
+    /// (`old-mirror-counts`). A move that begins after the last check gets the delete from its source.
+    async fn delete_in_own_files(&self, fid: Fid) -> Result<(), String> {
+        let current = || self.local.control.mirror_node(fid.volume).unwrap_or(self.local.node());
+        for _ in 0..MOVES_MAX {
+            let holder = current();
+            let former = self.peers.former_holders().remove(&fid.volume).into_iter().flatten();
+            let former: Vec<NodeId> = former.filter(|node| self.peers.length_at(*node, fid.volume).is_some()).collect();
+            for node in former.into_iter().chain([holder]) {
+                self.delete_on(node, fid).await?;
+            }
+            self.local.control.catch_up().await.map_err(|error| error.to_string())?;
+            if current() == holder {
+                return Ok(());
+            }
+        }
+        Err(format!("the mirror of volume {} is moving", fid.volume))
     }
 
     /// Deletes a needle in this datacenter's mirror of its volume, if there is one. Idempotent.
@@ -91,7 +106,8 @@ impl Remote {
 }
 
 async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
-    let path = delete_path(fid) + if source.peer.id == fid.volume.datacenter() { "?owner" } else { "" };
+    let is_owner = source.peer.id == fid.volume.datacenter();
+    let path = delete_path(fid) + if is_owner { "?owner" } else { "" };
     let delete = |bulk: Arc<PeerClient>| {
         let path = &path;
         async move { bulk.delete(path, DELETE_DEADLINE).await }
@@ -99,8 +115,9 @@ async fn delete_in(source: &Source, fid: Fid) -> DeleteOutcome {
     let links = source.links_in_turn();
     let first = join_all(links.iter().map(|link| delete(Arc::clone(&link.bulk)))).await;
     // A node without the needle may have copied it before its source deleted it. A later copy includes the delete.
+    let not_yet = if is_owner { StatusCode::CONFLICT } else { StatusCode::NOT_FOUND };
     let second = links.iter().zip(first).map(|(link, response)| match response {
-        Err(PeerError::Status { status: StatusCode::CONFLICT, .. }) => Either::Left(delete(Arc::clone(&link.bulk))),
+        Err(PeerError::Status { status, .. }) if status == not_yet => Either::Left(delete(Arc::clone(&link.bulk))),
         response => Either::Right(std::future::ready(response)),
     });
     combine(join_all(second).await)
