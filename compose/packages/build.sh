@@ -48,6 +48,8 @@ install -d "$root/usr/sbin"
 ln -s ../bin/meridian "$root/usr/sbin/mount.meridian" # for mount(8) and /etc/fstab
 install -D -m 0755 $packages/start-node "$root/usr/lib/meridian/start-node"
 install -D -m 0644 $packages/meridian.service "$root/lib/systemd/system/meridian.service"
+install -m 0755 $packages/smart-reports "$root/usr/lib/meridian/"
+install -m 0644 $packages/meridian-smart.* "$root/lib/systemd/system/"
 install -D -m 0644 $packages/meridian.default "$root/etc/default/meridian"
 install -D -m 0644 $packages/README.md "$documents/README.md"
 install -D -m 0644 "$out/$name.cdx.json" "$documents/sbom.cdx.json"
@@ -78,7 +80,7 @@ Maintainer: ${MERIDIAN_MAINTAINER:-The Meridian developers <developers@meridian.
 Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
 Depends: $libraries, passwd, init-system-helpers
 Recommends: time-daemon
-Suggests: fuse3
+Suggests: fuse3, smartmontools
 Section: net
 Priority: optional
 Description: object store that spans datacenters
@@ -96,6 +98,7 @@ dpkg-deb --root-owner-group -Zzstd --build "$root" "$out/meridian_${version}_$ar
 folder="$work/$name"
 mkdir "$folder"
 cp "$work/meridian" LICENSE $packages/meridian.service $packages/start-node $packages/README.md "$folder/"
+cp $packages/smart-reports $packages/meridian-smart.* "$folder/"
 cp "$out/$name.cdx.json" "$folder/sbom.cdx.json"
 tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "$name" |
     gzip -n >"$out/$name.tar.gz"

@@ -103,6 +103,38 @@ tests:
               summary: If dc-a were lost now, the writes of its last 5m 0s would be lost
               runbook: docs/troubleshooting.md#a-datacenter-is-behind
 
+  - name: a data disk wears out and fails
+    interval: 1m
+    input_series:
+      - {series: 'meridian_data_disk_failed{instance="a1",disk="/b"}', values: 0x5 1x10}
+      - {series: 'meridian_data_disk_predicts_failure{instance="a1",disk="/b"}', values: 0x5 1x10}
+      - {series: 'meridian_data_disk_wear_ratio{instance="a1",disk="/b"}', values: 0.9x5 0.91x10}
+    alert_rule_test:
+      - {alertname: MeridianDiskFailed, eval_time: 5m}
+      - alertname: MeridianDiskFailed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a1, disk: /b}
+            exp_annotations:
+              summary: The disk /b of a1 has failed
+              runbook: docs/storage.md#when-a-disk-fails
+      - {alertname: MeridianDiskPredictsFailure, eval_time: 5m}
+      - alertname: MeridianDiskPredictsFailure
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a1, disk: /b}
+            exp_annotations:
+              summary: The disk /b of a1 predicts its failure
+              runbook: docs/storage.md#smart
+      - {alertname: MeridianDiskWornOut, eval_time: 5m}
+      - alertname: MeridianDiskWornOut
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a1, disk: /b}
+            exp_annotations:
+              summary: The disk /b of a1 has used 90 % of its endurance
+              runbook: docs/storage.md#smart
+
   - name: a disk fills up, is nearly full, and then full
     interval: 2m
     input_series:

@@ -120,6 +120,27 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full: it refuses writes"
           runbook: docs/troubleshooting.md#a-disk-is-full
+      - alert: MeridianDiskFailed
+        expr: meridian_data_disk_failed > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk {{ $labels.disk }} of {{ $labels.instance }} has failed"
+          runbook: docs/storage.md#when-a-disk-fails
+      - alert: MeridianDiskPredictsFailure
+        expr: meridian_data_disk_predicts_failure > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk {{ $labels.disk }} of {{ $labels.instance }} predicts its failure"
+          runbook: docs/storage.md#smart
+      - alert: MeridianDiskWornOut
+        expr: meridian_data_disk_wear_ratio > 0.9
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk {{ $labels.disk }} of {{ $labels.instance }} has used 90 % of its endurance"
+          runbook: docs/storage.md#smart
       - alert: MeridianDataDamaged
         expr: meridian_damaged_ranges > 0
         for: 10m

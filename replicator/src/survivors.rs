@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_types::{DatacenterId, LogPosition, PartitionId, Planted, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, LogPosition, PartitionId, Planted, ReplicaCode, Timestamp, VolumeId};
 
 use crate::OriginCursor;
 
@@ -30,6 +30,8 @@ pub struct Remains {
     pub through: Timestamp,
     /// The verified lengths of the survivor's mirrors, in bytes.
     pub mirrors: BTreeMap<VolumeId, u64>,
+    /// The codes of those mirrors that have a storage class.
+    pub codes: BTreeMap<VolumeId, ReplicaCode>,
 }
 
 /// Why the survivors do not agree yet on where the lost datacenter's logs end.
@@ -42,6 +44,9 @@ pub enum Difference {
     /// Another survivor has more of a log.
     Behind { datacenter: DatacenterId, partition: PartitionId, entries: u64 },
 }
+
+/// Whether the storage class in a code allows a copy in a datacenter (class-names-datacenters).
+type Allows<'a> = &'a dyn Fn(ReplicaCode, DatacenterId) -> bool;
 
 /// The reports of all survivors; `None` for a survivor that has not reported.
 #[derive(Debug, Clone, Default)]
@@ -109,7 +114,7 @@ impl Survivors {
 
     /// The bytes that the survivors in `leaving` have, and that must still be copied before they may leave. Each byte
     /// needs two mirrors in the survivors that stay, or one if only one survivor stays.
-    pub fn bytes_to_hand_over(&self, leaving: &BTreeSet<DatacenterId>) -> u64 {
+    pub fn bytes_to_hand_over(&self, leaving: &BTreeSet<DatacenterId>, allows: Allows<'_>) -> u64 {
         if Planted::InheritedMirrorsIgnored.is_enabled() {
             return 0;
         }
@@ -119,7 +124,8 @@ impl Survivors {
                 remains.as_ref().and_then(|remains| remains.mirrors.get(&volume).copied()).unwrap_or(0)
             };
             let due = leaves.iter().map(|(_, remains)| length(remains)).max().unwrap_or(0);
-            let mut lengths: Vec<u64> = stays.iter().map(|(_, remains)| length(remains)).collect();
+            let allowed = stays.iter().filter(|(survivor, _)| allows(self.code_of(volume), **survivor));
+            let mut lengths: Vec<u64> = allowed.map(|(_, remains)| length(remains)).collect();
             lengths.sort_unstable();
             due.saturating_sub(lengths.into_iter().rev().take(MIRRORS_MIN).min().unwrap_or(0))
         };
@@ -129,12 +135,18 @@ impl Survivors {
     /// The additional volumes that the survivor `own` has to mirror, so that each volume has two mirrors outside the
     /// survivors in `leaving`. From the same reports every survivor computes the same assignment. No volume is assigned
     /// until all survivors have reported.
-    pub fn further_mirrors(&self, own: DatacenterId, leaving: &BTreeSet<DatacenterId>) -> Vec<VolumeId> {
+    pub fn further_mirrors(
+        &self,
+        own: DatacenterId,
+        leaving: &BTreeSet<DatacenterId>,
+        allows: Allows<'_>,
+    ) -> Vec<VolumeId> {
         if self.0.values().any(Option::is_none) || Planted::InheritedMirrorsIgnored.is_enabled() {
             return Vec::new();
         }
-        let staying = || self.0.iter().filter(|(survivor, _)| !leaving.contains(*survivor));
         let is_due = |volume: &VolumeId| {
+            let staying =
+                || self.0.iter().filter(|(id, _)| !leaving.contains(*id) && allows(self.code_of(*volume), **id));
             let has = |remains: &Option<Remains>| {
                 remains.as_ref().is_some_and(|remains| remains.mirrors.contains_key(volume))
             };
@@ -154,6 +166,10 @@ impl Survivors {
         self.reported().map(|remains| remains.through).max().unwrap_or(Timestamp::ZERO)
     }
 
+    fn code_of(&self, volume: VolumeId) -> ReplicaCode {
+        self.reported().find_map(|remains| remains.codes.get(&volume).copied()).unwrap_or_default()
+    }
+
     fn reported(&self) -> impl Iterator<Item = &Remains> {
         self.0.values().flatten()
     }
@@ -170,6 +186,8 @@ mod tests {
         DatacenterId::new(id).unwrap()
     }
 
+    const ANYWHERE: Allows<'_> = &|_, _| true;
+
     fn remains(applied: &[(u16, u64)], mirrors: &[(u32, u64)]) -> Remains {
         let position = |sequence| LogPosition {
             origin: dc(1),
@@ -178,6 +196,7 @@ mod tests {
             hash: EntryHash([sequence as u8; 16]),
         };
         Remains {
+            codes: BTreeMap::new(),
             is_given_up: true,
             applied: applied.iter().map(|(partition, at)| (PartitionId(*partition), position(*at))).collect(),
             through: Timestamp::from_raw(applied.iter().map(|(_, at)| *at).min().unwrap_or(0)),
@@ -210,11 +229,12 @@ mod tests {
         let (d, e) = (remains(&[], &[]), remains(&[], &[]));
         let mut all = survivors(&[(2, Some(b)), (3, Some(c)), (4, Some(d)), (5, Some(e))]);
         assert_eq!(all.bytes_on_one_disk(), 30 + 9);
-        let given: Vec<VolumeId> = (2..=5).flat_map(|id| all.further_mirrors(dc(id), &BTreeSet::new())).collect();
+        let given: Vec<VolumeId> =
+            (2..=5).flat_map(|id| all.further_mirrors(dc(id), &BTreeSet::new(), ANYWHERE)).collect();
         assert_eq!(given, [VolumeId::from_raw(0x201).unwrap()]);
         all.0.insert(dc(5), None);
         assert!(
-            (2..=5).all(|id| all.further_mirrors(dc(id), &BTreeSet::new()).is_empty()),
+            (2..=5).all(|id| all.further_mirrors(dc(id), &BTreeSet::new(), ANYWHERE).is_empty()),
             "assigned while a survivor is silent"
         );
     }
@@ -226,12 +246,12 @@ mod tests {
             survivors(&[(2, Some(b.clone())), (3, Some(remains(&[], c))), (4, Some(remains(&[], d)))])
         };
         let one_copy = with(&[(0x101, 80)], &[]);
-        assert_eq!(one_copy.further_mirrors(dc(4), &BTreeSet::new()), []);
-        assert_eq!(one_copy.further_mirrors(dc(4), &leaving), [VolumeId::from_raw(0x101).unwrap()]);
-        assert_eq!(one_copy.bytes_to_hand_over(&leaving), 80);
-        assert_eq!(with(&[(0x101, 80)], &[(0x101, 50)]).bytes_to_hand_over(&leaving), 30);
-        assert_eq!(with(&[(0x101, 80)], &[(0x101, 80), (0x201, 9)]).bytes_to_hand_over(&leaving), 0);
-        assert_eq!(one_copy.bytes_to_hand_over(&[dc(2), dc(4)].into()), 0, "only one survivor stays");
+        assert_eq!(one_copy.further_mirrors(dc(4), &BTreeSet::new(), ANYWHERE), []);
+        assert_eq!(one_copy.further_mirrors(dc(4), &leaving, ANYWHERE), [VolumeId::from_raw(0x101).unwrap()]);
+        assert_eq!(one_copy.bytes_to_hand_over(&leaving, ANYWHERE), 80);
+        assert_eq!(with(&[(0x101, 80)], &[(0x101, 50)]).bytes_to_hand_over(&leaving, ANYWHERE), 30);
+        assert_eq!(with(&[(0x101, 80)], &[(0x101, 80), (0x201, 9)]).bytes_to_hand_over(&leaving, ANYWHERE), 0);
+        assert_eq!(one_copy.bytes_to_hand_over(&[dc(2), dc(4)].into(), ANYWHERE), 0, "only one survivor stays");
     }
 
     #[test]

@@ -260,6 +260,34 @@ def test_commands_for_nodes_are_offered(console):
         one.page.keyboard.press("Escape")
 
 
+def test_disks_and_classes_are_changed_with_buttons(console, cluster):
+    disk = cluster.directory / "second-disk"
+    disk.mkdir()
+    one = console()
+    one.open("Cluster")
+    one.press("Add a disk")
+    one.dialog().get_by_label("Directory").fill("relative")
+    one.press("Add", one.dialog())
+    expect(one.dialog().get_by_role("alert")).to_contain_text("absolute")
+    one.dialog().get_by_label("Directory").fill(str(disk))
+    one.press("Add", one.dialog())
+    for state, button in [("active", "Drain"), ("drained", "Remove")]:
+        expect(one.row(disk.name)).to_contain_text(state)
+        one.press("Change", one.row(disk.name))
+        one.press(button, one.dialog())
+    expect(one.row(disk.name)).to_have_count(0)
+
+    one.press("New class")
+    one.dialog().get_by_label("Name").fill("EUROPE")
+    one.dialog().get_by_label("Datacenters").fill("dc-a, dc-b")
+    one.press("Save", one.dialog())
+    one.press("Change", one.row("EUROPE"))
+    one.dialog().get_by_label("Compression").fill("off")
+    one.press("Save", one.dialog())
+    expect(one.row("EUROPE")).to_contain_text("off")
+    assert json.loads(cluster.cli("class", "show", "EUROPE", "--json"))["datacenters"] == ["dc-a", "dc-b"]
+
+
 def test_users_get_keys_policies_and_quotas(console, cluster, bucket):
     name = fresh_name()
     one = console()

@@ -62,7 +62,8 @@ class Separate:
         self.processes = {}
         for name in DATACENTERS:
             config = directory / name / f"{name}-1/node.toml"
-            config.write_text(config.read_text().replace("[rest]", "[rest]\nbucket_metrics = true"))
+            text = config.read_text().replace("[rest]", "[rest]\nbucket_metrics = true")
+            config.write_text(text.replace("[node]", f'[node]\nsmart_reports = "{directory}/smart"'))
             with open(directory / f"{name}.log", "wb") as log:
                 env = os.environ | ({"MERIDIAN_DATA": str(self.disks[name] / "data")} if name in self.disks else {})
                 line = [self.program, "node", "--config", config]
@@ -93,6 +94,15 @@ class Separate:
             " ".join(words) + " succeeds",
             lambda: subprocess.run(line, capture_output=True, timeout=120).returncode == 0,
         )
+
+    def report_smart(self, passed):
+        """Runs the packaged script for the drive nvme9n1, with a stand-in for smartctl."""
+        log = {"critical_warning": 0 if passed else 4, "percentage_used": 3 if passed else 104, "media_errors": 0}
+        output = json.dumps({"smart_status": {"passed": passed}, "nvme_smart_health_information_log": log})
+        (self.directory / "smartctl").write_text(f"#!/bin/sh\necho '{output}'\nexit {0 if passed else 8}\n")
+        (self.directory / "smartctl").chmod(0o755)
+        line = [ROOT / "compose/packages/smart-reports", self.directory / "smart", "nvme9n1"]
+        subprocess.run(line, check=True, env=os.environ | {"PATH": f"{self.directory}:{os.environ['PATH']}"})
 
     def scrape(self):
         """Returns the current value of every series. As in Prometheus, each series gets the labels of its target."""
@@ -166,6 +176,9 @@ def separate(tmp_path_factory):
 @pytest.fixture(scope="module")
 def healthy(separate):
     """The metrics of a cluster without problems, after all series have appeared."""
+    separate.report_smart(passed=True)
+    (separate.directory / "nvme").mkdir()
+    separate.cli("disk", "add", "dc-a-1", str(separate.directory / "nvme"), "--device", "nvme9n1")
     separate.cli("bucket", "create", "limited")
     separate.cli("bucket", "set", "limited", "--quota", "1GiB")
     separate.cli("replication", "wait", "--until", "now", "--in", ",".join(DATACENTERS), "--timeout", "60s")
@@ -176,7 +189,7 @@ def healthy(separate):
         names = {series.partition("{")[0] for series in seen}
         links = [value for series, value in seen.items() if series.startswith("meridian_replication_link_up")]
         # A node omits these metrics until it knows their values, so wait for them.
-        late = {"bucket_quota_bytes", "clock_offset_seconds", "replication_durable_lag_seconds"}
+        late = {"bucket_quota_bytes", "clock_offset_seconds", "replication_durable_lag_seconds", "data_disk_defects"}
         return links == ["1"] * 6 and {f"meridian_{name}" for name in late} <= names
 
     separate.wait("the metrics are complete", is_complete)
@@ -247,6 +260,23 @@ def assert_firing(tmp_path, series, expected):
         'count by (alertname) (ALERTS{alertstate="firing",alertname!~"MeridianReplicationBehind|MeridianWritesAtRisk"})'
     )
     evaluate(tmp_path, series, [(firing, samples)])
+
+
+def test_a_drive_that_predicts_its_failure_raises_alerts_and_is_drained(separate, healthy, tmp_path):
+    def is_drained():
+        line = [separate.program, "disk", "list", "--json", "--ready-file", separate.directory / "ready.json"]
+        disks = json.loads(subprocess.run(line, capture_output=True, timeout=120).stdout)["nodes"][0]["disks"]
+        return any(disk["state"] == "drained" and "SMART" in disk["reason"] for disk in disks)
+
+    def predictions():
+        return [value for series, value in separate.scrape().items() if "predicts_failure" in series]
+
+    assert not is_drained()
+    separate.report_smart(passed=False)
+    separate.wait("the disk is drained", lambda: is_drained() and predictions() == ["1"])
+    assert_firing(tmp_path, separate.scrape(), {"MeridianDiskPredictsFailure": 1, "MeridianDiskWornOut": 1})
+    separate.cli("disk", "remove", "dc-a-1", str(separate.directory / "nvme"))
+    separate.wait("its metrics are gone", lambda: not predictions())
 
 
 def test_a_healthy_cluster_raises_no_alert(healthy, tmp_path):

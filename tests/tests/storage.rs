@@ -1,6 +1,7 @@
 //! Disks: durability, damage, lack of space, and the return of space.
 
 mod damaged_store;
+mod data_disks;
 mod durability;
 mod full_disk;
 mod many_volumes;

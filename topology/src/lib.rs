@@ -11,6 +11,7 @@
 
 mod census;
 mod confirmation;
+mod disks;
 mod error;
 mod group_plan;
 mod groups;
@@ -21,6 +22,7 @@ mod verification;
 
 pub use census::{FileCensus, FileHolder, ReportedFile, Shortfall};
 pub use confirmation::{Boot, DiskState, LostDisks, awaited_confirmations, judge_lost_disks};
+pub use disks::{PlannedDisk, PlannedFile, choose_disk, plan_disk_move};
 pub use error::PlacementError;
 pub use group_plan::{GroupNode, GroupPlan, GroupStanding, PARTITIONS_CHANGED_MAX, plan_groups};
 pub use groups::{Group, Member, PARTITION_REPLICAS_MAX, control_voters, control_voters_count, partition_groups};

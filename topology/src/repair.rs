@@ -120,6 +120,8 @@ pub struct RepairState {
     /// The mirrors of `volumes` that the reachable datacenters have reported. A mirror that a replica code requires is
     /// no copy unless it is complete here (`count-what-exists`).
     pub elsewhere: FileCensus,
+    /// Missing or incomplete files on live nodes that have no room to complete them, as after the failure of a disk.
+    pub stranded: BTreeSet<(VolumeId, NodeId)>,
     /// All nodes have been present for a while, so data may be moved purely for balancing.
     pub balances: bool,
     /// A node was added and is about to start. Transfers that are not urgent wait for this node, so that data is not
@@ -225,6 +227,14 @@ impl<'a> Planner<'a> {
         self.standing(node) == Standing::Live && !self.is_lost(node)
     }
 
+    fn is_stranded(&self, volume: VolumeId, node: NodeId) -> bool {
+        self.state.stranded.contains(&(volume, node))
+    }
+
+    fn has_room(&self, node: NodeId) -> bool {
+        self.state.nodes.get(&node).is_some_and(|node| node.free_bytes > 0)
+    }
+
     fn takes_copies(&self, node: NodeId) -> bool {
         self.is_whole(node) && !self.is_draining(node)
     }
@@ -265,7 +275,7 @@ impl<'a> Planner<'a> {
 
     fn cancels(&self) -> impl Iterator<Item = RepairStep> {
         let cancelled = move |copy: &&RunningCopy| {
-            let is_back = self.is_whole(copy.replaces) && !self.is_draining(copy.replaces);
+            let is_back = self.takes_copies(copy.replaces) && !self.is_stranded(copy.volume, copy.replaces);
             let volume = self.state.volumes.iter().find(|volume| volume.volume == copy.volume);
             // A transfer that balances the nodes, or that corrects the placement for the replica code, is useful even
             // if the replaced node is live.
@@ -281,13 +291,15 @@ impl<'a> Planner<'a> {
         for mirror in &self.state.mirrors {
             held.entry(mirror.node).and_modify(|count| *count += 1);
         }
-        let is_back = |file: &&ReplacedFile| file.whole && !file.dropped && self.takes_copies(file.node);
+        let is_back = |file: &&ReplacedFile| {
+            file.whole && !file.dropped && self.takes_copies(file.node) && self.has_room(file.node)
+        };
         let former: BTreeMap<VolumeId, NodeId> =
             self.state.replaced.iter().filter(is_back).map(|file| (file.volume, file.node)).collect();
         let mut steps = Vec::new();
         for mirror in &self.state.mirrors {
             let RepairMirror { volume, node: from, stage } = *mirror;
-            let is_emptied = self.is_draining(from) || self.is_leaving(from);
+            let is_emptied = self.is_draining(from) || self.is_leaving(from) || self.is_stranded(volume, from);
             let is_due = match stage {
                 // A growing mirror moves at once, because new bytes can't be replicated without it. Meanwhile the
                 // loss budgets of the source run out.
@@ -299,7 +311,8 @@ impl<'a> Planner<'a> {
             // file. Do not move it back during balancing, because balancing moves mirrors away on purpose.
             let is_fetched = stage == MirrorStage::FetchedAgain && !self.state.balances;
             let back = former.get(&volume).copied().filter(|_| is_fetched);
-            let is_free = |node: &NodeId| *node != from && !self.is_to_be_dropped(volume, *node);
+            let is_free =
+                |node: &NodeId| *node != from && !self.is_to_be_dropped(volume, *node) && self.has_room(*node);
             let emptiest =
                 || held.iter().filter(|(node, _)| is_free(node)).min_by_key(|(node, count)| (**count, **node));
             let to = back.or_else(|| if is_due { emptiest().map(|(node, _)| *node) } else { None });
@@ -363,7 +376,8 @@ impl<'a> Planner<'a> {
             };
             let Some(to) = goal.iter().find(is_free).copied() else { continue };
             let replaced = volume.replicas.iter().filter(|node| !goal.contains(node));
-            let Some(replaces) = replaced.max_by_key(|node| (self.standing(**node), **node)).copied() else { continue };
+            let urgency = |node: &&NodeId| (self.is_stranded(volume.volume, **node), self.standing(**node), **node);
+            let Some(replaces) = replaced.max_by_key(urgency).copied() else { continue };
             let has = |node: &&NodeId| **node == to || (**node != replaces && volume.replicas.contains(node));
             let primary = goal.iter().find(has).copied().unwrap_or(to);
             *running.entry(to).or_default() += 1;
@@ -468,7 +482,8 @@ impl<'a> Planner<'a> {
         let (mut steps, mut moved) = (Vec::new(), BTreeSet::new());
         while fetched + steps.len() < budget.copies_per_node_max {
             let most = held.iter().max_by_key(|(node, count)| (**count, Reverse(**node)));
-            let fewest = held.iter().min_by_key(|(node, count)| (**count, **node));
+            let fewest =
+                held.iter().filter(|(node, _)| self.has_room(**node)).min_by_key(|(node, count)| (**count, **node));
             let (Some((from, most)), Some((to, fewest))) = (most, fewest) else { break };
             let (from, to, is_uneven) = (*from, *to, *most > *fewest + 1);
             let is_fitting = |mirror: &&RepairMirror| {
@@ -490,21 +505,21 @@ impl<'a> Planner<'a> {
         if self.copies.contains_key(&id) {
             return None;
         }
-        let here = replicas.iter().filter(|node| self.is_whole(**node)).count();
+        let here = replicas.iter().filter(|node| self.is_whole(**node) && !self.is_stranded(id, **node)).count();
         let copies_left = here + self.state.elsewhere.complete_copies(id, size_bytes);
-        let is_lost = replicas.iter().any(|node| self.is_to_be_replaced(*node, copies_left));
+        let is_lost = replicas.iter().any(|node| self.is_to_be_replaced(id, *node, copies_left));
         let is_move = replicas.iter().any(|node| self.is_draining(*node)) || !self.is_met(volume);
         // Nothing is planned without a source to copy from. A mirror that is not reported now may still become one.
-        let has_source = copies_left > 0 || code.other_datacenters() > 0;
+        let has_source = copies_left > 0 || code.may_have_mirrors();
         (has_source && (is_lost || is_move)).then_some(Need { is_move: !is_lost, copies_left, volume: id, index })
     }
 
-    fn is_to_be_replaced(&self, node: NodeId, copies_left: usize) -> bool {
+    fn is_to_be_replaced(&self, volume: VolumeId, node: NodeId, copies_left: usize) -> bool {
         match self.standing(node) {
             Standing::Gone => true,
             // Do not wait for a silent node if only one copy is left, because one more fault would lose the volume.
             Standing::Silent => copies_left <= 1,
-            Standing::Missed | Standing::Live => false,
+            Standing::Missed | Standing::Live => self.is_stranded(volume, node),
         }
     }
 
@@ -540,7 +555,8 @@ impl<'a> Planner<'a> {
             (is_busy, Reverse(node.free_bytes / FREE_BYTES_STEP), held_bytes, **id)
         });
         let usable: Vec<NodeId> = usable.into_iter().map(|(id, _)| *id).collect();
-        let stays = |node: &&NodeId| !self.is_to_be_replaced(**node, copies_left) && !self.is_draining(**node);
+        let stays =
+            |node: &&NodeId| !self.is_to_be_replaced(volume.volume, **node, copies_left) && !self.is_draining(**node);
         let staying: Vec<NodeId> = volume.replicas.iter().filter(stays).copied().collect();
         // Try the subsets of the replicas that can stay, the largest first. A volume has few replicas, so there are few
         // subsets.

@@ -120,6 +120,7 @@ impl Site {
     fn remains(&self, lost: DatacenterId, volume: VolumeId) -> Checked<Remains> {
         let head = self.head_of(lost)?;
         Ok(Remains {
+            codes: BTreeMap::new(),
             is_given_up: true,
             applied: [(PartitionId(0), head.position)].into(),
             through: head.closed,
@@ -180,7 +181,14 @@ impl World {
     fn chunk(&self, at: usize, end_offset: u64) -> Checked<ChunkRef> {
         let volume = VolumeId::new(1, self.sites[at].id).map_err(broken)?;
         let fid = Fid { volume, key: NeedleKey(self.numbers), cookie: Cookie(1) };
-        Ok(ChunkRef { fid, whole_before: 0, length: SIZE as u32, end_offset, stamp: Timestamp::from_raw(self.now) })
+        Ok(ChunkRef {
+            fid,
+            whole_before: 0,
+            compressed: None,
+            length: SIZE as u32,
+            end_offset,
+            stamp: Timestamp::from_raw(self.now),
+        })
     }
 
     /// Applies an operation in the datacenter `at`. Returns the operation's stamp, or `None` if nothing was changed.

@@ -212,7 +212,14 @@ impl Renames {
         let number = self.written.len() as u64 + 1;
         let volume = VolumeId::new(3, own()).expect("a valid id");
         let fid = Fid { volume, key: NeedleKey(number), cookie: Cookie(7) };
-        let chunk = ChunkRef { fid, whole_before: 0, length: 10, end_offset: 10 * number, stamp: self.now()? };
+        let chunk = ChunkRef {
+            fid,
+            whole_before: 0,
+            compressed: None,
+            length: 10,
+            end_offset: 10 * number,
+            stamp: self.now()?,
+        };
         self.written.push(chunk);
         let body = ObjectBody { size: 10, etag: format!("{number:032x}"), chunks: vec![chunk], ..Default::default() };
         let (mode, condition) = (VersionMode::Null, Condition::None);

@@ -6,6 +6,7 @@
 
 mod campaign;
 mod cluster;
+mod data_disks;
 mod faults;
 mod history;
 mod journal;

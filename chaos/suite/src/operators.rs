@@ -12,6 +12,7 @@ use meridian_simulator::Link;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Datacenter, Node, Nodes};
+use crate::data_disks::DataDisks;
 use crate::faults::stop_for;
 use crate::history::Loss;
 use crate::journal::check;
@@ -90,6 +91,17 @@ impl<'o> Operator<'o> {
                 cluster.release(&self.inside());
                 Ok(())
             }
+            Operation::AddDisks => {
+                for node in cluster.nodes() {
+                    DataDisks(cluster, &node).add().await?;
+                }
+                Ok(())
+            }
+            Operation::UseClass => self.use_class().await,
+            Operation::ReplaceDisks => DataDisks(cluster, &node).replace_all().await.map(drop),
+            Operation::UnplugDisk | Operation::LoseDisk => {
+                self.fail_disk(operation == Operation::LoseDisk, pause).await
+            }
             Operation::MoveHome => self.move_home(&node).await,
             Operation::FlipBit => self.flip_bit().await,
             Operation::ServeWhileCutOff => self.serve_while_cut_off(pause).await,
@@ -109,11 +121,16 @@ impl<'o> Operator<'o> {
         let (cluster, has_others) = (self.cluster, !self.outside().is_empty());
         // What a datacenter has inherited from one that is gone may be on a single disk.
         let survives_lost_disk = !cluster.has_shrunk.get() && cluster.settings.local_copies() > 1;
+        let is_newest = cluster.is_upgraded.get() || !cluster.settings.begins_with_previous_release();
+        let has_disks = is_newest && cluster.testbed.simulator().is_some();
         match operation {
             Operation::AddNode | Operation::AddDatacenter => cluster.nodes().len() < NODES_MAX,
             Operation::RemoveNode | Operation::DrainNode => self.inside().len() >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.inside().len() >= 3 && survives_lost_disk,
             Operation::FlipBit => survives_lost_disk,
+            Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk => has_disks,
+            Operation::UseClass => is_newest,
+            Operation::LoseDisk => has_disks && survives_lost_disk,
             Operation::MoveHome => self.workloads.has(Workload::HomeRegisters),
             Operation::ForgetDatacenter | Operation::RebuildDatacenter => {
                 has_others && !self.node.datacenter.safe_until.get().is_zero()
@@ -200,6 +217,36 @@ impl<'o> Operator<'o> {
         self.cluster.retire(&lost).await?;
         sleep(DETECTION_TIME).await;
         self.add(&format!("node replace {} {}", lost[0].machine.name, self.new_node_name())).await
+    }
+
+    /// Gives every bucket a new class, with the copies that the checkers expect. Then changes its compression.
+    async fn use_class(&mut self) -> Result<()> {
+        let (cluster, node, class) = (self.cluster, Rc::clone(&self.node), format!("C{}", self.cluster.new_number()));
+        self.run(Some(&node), &format!("class create {class}")).await?;
+        let buckets = cluster.command_json(&node, "bucket list").await;
+        for name in buckets.as_array().into_iter().flatten().filter_map(|bucket| bucket["name"].as_str()) {
+            // A client may delete the bucket at any time.
+            let _ = cluster.command(Some(&node), &format!("bucket set {name} --class {class}")).await;
+        }
+        let mode = pick(&mut self.random, &["off", "all"]);
+        self.run(Some(&node), &format!("class set {class} --compression {mode}")).await
+    }
+
+    /// Fails a data disk. Often the node has no other one at first.
+    async fn fail_disk(&mut self, is_lost: bool, pause: Duration) -> Result<()> {
+        let disks = DataDisks(self.cluster, &self.node);
+        let path = disks.fullest().await?;
+        if self.random.chance(600) {
+            disks.add().await?;
+        }
+        disks.unplug(&path).await?;
+        sleep(pause).await;
+        if is_lost {
+            disks.add().await?;
+            disks.give_up(&path).await
+        } else {
+            disks.plug_in(&path).await
+        }
     }
 
     /// Switches the datacenter off, and records which writes may be lost with it. Often its links fail first.

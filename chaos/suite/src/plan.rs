@@ -82,16 +82,22 @@ pub enum Operation {
     Upgrade,
     Drill,
     RotateSecret,
+    AddDisks,
+    ReplaceDisks,
+    UnplugDisk,
+    LoseDisk,
+    UseClass,
 }
 
 impl Operation {
     /// Operations that affect each other. A seed takes its operations from one group, or from all.
-    const GROUPS: [&[Self]; 5] = [
+    const GROUPS: [&[Self]; 6] = [
         &[Self::AddNode, Self::RemoveNode, Self::DrainNode, Self::ReplaceLostNode, Self::RestoreOldDisk],
         &[Self::AddDatacenter, Self::RebuildDatacenter, Self::MoveHome, Self::RotateSecret],
-        &[Self::RemoveDatacenter, Self::ForgetDatacenter, Self::RebuildDatacenter],
+        &[Self::RemoveDatacenter, Self::ForgetDatacenter, Self::RebuildDatacenter, Self::UseClass],
         &[Self::ServeWhileCutOff, Self::Drill, Self::MoveHome],
         &[Self::TrustStatus, Self::FlipBit, Self::DrainNode],
+        &[Self::AddDisks, Self::ReplaceDisks, Self::UnplugDisk, Self::LoseDisk, Self::UseClass],
     ];
 
     /// Whether the operation checks something that holds only without other faults.
@@ -190,6 +196,10 @@ impl Settings {
         Self { datacenters, nodes, code: [remote, racks, same_rack], partitions, distance_ms, options }
     }
 
+    pub fn begins_with_previous_release(&self) -> bool {
+        self.options.contains(&PREVIOUS_RELEASE)
+    }
+
     pub fn local_copies(&self) -> u64 {
         1 + self.code[1] + self.code[2]
     }
@@ -209,8 +219,9 @@ impl Settings {
             Operation::AddNode | Operation::AddDatacenter => self.datacenters * self.nodes <= 6,
             Operation::RemoveNode | Operation::DrainNode => self.nodes >= 3,
             Operation::ReplaceLostNode | Operation::RestoreOldDisk => self.nodes >= 3 && self.local_copies() > 1,
-            Operation::FlipBit => self.local_copies() > 1,
+            Operation::FlipBit | Operation::LoseDisk => self.local_copies() > 1,
             Operation::Upgrade | Operation::RotateSecret => true,
+            Operation::AddDisks | Operation::ReplaceDisks | Operation::UnplugDisk | Operation::UseClass => true,
             Operation::Drill | Operation::RemoveDatacenter | Operation::MoveHome | Operation::ServeWhileCutOff => {
                 self.datacenters > 1
             }

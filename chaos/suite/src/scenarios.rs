@@ -1,8 +1,10 @@
 //! Named scenarios: scripts for faults that a seed has found, and for behaviour that takes long in real time. Unlike a
 //! seed, a script keeps its meaning when the code or the random plans change. Each ends with the checks of every run.
 
+mod classes;
 mod clocks;
 mod datacenters;
+mod disks;
 mod imports;
 mod leases;
 mod links;
@@ -44,8 +46,8 @@ macro_rules! scenario {
 use scenario;
 
 pub fn all() -> Vec<Scenario> {
-    let of_clusters = [clocks::all, datacenters::all, leases::all, links::all, nodes::all];
-    let of_data = [imports::all, objects::all, reclaim::all, renames::all, webhooks::all];
+    let of_clusters = [clocks::all, datacenters::all, disks::all, leases::all, links::all, nodes::all];
+    let of_data = [classes::all, imports::all, objects::all, reclaim::all, renames::all, webhooks::all];
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()
 }
 

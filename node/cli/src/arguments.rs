@@ -3,8 +3,10 @@
 //! docs/reference/commands.md is generated from the help texts (`make reference`).
 
 pub mod bench;
+pub mod classes;
 pub mod comparison;
 pub mod datacenters;
+pub mod disks;
 pub mod drill;
 pub mod events;
 pub mod import;
@@ -71,6 +73,9 @@ pub enum Command {
     Init(InitArgs),
     /// Run a node, or list, add, replace and remove the nodes of a datacenter.
     Node(NodeArgs),
+    /// List, add, drain and remove the data disks of nodes.
+    #[command(subcommand)]
+    Disk(disks::DiskCommand),
     /// List, add, remove and forget the datacenters of a cluster.
     #[command(subcommand)]
     Dc(DatacenterCommand),
@@ -83,7 +88,8 @@ pub enum Command {
     /// Run a whole cluster in one process, for evaluation and development.
     Dev(DevArgs),
     /// Show the nodes, partitions and volumes of a datacenter. The exit code is 1 if the datacenter is not ready, is
-    /// being rebuilt after losing its disks, has volumes with too few copies, or has damaged data. Otherwise it is 0.
+    /// being rebuilt after losing its disks, has volumes with too few copies, has damaged data, or has a disk that has
+    /// failed or is failing. Otherwise it is 0.
     Status,
     /// List the background workers of a node, with their states and their last errors. The exit code is 1 if a worker
     /// keeps failing. Otherwise it is 0.
@@ -110,6 +116,9 @@ pub enum Command {
     /// Manage buckets as an administrator.
     #[command(subcommand)]
     Bucket(BucketCommand),
+    /// Manage storage classes: in which datacenters and on which disks objects are, and whether they are compressed.
+    #[command(subcommand)]
+    Class(classes::ClassCommand),
     /// Manage the named keys that encrypt objects (SSE-KMS).
     #[command(subcommand)]
     Kms(KmsCommand),

@@ -90,6 +90,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             commands::node_command(&cli.connection, &command).await
         }
         Command::Node(args) => running::node(&args).await,
+        Command::Disk(command) => commands::disk(&cli.connection, command).await,
         Command::Dc(command) => commands::datacenter(&cli.connection, &command).await,
         Command::Repair(command) => commands::repair(&cli.connection, &command).await,
         Command::Volume(VolumeCommand::List) => commands::volumes(&cli.connection, None).await,
@@ -130,6 +131,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::User(command) => commands::user(&cli.connection, command).await,
         Command::Group(command) => commands::group(&cli.connection, command).await,
         Command::Bucket(command) => commands::bucket(&cli.connection, command).await,
+        Command::Class(command) => commands::class(&cli.connection, command).await,
         Command::Kms(command) => commands::kms(&cli.connection, command).await,
         Command::Secrets(command) => commands::secrets(&cli.connection, command).await,
         Command::Import(command) => commands::import(&cli.connection, command).await,

@@ -2,6 +2,7 @@
 
 import { badge, command, h, openDialog, section, table } from "./dom.js";
 import { count, counted, date, list, size, span } from "./format.js";
+import { allDisks, classTable, diskTable } from "./storage.js";
 
 const DAY = 864e5;
 
@@ -336,17 +337,19 @@ export const cluster = {
   forAdmins: true,
   async show(context) {
     const { api } = context;
-    const [status, nodes, volumes, repair, workers, datacenters] = await Promise.all([
+    const [status, nodes, volumes, repair, workers, datacenters, classes] = await Promise.all([
       api.get("status", { volumes: "false" }),
       api.get("nodes"),
       api.getIfThere("volumes/summary"),
       api.get("repair"),
       api.getIfThere("workers"),
       api.getIfThere("datacenters").catch(() => null), // The Replication page reports unreachable datacenters.
+      api.getIfThere("classes").catch(() => null), // The catalog can't be read without a quorum.
     ]);
     const silent = (status.partitions ?? []).filter((/** @type {any} */ partition) => partition.writable === false);
     const unreachable = status.unreachable_datacenters ?? [];
     const down = nodes.filter((/** @type {any} */ node) => node.gossip !== "live");
+    const disks = allDisks(status.disks);
     const problems = [
       ...(status.missing ?? []),
       ...(down.length
@@ -355,6 +358,7 @@ export const cluster = {
               `${down.length === 1 ? "does" : "do"} not run`,
           ]
         : []),
+      ...disks.filter((disk) => disk.state === "failed").map((disk) => `${disk.path} on ${disk.node} has failed`),
       ...(silent.length ? [`${counted(silent.length, "partition")} can't be written now`] : []),
       ...(unreachable.length ? [`${list(unreachable)} can't be reached`] : []),
     ];
@@ -368,6 +372,8 @@ export const cluster = {
       section("Nodes", null, nodeTable(context, nodes, status)),
       section("Repair", null, repairs(repair, volumes), verified(repair.verification)),
       datacenters ? section("Datacenters", null, datacenterTable(datacenters, unreachable)) : null,
+      status.disks ? section("Disks", null, diskTable(context, disks)) : null,
+      classes ? section("Storage classes", null, classTable(context, classes)) : null,
       section(
         "Volumes",
         "Objects are stored in volumes, large files that are copied as a whole.",

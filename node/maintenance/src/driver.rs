@@ -1,5 +1,6 @@
 //! Creates the parts of maintenance, connects them to replication, and starts their workers.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use meridian_replicas::Replicas;
@@ -8,6 +9,7 @@ use meridian_volume::{FileChecks, NeedleLists, VolumeSet};
 use meridian_workers::Workers;
 
 use crate::comparison::{CompareConfig, ComparisonService, ComparisonState, ComparisonWorker, Comparisons};
+use crate::disks::Disks;
 use crate::needle_objects::NeedleObjects;
 use crate::reclaim::{Reclaim, ReclaimFigures};
 use crate::repair::Repair;
@@ -21,6 +23,7 @@ pub struct Maintenance {
     pub scrub: Arc<Scrub>,
     pub comparisons: Arc<Comparisons>,
     pub repair: Arc<Repair>,
+    pub disks: Arc<Disks>,
 }
 
 /// The settings of the periodic work.
@@ -28,6 +31,8 @@ pub struct Maintenance {
 pub struct MaintenanceConfig {
     pub verification: VerifyConfig,
     pub comparison: CompareConfig,
+    /// The directory with the output of `smartctl --json`.
+    pub smart_reports: PathBuf,
 }
 
 impl Maintenance {
@@ -57,7 +62,10 @@ impl Maintenance {
         workers.spawn(UnusedNeedles::new(local, replicas.clone(), needles, Arc::clone(&reclaim)));
         workers.spawn(ScrubWorker::new(&scrub, replicas.clone(), config.verification));
         workers.spawn(ComparisonWorker::new(&comparisons, config.comparison));
-        Self { reclaim, scrub, comparisons, repair }
+        let disks = Disks::start((local, peers), volumes, config.smart_reports, workers);
+        let responder = Arc::clone(&disks);
+        replication_service.serve_disks(move |change| Box::pin(Arc::clone(&responder).respond(change)));
+        Self { reclaim, scrub, comparisons, repair, disks }
     }
 }
 

@@ -4,12 +4,14 @@
 //! - `unused_needles` deletes the bytes of failed writes and of expired blobs.
 //! - `scrub` reads all volumes again to find damage, and repairs it.
 //! - `comparison` compares rows and needles with their copies in other datacenters.
+//! - `disks` watches, drains and balances the data disks.
 //! - `repair` shows the operator all of this work, and the copying of lost replicas.
 //!
 //! Invariant: replication does not depend on this crate. This crate asks replication what every datacenter has before
 //! it deletes anything (reclaim-after-all-members).
 
 mod comparison;
+mod disks;
 mod driver;
 mod needle_objects;
 mod reclaim;
@@ -20,6 +22,10 @@ mod unused_needles;
 pub use comparison::{
     CompareConfig, CompareRequest, ComparisonListing, ComparisonRun, ComparisonService, Comparisons, DifferenceListing,
     NodeComparison, UNREADABLE_LISTED_MAX, UnreadableObject,
+};
+pub use disks::{
+    DISK_COMMAND_DEADLINE, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRefusal, DiskRequest, Disks,
+    NodeDisks, SmartReport,
 };
 pub use driver::{Maintenance, MaintenanceConfig};
 pub use reclaim::ReclaimFigures;

@@ -349,6 +349,7 @@ fn described(mutation: Mutation, mut name_of: impl FnMut(BucketId) -> String) ->
         Mutation::Bucket(row) => write("bucket", row.name.to_string(), String::new()),
         Mutation::User(row) => write("user", String::new(), row.name),
         Mutation::Group(row) => write("group", String::new(), row.name),
+        Mutation::Class(row) => write("class", String::new(), row.name),
         Mutation::KmsKey(row) => write("kms-key", String::new(), row.id),
         _ => write("datacenter", String::new(), String::new()),
     }

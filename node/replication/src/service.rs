@@ -15,21 +15,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use meridian_control::{DatacenterMap, PeerRecord, RememberedBoot};
 use meridian_env::HybridClock;
 use meridian_index::WriteFreezeAttempt;
 use meridian_object::{WriteFreezePosition, WriteFreezeStep};
 use meridian_topology::DiskState;
-use meridian_types::{BucketName, Incarnation, LogPosition, Timestamp};
+use meridian_types::{BucketName, Incarnation, LogPosition, Timestamp, VolumeId};
 use meridian_wire::common::Caller;
 use meridian_wire::replication::replication_server::Replication as ReplicationRpc;
 use meridian_wire::replication::{
     AwaitReply, AwaitRequest, BootReply, BootRequest, CloseLinksReply, CloseLinksRequest, CloseNodeRequest, CloseReply,
     CloseRequest, ConflictsReply, ConflictsRequest, CopyPartitionReply, CopyPartitionRequest, CountAsEmptyReply,
-    CountAsEmptyRequest, DatacentersReply, DatacentersRequest, ExplainReply, ExplainRequest, HelloReply, HelloRequest,
-    MirrorsReply, MirrorsRequest, NodeVolumesReply, PullLogsReply, PullLogsRequest, RemainsReply, RemainsRequest,
-    StatusReply, StatusRequest, VerificationReply, VerificationRequest, VolumesReply, VolumesRequest,
-    WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
+    CountAsEmptyRequest, DatacentersReply, DatacentersRequest, DisksReply, DisksRequest, ExplainReply, ExplainRequest,
+    HelloReply, HelloRequest, MirrorsReply, MirrorsRequest, NodeVolumesReply, PullLogsReply, PullLogsRequest,
+    RemainsReply, RemainsRequest, StatusReply, StatusRequest, VerificationReply, VerificationRequest, VolumesReply,
+    VolumesRequest, WriteFreezeOutcomeReply, WriteFreezeOutcomeRequest, WriteFreezeReply, WriteFreezeRequest,
 };
 use meridian_wire::{LocalNode, Members, Peer, PeerCertificates, fields};
 use tonic::{Request, Response, Status};
@@ -56,6 +57,7 @@ pub struct ReplicationService {
     memory: BootMemory,
     driver: Arc<OnceLock<Served>>,
     verification: Arc<OnceLock<Box<VerificationHandler>>>,
+    disks: Arc<OnceLock<Box<DisksHandler>>>,
 }
 
 /// The parts that serve the calls.
@@ -67,6 +69,9 @@ struct Served {
 
 /// Returns this node's report on the verification of its volumes.
 type VerificationHandler = dyn Fn(VerificationRequest) -> Result<VerificationReply, Status> + Send + Sync;
+
+/// Takes `DisksRequest::change`, and returns `DisksReply::outcome`.
+type DisksHandler = dyn Fn(String) -> BoxFuture<'static, String> + Send + Sync;
 
 /// What this node's disk records about a booting node.
 #[derive(Debug, Clone)]
@@ -94,7 +99,15 @@ pub type BootMemory = Arc<dyn Fn(Peer) -> BootKnowledge + Send + Sync>;
 impl ReplicationService {
     /// Creates the service. Until `set` is called, it serves only the `boot` call, using `clock` and `memory`.
     pub fn new(local: LocalNode, members: Members, clock: Arc<HybridClock>, memory: BootMemory) -> Self {
-        Self { local, members, clock, memory, driver: Arc::default(), verification: Arc::default() }
+        Self {
+            local,
+            members,
+            clock,
+            memory,
+            driver: Arc::default(),
+            verification: Arc::default(),
+            disks: Arc::default(),
+        }
     }
 
     /// Sets the driver, which then serves the calls. Until then, every call except `boot` fails, and the caller
@@ -114,6 +127,16 @@ impl ReplicationService {
         handler: impl Fn(VerificationRequest) -> Result<VerificationReply, Status> + Send + Sync + 'static,
     ) {
         let _ = self.verification.set(Box::new(handler));
+    }
+
+    /// Like `serve_verification`, for the call `disks`.
+    pub fn serve_disks(&self, handler: impl Fn(String) -> BoxFuture<'static, String> + Send + Sync + 'static) {
+        let _ = self.disks.set(Box::new(handler));
+    }
+
+    /// See `Peers::awaits_replica`. While the node starts, this is assumed if it has a failed disk.
+    fn awaits_replica(&self, volume: VolumeId, has_failed_disk: bool) -> bool {
+        self.served().map_or(has_failed_disk, |served| served.replication.peers.awaits_replica(volume))
     }
 
     /// The node that calls, as named by the request and its certificate.
@@ -230,7 +253,8 @@ impl ReplicationRpc for ReplicationService {
         let peer = self.peer(&shown, request.caller.as_ref())?;
         let Replication { peers, .. } = &self.served()?.replication;
         if request.fence {
-            return peers.fenced_mirrors_of(peer.datacenter, request.volume).await.map(Response::new);
+            let mirrors = peers.fenced_mirrors_of(peer.datacenter, request.volume).await?;
+            return peers.check_disks().map(|()| Response::new(mirrors)).map_err(Status::unavailable);
         }
         Ok(Response::new(peers.mirrors_of(peer.datacenter, request.volume)))
     }
@@ -355,6 +379,12 @@ impl ReplicationRpc for ReplicationService {
         let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
         self.sibling(&shown, request.caller.as_ref())?;
         self.verification.get().ok_or_else(starting)?(request).map(Response::new)
+    }
+
+    async fn disks(&self, request: Request<DisksRequest>) -> Result<Response<DisksReply>, Status> {
+        let (shown, request) = (PeerCertificates::of(&request), request.into_inner());
+        self.sibling(&shown, request.caller.as_ref())?;
+        Ok(Response::new(DisksReply { outcome: self.disks.get().ok_or_else(starting)?(request.change).await }))
     }
 
     async fn close_links(&self, request: Request<CloseLinksRequest>) -> Result<Response<CloseLinksReply>, Status> {

@@ -123,6 +123,9 @@ pub struct NodeSection {
     /// rolled back to the older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level_max: Option<u16>,
+    /// The directory with the output of `smartctl --json`, as `DEVICE.json`. Default: `/run/meridian-smart`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub smart_reports: Option<PathBuf>,
     /// The node was added to a running datacenter (`meridian node add`). It never creates the raft groups of a new
     /// datacenter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -470,6 +473,7 @@ pub struct NodeConfig {
     pub data: PathBuf,
     /// See `FOUNDING_MARK`.
     pub founding_mark: PathBuf,
+    pub smart_reports: PathBuf,
     pub tls: PathBuf,
     pub feature_level: FeatureLevel,
     pub joins: bool,
@@ -658,6 +662,7 @@ impl NodeConfig {
             others,
             data: base.join(&file.node.data),
             founding_mark: base.join(FOUNDING_MARK),
+            smart_reports: base.join(file.node.smart_reports.as_deref().unwrap_or(Path::new("/run/meridian-smart"))),
             tls: base.join(&file.node.tls),
             feature_level: FeatureLevel(file.node.feature_level_max.unwrap_or(u16::MAX)).min(FeatureLevel::NEWEST),
             joins: file.node.joins,

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a lag or an age that is not known yet is left out.
 
+mod disks;
 pub mod events;
 pub mod lifecycle;
 mod usage;
@@ -121,6 +122,7 @@ pub fn show(
     }
     gauge("meridian_tombstones", Vec::new(), stable.tombstones as f64);
     gauge("meridian_volume_index_bytes", Vec::new(), volumes.index_memory() as f64);
+    disks::show(metrics, &maintenance.disks.own().disks);
     let verification = maintenance.scrub.own_verification();
     metrics.counter("meridian_verified_bytes_total", Vec::new()).absolute(verification.verified_bytes);
     metrics.counter("meridian_verification_damaged_total", Vec::new()).absolute(verification.damaged);

@@ -7,15 +7,15 @@
 //! Invariant: the announced value is rounded down, so that it does not change with every write and cause constant
 //! gossip traffic.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use meridian_control::PLACEMENT_FREE_BYTES_MIN;
 use meridian_env::{DiskRoom, Room};
 use meridian_gossip::{ChitchatMembership, Membership};
 use meridian_replication::short_bytes;
 use meridian_types::NodeId;
-use meridian_volume::DISK_RESERVE_BYTES;
+use meridian_volume::{DISK_RESERVE_BYTES, VolumeSet};
 use meridian_workers::Workers;
 
 /// The gossip key; its value is in bytes, as decimal digits.
@@ -25,18 +25,37 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The announced value is rounded down to a multiple of this.
 const STEP: u64 = 16 << 20;
 
-/// Starts the worker that announces the free space of the file system that contains `directory`.
-pub fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, directory: PathBuf) {
-    let gossip = Arc::clone(gossip);
+/// The free space for new volumes, as if all disks were one. Placement subtracts its minimum only once, so the minimum
+/// of every further disk is subtracted here.
+pub fn for_volumes(volumes: &VolumeSet) -> u64 {
+    let free: Vec<u64> = volumes.active_directories().into_iter().map(|(_, free)| free).collect();
+    let minimum = free.iter().max().map_or(0, |most| PLACEMENT_FREE_BYTES_MIN.min(*most));
+    minimum + free.iter().map(|free| free.saturating_sub(PLACEMENT_FREE_BYTES_MIN)).sum::<u64>()
+}
+
+/// Fails if a disk that is in use does not report its free space, and so only appears to be full.
+fn check_readable(volumes: &VolumeSet) -> Result<(), String> {
+    for disk in volumes.disks().into_iter().filter(|disk| disk.failure.is_none() && disk.free_bytes.is_none()) {
+        let directory = disk.path.join("volumes");
+        meridian_env::free_bytes(&directory)
+            .map_err(|error| format!("read the free space of {}: {error}", directory.display()))?;
+    }
+    Ok(())
+}
+
+/// Starts the worker that announces the free space for new volumes.
+pub fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, volumes: &Arc<VolumeSet>) {
+    let (gossip, volumes) = (Arc::clone(gossip), Arc::clone(volumes));
     workers.now_and_every("announce free space", INTERVAL, move || {
-        let (gossip, directory) = (Arc::clone(&gossip), directory.clone());
-        let read = move || {
-            meridian_env::free_bytes(&directory)
-                .map_err(|error| format!("read the free space of {}: {error}", directory.display()))
-        };
+        let (gossip, volumes) = (Arc::clone(&gossip), Arc::clone(&volumes));
         async move {
-            let free = meridian_env::spawn_blocking(read).await??;
-            Ok(gossip.set(KEY, &(free / STEP * STEP).to_string())?)
+            let read = move || match for_volumes(&volumes) {
+                0 => (0, check_readable(&volumes)),
+                free => (free, Ok(())),
+            };
+            let (free, readable) = meridian_env::spawn_blocking(read).await?;
+            gossip.set(KEY, &(free / STEP * STEP).to_string())?;
+            Ok(readable?)
         }
     });
 }

@@ -328,6 +328,7 @@ impl ClusterPlan {
                 tls: "tls".into(),
                 secrets: "secrets.toml".into(),
                 feature_level_max: None,
+                smart_reports: None,
                 joins: false,
                 datacenter_joins: false,
             },

@@ -1,8 +1,12 @@
 //! Replica codes. A code `xyz` counts the copies in addition to the first: x in other datacenters, y in other racks, z
 //! on other nodes of the rack. `topology` decides whether a code can be satisfied with the available datacenters, racks
 //! and nodes.
+//!
+//! The code of a volume also names the volume's storage class, so that the class is known wherever a copy is. Users
+//! neither see nor enter that part.
 
 use std::fmt;
+use std::num::NonZeroU32;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +17,19 @@ pub struct ReplicaCode {
     other_datacenters: u8,
     other_racks: u8,
     same_rack: u8,
+    class: Option<ClassId>,
+}
+
+/// Identifies a storage class other than the standard one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ClassId(pub NonZeroU32);
+
+impl ClassId {
+    /// The 32-bit FNV-1a hash of the name, so that datacenters need not agree on a number. Zero becomes one.
+    pub fn derive(name: &str) -> Self {
+        let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        Self(NonZeroU32::new(hash).unwrap_or(NonZeroU32::MIN))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -21,7 +38,7 @@ pub struct ParseCodeError(String);
 
 impl ReplicaCode {
     /// One copy.
-    pub const NONE: ReplicaCode = ReplicaCode { other_datacenters: 0, other_racks: 0, same_rack: 0 };
+    pub const NONE: ReplicaCode = ReplicaCode { other_datacenters: 0, other_racks: 0, same_rack: 0, class: None };
 
     /// x: copies in other datacenters (mirrors), one per datacenter.
     pub const fn other_datacenters(self) -> u8 {
@@ -43,6 +60,34 @@ impl ReplicaCode {
         Self { other_datacenters, ..self }
     }
 
+    /// The storage class of a volume with this code. `None` is the standard class.
+    pub const fn class(self) -> Option<ClassId> {
+        self.class
+    }
+
+    pub const fn with_class(self, class: Option<ClassId>) -> Self {
+        Self { class, ..self }
+    }
+
+    /// Whether a volume with this code may have mirrors. Its class may have got further datacenters.
+    pub const fn may_have_mirrors(self) -> bool {
+        self.other_datacenters > 0 || self.class.is_some()
+    }
+
+    /// The form in rows and messages: the digits, followed by `@` and the id if there is a class.
+    pub fn encode(self) -> String {
+        self.class.map_or_else(|| self.to_string(), |class| format!("{self}@{}", class.0))
+    }
+
+    /// # Errors
+    /// `text` is no result of `encode`.
+    pub fn decode(text: &str) -> Result<Self, ParseCodeError> {
+        match text.split_once('@').and_then(|(digits, class)| Some((digits, class.parse().ok()?))) {
+            Some((digits, class)) => Ok(digits.parse::<Self>()?.with_class(Some(ClassId(class)))),
+            None => text.parse(),
+        }
+    }
+
     /// All copies: x + y + z + 1.
     pub const fn copies(self) -> u8 {
         self.other_datacenters + self.other_racks + self.same_rack + 1
@@ -55,6 +100,7 @@ impl ReplicaCode {
             other_datacenters: datacenters.saturating_sub(1).min(9),
             other_racks: u8::from(racks > 1),
             same_rack: u8::from(nodes > 1 && racks == 1),
+            class: None,
         }
     }
 }
@@ -67,7 +113,7 @@ impl fmt::Display for ReplicaCode {
 
 impl fmt::Debug for ReplicaCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ReplicaCode({self})")
+        write!(f, "ReplicaCode({})", self.encode())
     }
 }
 
@@ -77,7 +123,7 @@ impl FromStr for ReplicaCode {
     fn from_str(text: &str) -> Result<Self, ParseCodeError> {
         match text.as_bytes() {
             [x, y, z] if [x, y, z].iter().all(|digit| digit.is_ascii_digit()) => {
-                Ok(Self { other_datacenters: x - b'0', other_racks: y - b'0', same_rack: z - b'0' })
+                Ok(Self { other_datacenters: x - b'0', other_racks: y - b'0', same_rack: z - b'0', class: None })
             }
             _ => Err(ParseCodeError(text.chars().take(16).collect())),
         }
@@ -87,19 +133,27 @@ impl FromStr for ReplicaCode {
 impl TryFrom<String> for ReplicaCode {
     type Error = ParseCodeError;
     fn try_from(text: String) -> Result<Self, ParseCodeError> {
-        text.parse()
+        Self::decode(&text)
     }
 }
 
 impl From<ReplicaCode> for String {
     fn from(code: ReplicaCode) -> String {
-        code.to_string()
+        code.encode()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_class_of_a_code_is_stored_but_neither_shown_nor_entered() {
+        let code = ReplicaCode::NONE.with_class(Some(ClassId::derive("a")));
+        assert_eq!((code.to_string().as_str(), code.encode().as_str()), ("000", "000@3826002220"));
+        assert_eq!(ReplicaCode::decode(&code.encode()), Ok(code));
+        assert!(code.encode().parse::<ReplicaCode>().is_err() && ReplicaCode::decode("000@0").is_err());
+    }
 
     #[test]
     fn replica_codes_parse_and_count_copies() {

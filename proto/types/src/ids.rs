@@ -72,6 +72,10 @@ macro_rules! number_id {
 }
 
 number_id!(
+    /// A data disk of a node. It is random, except that the node's data directory begins as disk 0.
+    DiskId(u64)
+);
+number_id!(
     /// A node of a datacenter, also its raft id. A wiped node returns under a new id.
     NodeId(u32)
 );

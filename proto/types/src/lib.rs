@@ -20,11 +20,11 @@ mod stamp;
 mod trace_context;
 
 pub use causal_token::{CausalToken, CausalTokenError};
-pub use code::{ParseCodeError, ReplicaCode};
+pub use code::{ClassId, ParseCodeError, ReplicaCode};
 pub use feature_level::FeatureLevel;
 pub use fid::{Fid, ParseFidError};
 pub use ids::{
-    BucketId, ClusterId, Cookie, DatacenterId, Epoch, FileGeneration, IdError, Incarnation, NeedleKey, NodeId,
+    BucketId, ClusterId, Cookie, DatacenterId, DiskId, Epoch, FileGeneration, IdError, Incarnation, NeedleKey, NodeId,
     PartitionId, RequestId, UploadId, VolumeId,
 };
 pub use names::{BucketName, DatacenterName, NameError, NodeName, ObjectKey};

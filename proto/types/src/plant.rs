@@ -164,6 +164,18 @@ pub enum Planted {
     LeaseHolderNotAwaited,
     /// A new leader does not wait for the leases of earlier terms (apply-after-holders-know).
     EarlierLeasesIgnored,
+    /// Bytes that look like a compressed chunk are decoded (compression-is-invisible).
+    CompressionGuessedFromBytes,
+    /// A write is accepted outside the datacenters of its class (class-names-datacenters).
+    ClassDatacentersIgnored,
+    /// Bytes are given up although a failed disk may return with their mirror (one-adopter).
+    FailedDiskCountsAsEmpty,
+    /// A volume switches to another disk without its latest writes (move-keeps-one-file).
+    MoveMissesWrites,
+    /// A directory is used without its identity file (no-identity-no-writes).
+    DiskIdentityIgnored,
+    /// Of two files of a volume, the one that is used does not get the deletes of the other (returning-disk-merges).
+    ReturningDiskForgetsDeletes,
 }
 
 impl Planted {
@@ -229,6 +241,12 @@ impl Planted {
         Planted::LeaseClockStops,
         Planted::LeaseHolderNotAwaited,
         Planted::EarlierLeasesIgnored,
+        Planted::CompressionGuessedFromBytes,
+        Planted::ClassDatacentersIgnored,
+        Planted::FailedDiskCountsAsEmpty,
+        Planted::MoveMissesWrites,
+        Planted::DiskIdentityIgnored,
+        Planted::ReturningDiskForgetsDeletes,
     ];
 
     /// Enables this bug for all code that runs on the calling thread. It has no effect in an optimised build.

@@ -59,6 +59,9 @@ pub enum RecordKind {
     RenameRow = 94,
     LostWriteRow = 110,
     KmsKeyRow = 146,
+    DiskList = 150,
+    DiskIdentity = 151,
+    ClassRow = 152,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -86,7 +86,7 @@ pub fn volume(field: &'static str, value: u32) -> Result<VolumeId, FieldError> {
 /// # Errors
 /// `Range` unless it is three digits.
 pub fn code(field: &'static str, text: &str) -> Result<ReplicaCode, FieldError> {
-    text.parse().map_err(|error| range(field, error))
+    ReplicaCode::decode(text).map_err(|error| range(field, error))
 }
 
 /// The log position in a message field.

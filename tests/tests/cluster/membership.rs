@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use meridian_tests::{Cluster, ClusterOptions, S3, Shape, replicas_become_equal, set_number, set_timing, wait_until};
+use meridian_tests::{
+    Cluster, ClusterOptions, S3, Shape, describing_body, replicas_become_equal, set_number, set_timing, wait_until,
+};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -31,7 +33,7 @@ fn json(cluster: &Cluster, node: &str, words: &[&str]) -> Result<Value> {
 }
 
 fn body(index: usize, round: usize) -> Bytes {
-    format!("object {index} round {round} ").repeat(5_000).into()
+    describing_body(&index.to_string(), round as u64, 90_000)
 }
 
 /// Clients that write and read while nodes change. Each client has its own keys, and remembers the last value of each
@@ -357,7 +359,7 @@ fn has_even_partitions(cluster: &Cluster, names: &[&str], size: &Size) -> Result
 
 async fn write_large_objects(cluster: &Cluster, size: &Size) -> Result<()> {
     const OBJECT_SIZE: usize = 4 << 20;
-    let content = Bytes::from(vec![7; OBJECT_SIZE]);
+    let content = describing_body("object", 0, OBJECT_SIZE);
     for index in 0..size.large_objects {
         let node = ["dc-a-1", "dc-a-2", "dc-a-3"][index % 3];
         cluster.s3(node).put(BUCKET, &format!("large/{index}"), content.clone()).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use meridian_tests::{Cluster, ClusterOptions, Shape, command_at, set_number, set_timing, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, Shape, command_at, describing_body, set_number, set_timing, wait_until};
 use serde_json::Value;
 
 const BUCKET: &str = "kept";
@@ -65,7 +65,7 @@ async fn a_dead_mirror_node_shows_as_risk_stalls_no_new_write_and_verify_names_t
     let a = cluster.s3("dc-a-1");
     a.create_bucket(BUCKET).await?;
     for index in 0..OBJECTS {
-        a.put(BUCKET, &index.to_string(), vec![index as u8; 500_000]).await?;
+        a.put(BUCKET, &index.to_string(), describing_body("object", index as u64, 500_000)).await?;
     }
     let mut status = Value::Null;
     let is_safe = async || {

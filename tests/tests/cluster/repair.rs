@@ -8,7 +8,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use meridian_tests::{
-    Cluster, ClusterOptions, S3, Shape, object_path, replicas_become_equal, set_number, set_timing, wait_until,
+    Cluster, ClusterOptions, S3, Shape, describing_body, object_path, replicas_become_equal, set_number, set_timing,
+    wait_until,
 };
 use serde_json::Value;
 
@@ -22,7 +23,7 @@ fn json(cluster: &Cluster, node: &str, words: &[&str]) -> Result<Value> {
 }
 
 fn body(index: usize) -> Bytes {
-    format!("object {index} ").repeat(50_000).into()
+    describing_body("object", index as u64, 500_000)
 }
 
 async fn write(cluster: &Cluster, range: std::ops::Range<usize>) -> Result<()> {

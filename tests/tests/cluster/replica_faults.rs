@@ -382,7 +382,10 @@ async fn an_idle_volume_that_loses_a_copy_is_sealed_reported_and_repaired() -> R
     cluster.run().await?;
     cluster.s3(NODES[0]).create_bucket("copied").await?;
     for index in 0..12 {
-        cluster.s3(NODES[index % 3]).put("copied", &index.to_string(), vec![index as u8; 100_000]).await?;
+        cluster
+            .s3(NODES[index % 3])
+            .put("copied", &index.to_string(), describing_body("object", index as u64, 100_000))
+            .await?;
     }
     let of = |volume: &Value, place: usize| volume["copies"][place]["node"].as_str().map(str::to_owned);
     let open = volumes(&cluster, NODES[0])?.into_iter().find(|volume| volume["state"] == "open");

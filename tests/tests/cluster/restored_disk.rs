@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use http::Method;
 use meridian_tests::{
-    ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, NOTICE_DEADLINE, ReplicationScreen, Shape, command_at, replicate,
-    volumes, wait_until,
+    ALL, CONVERGE_DEADLINE, Cluster, ClusterOptions, NOTICE_DEADLINE, ReplicationScreen, Shape, command_at,
+    describing_body, replicate, volumes, wait_until,
 };
 use meridian_types::{BucketId, PartitionId, partition_of};
 
@@ -80,7 +80,7 @@ async fn a_datacenter_restored_from_an_old_disk_continues_without_gaps() -> Resu
     cluster.spawn("dc-a")?;
     cluster.wait_ready().await?;
     for number in 0..FORGOTTEN {
-        a.put(BUCKET, &format!("forgotten/{number}"), "x".repeat(100_000 * (number + 1))).await?;
+        a.put(BUCKET, &format!("forgotten/{number}"), describing_body("forgotten", 0, 100_000 * (number + 1))).await?;
     }
     a.delete(BUCKET, "before/0").await?;
     replicate(&cluster, "dc-a", &ALL, &ALL).await?;

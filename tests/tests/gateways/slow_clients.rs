@@ -11,7 +11,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::Method;
 use meridian_sigv4::PayloadHash;
-use meridian_tests::{Cluster, ClusterOptions, OpenLoop, S3, Shape, SlowClients, SlowRequest, object_path};
+use meridian_tests::{
+    Cluster, ClusterOptions, OpenLoop, S3, Shape, SlowClients, SlowRequest, describing_body, object_path,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const MIB: usize = 1 << 20;
@@ -53,7 +55,7 @@ impl Targets {
         let (access_key, secret_key) = cluster.keys();
         let rest = S3::new(&cluster.rest("dc-a"), "dc-a", access_key, secret_key).for_service("meridian");
         s3.create_bucket("slow").await?;
-        s3.put("slow", "film", vec![3; FILM_SIZE]).await?;
+        s3.put("slow", "film", describing_body("film", 0, FILM_SIZE)).await?;
         let encrypted = [("x-amz-server-side-encryption", "AES256")];
         s3.call(Method::PUT, "/slow/sealed", &encrypted, vec![4; FILM_SIZE]).await?.ok()?;
         let blob = assigned(&rest).await?;

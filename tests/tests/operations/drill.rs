@@ -14,7 +14,8 @@ use anyhow::{Context, Result, ensure};
 use http::{Method, StatusCode};
 use meridian_chaos::link_proxy::Direction;
 use meridian_tests::{
-    ALL, Cluster, ClusterOptions, LinkedCluster, S3, Shape, object_path, program, replicate, set_number, wait_until,
+    ALL, Cluster, ClusterOptions, LinkedCluster, S3, Shape, describing_body, object_path, program, replicate,
+    set_number, wait_until,
 };
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -264,7 +265,7 @@ async fn ctrl_c_ends_the_wait_for_replication_after_a_drill() -> Result<()> {
     cluster.s3("dc-a").create_bucket(BUCKET).await?;
     cluster.wait_replicated("dc-b", &[])?;
     for key in 0..3 {
-        cluster.s3("dc-a").put(BUCKET, &key.to_string(), vec![7; 3 << 20]).await?;
+        cluster.s3("dc-a").put(BUCKET, &key.to_string(), describing_body("large", 0, 3 << 20)).await?;
     }
     let directory = cluster.directory().join("reports");
     let mut running = drill(&cluster, &["--for", "1s", "--force", "--dir", directory.to_str().context("UTF-8")?])?;

@@ -14,7 +14,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use meridian_chaos::link_proxy::Direction;
 use meridian_tests::{
-    Cluster, ClusterOptions, LinkedCluster, ReplicationScreen, Shape, command_at, plain_get, sever, wait_until,
+    Cluster, ClusterOptions, LinkedCluster, ReplicationScreen, Shape, command_at, describing_body, plain_get, sever,
+    wait_until,
 };
 use tokio::task::JoinSet;
 
@@ -88,10 +89,10 @@ async fn wait_everywhere(cluster: &Cluster, timeout: Duration) -> Result<Duratio
 async fn upload_burst(cluster: &Cluster, name: &str) -> Result<Duration> {
     let (s3, began) = (cluster.s3("dc-a"), Instant::now());
     for number in 0..60 {
-        s3.put(BUCKET, &format!("{name}/{number}"), vec![number; 4 << 10]).await?;
+        s3.put(BUCKET, &format!("{name}/{number}"), describing_body("small", number, 4 << 10)).await?;
     }
     let small = began.elapsed();
-    s3.put(BUCKET, &format!("{name}/large"), vec![7; 50 << 20]).await?;
+    s3.put(BUCKET, &format!("{name}/large"), describing_body("large", 0, 50 << 20)).await?;
     println!("{name}: 60 small objects in {small:?}, with a large one in {:?}", began.elapsed());
     Ok(began.elapsed())
 }

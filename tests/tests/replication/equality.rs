@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use meridian_tests::{Cluster, ClusterOptions, RowFault, Shape, data_file, spoil_row, volumes, wait_until};
+use meridian_tests::{
+    Cluster, ClusterOptions, RowFault, Shape, data_file, describing_body, spoil_row, volumes, wait_until,
+};
 use serde_json::Value;
 
 const BUCKET: &str = "kept";
@@ -22,7 +24,7 @@ const IN_FIRST_NEEDLE: u64 = 64 + 500;
 const SETTLED: Duration = Duration::from_secs(90);
 
 fn body(index: usize) -> Bytes {
-    format!("object {index:03} ").repeat(500).into()
+    describing_body("object", index as u64, 5500)
 }
 
 fn key(index: usize) -> String {

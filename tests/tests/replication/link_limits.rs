@@ -8,9 +8,8 @@ use std::process::Output;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use meridian_chaos::link_proxy::{Direction, LinkControl};
-use meridian_tests::{Cluster, ClusterOptions, LinkedCluster, Shape, command_at, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, LinkedCluster, Shape, command_at, describing_body, wait_until};
 
 const BUCKET: &str = "limited";
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -47,7 +46,7 @@ async fn a_rate_limited_link_respects_its_limit_and_does_not_slow_others() -> Re
 
     let began = Instant::now();
     for number in 0..OBJECTS {
-        s3.put(BUCKET, &format!("object/{number}"), Bytes::from(vec![7; OBJECT_BYTES])).await?;
+        s3.put(BUCKET, &format!("object/{number}"), describing_body("object", 0, OBJECT_BYTES)).await?;
     }
     reaches(&cluster, "dc-c").await?;
     let free = began.elapsed();

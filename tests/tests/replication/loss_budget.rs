@@ -12,8 +12,8 @@ use anyhow::{Context, Result, ensure};
 use http::{Method, StatusCode};
 use meridian_chaos::link_proxy::LinkControl;
 use meridian_tests::{
-    ClusterOptions, LinkedCluster, Random, ReplicationScreen, Rest, S3, Shape, command_at, object_path, replicate,
-    set_timing, sever, wait_until,
+    ClusterOptions, LinkedCluster, Random, ReplicationScreen, Rest, S3, Shape, command_at, describing_body,
+    object_path, replicate, set_timing, sever, wait_until,
 };
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -233,12 +233,14 @@ async fn a_budget_refuses_to_complete_an_upload_whose_parts_have_no_remote_copy(
     let (a, path) = (linked.cluster.s3("dc-a"), object_path(GUARDED, "parts"));
     let began = a.call(Method::POST, &format!("{path}?uploads"), &[], "").await?.ok()?;
     let upload = began.elements("UploadId").pop().context("an upload")?;
-    let part = a.call(Method::PUT, &format!("{path}?partNumber=1&uploadId={upload}"), &[], vec![7; 1 << 20]).await?;
+    let part = a
+        .call(Method::PUT, &format!("{path}?partNumber=1&uploadId={upload}"), &[], describing_body("large", 0, 1 << 20))
+        .await?;
     let etag = part.ok()?.header("etag").context("an ETag")?.to_owned();
     set(&linked, &["--replication", "100"]).await?;
     set(&linked, &["--max-loss", "5s"]).await?;
     replicate(&linked.cluster, "dc-a", &BOTH, &BOTH).await?;
-    a.put(GUARDED, "mirrored", vec![7; 1 << 20]).await?;
+    a.put(GUARDED, "mirrored", describing_body("large", 0, 1 << 20)).await?;
     let complete = format!(
         "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
     );

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use http::Method;
-use meridian_tests::{Cluster, ClusterOptions, ReplicationScreen, S3, Shape, set_number, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, ReplicationScreen, S3, Shape, describing_body, set_number, wait_until};
 
 const CONFIGURATION: &str = "<ReplicationConfiguration><Role>arn:aws:iam::admin:role/replication</Role>\
     <Rule><ID>all</ID>\
@@ -70,7 +70,7 @@ async fn the_status_shows_a_partly_replicated_write_after_its_datacenter_fails()
         screen.is_ok_and(|shown| !shown.stale)
     };
     wait_until("a report of dc-a", Duration::from_secs(60), has_reported).await?;
-    a.put("photos", "large", vec![7; 12 << 20]).await?;
+    a.put("photos", "large", describing_body("large", 0, 12 << 20)).await?;
     let is_listed = async || b.list("photos", "").await.is_ok_and(|listed| listed.len() == 1);
     wait_until("the row of the object in dc-b", Duration::from_secs(60), is_listed).await?;
     cluster.kill("dc-a")?;

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use http::Method;
-use meridian_tests::{Cluster, ClusterOptions, PowerDisk, S3, Shape, SyncFault, set_number, skipped, wait_until};
+use meridian_tests::{
+    Cluster, ClusterOptions, PowerDisk, S3, Shape, SyncFault, describing_body, set_number, skipped, wait_until,
+};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
@@ -172,7 +173,7 @@ async fn deletes_on_a_full_disk_succeed_and_writes_resume() -> Result<()> {
     s3.put(BUCKET, "kept", "kept").await?;
     fill(disk.path(), "filler", 800 * MIB)?;
 
-    let body = Bytes::from(vec![7; MIB as usize]);
+    let body = describing_body("filling", 0, MIB as usize);
     let write = async |number: usize| s3.put(BUCKET, &number.to_string(), body.clone()).await.is_ok();
     let (mut count, mut written_at) = (0, Instant::now());
     loop {
@@ -253,7 +254,7 @@ async fn replication_to_a_full_disk_resumes_by_itself() -> Result<()> {
     cluster.wait_replicated("dc-b", &[])?;
     let filler = fill(disk.path(), "filler", 300 * MIB)?;
     reports(&cluster, "dc-b", "its disk is full").await?;
-    let body = vec![7; 4 * MIB as usize];
+    let body = describing_body("new", 0, 4 * MIB as usize);
     here.put(BUCKET, "new", body.clone()).await?;
     // dc-b receives the object's metadata but has no room for its bytes, so it fetches the bytes from dc-a to serve the
     // read.

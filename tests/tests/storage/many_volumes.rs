@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, program, set_number, wait_until};
+use meridian_tests::{Cluster, ClusterOptions, Rest, Shape, describing_body, program, set_number, wait_until};
 use serde_json::Value;
 
 const BUCKET: &str = "many";
@@ -75,9 +75,7 @@ fn limited(directory: &Path) -> Result<std::path::PathBuf> {
 }
 
 fn body(index: usize) -> Bytes {
-    let mut body = vec![index as u8; OBJECT_SIZE];
-    body[..8].copy_from_slice(&(index as u64).to_le_bytes());
-    body.into()
+    describing_body("object", index as u64, OBJECT_SIZE)
 }
 
 async fn read(cluster: &Cluster, datacenter: &str, count: usize) -> Result<()> {

@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
 use meridian_tests::{
-    Cluster, ClusterOptions, Shape, data_file, object_path, replicas_become_equal, set_number, volumes, wait_until,
+    Cluster, ClusterOptions, Shape, data_file, describing_body, object_path, replicas_become_equal, set_number,
+    volumes, wait_until,
 };
 use serde_json::Value;
 
@@ -22,7 +23,7 @@ const IN_FIRST_NEEDLE: u64 = 64 + 2000;
 const SETTLED: Duration = Duration::from_secs(90);
 
 fn body(index: usize) -> Bytes {
-    format!("object {index:03} ").repeat(25_000).into()
+    describing_body("object", index as u64, 275_000)
 }
 
 /// Runs `volume verify` in a datacenter. Returns whether all data is intact afterwards, and the command's JSON output.

@@ -89,7 +89,8 @@ async fn crash_during_writes(scene: Scene<'_>, folder: &str) -> Result<()> {
     let _unfinished = put("never", LARGE_BYTES).send_half(scene.0, &scene.node("dc-a")).await?;
     pass(2).await;
     let write = async |number: usize| {
-        let (key, size) = (format!("{folder}/{number}"), 100_000 + number);
+        // Values of these sizes are not compressed.
+        let (key, size) = (format!("{folder}/{number}"), 100_000 + 4 * number);
         sleep(Duration::from_millis(512 - (1 << number))).await;
         scene.send("dc-a", put(&key, size)).await.call.is_done().then_some((key, size))
     };

@@ -174,6 +174,9 @@ pub enum BucketCommand {
         /// The replica code for new objects, such as 110.
         #[arg(long, value_name = "XYZ")]
         replication: Option<ReplicaCode>,
+        /// The storage class of objects that name none.
+        #[arg(long, value_name = "NAME")]
+        class: Option<String>,
         /// The home: the datacenter that accepts all writes, so that conditional writes hold across the whole cluster.
         #[arg(long, value_name = "DATACENTER")]
         home: Option<String>,
@@ -197,6 +200,9 @@ pub enum BucketCommand {
         /// Use the default replica code of the cluster.
         #[arg(long, conflicts_with = "replication", group = "change")]
         default_replication: bool,
+        /// The storage class of new objects that name none.
+        #[arg(long, value_name = "NAME", group = "change")]
+        class: Option<String>,
         /// The home: the datacenter that accepts all writes, or `none` to let every datacenter accept writes. To change
         /// the home, all datacenters must be reachable.
         #[arg(long, value_name = "DATACENTER|none", group = "change")]

@@ -1,5 +1,7 @@
 //! `meridian bucket`: administration of buckets.
 
+mod events;
+
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
@@ -7,9 +9,11 @@ use anyhow::Result;
 use http::Method;
 use meridian_object::ADMINISTRATOR;
 use meridian_replication::short_duration;
-use meridian_rest::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo, UserInfo};
+use meridian_rest::{
+    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo, UserInfo,
+};
 
-use super::events::events;
+use self::events::events;
 use super::inspect::{encode, time_of};
 use super::usage;
 use super::user::show;
@@ -26,9 +30,9 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             let owners = owners(connection, &client, &buckets).await;
             return show(connection, &buckets, || rows_of(&buckets, &owners));
         }
-        BucketCommand::Create { name, owner, replication, home } => {
+        BucketCommand::Create { name, owner, replication, class, home } => {
             let replication = replication.map(|code| code.to_string());
-            let request = BucketRequest { name, owner, replication, home };
+            let request = BucketRequest { name, owner, replication, class, home };
             client.send(Method::POST, "/admin/v1/buckets", Some(&request)).await?
         }
         BucketCommand::Show { name } => client.get(&format!("/admin/v1/buckets/{}", encode(&name))).await?,
@@ -36,6 +40,7 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             name,
             replication,
             default_replication,
+            class,
             home,
             quota,
             quota_objects,
@@ -47,6 +52,10 @@ pub async fn bucket(connection: &ConnectionArgs, command: BucketCommand) -> Resu
             if replication.is_some() || default_replication {
                 let request = BucketChangeRequest { replication: replication.map(|code| code.to_string()) };
                 changed = Some(client.send(Method::PUT, &path, Some(&request)).await?);
+            }
+            if let Some(class) = class {
+                let request = BucketClassRequest { class };
+                changed = Some(client.send(Method::PUT, &format!("{path}/class"), Some(&request)).await?);
             }
             if let Some(home) = home {
                 let request = BucketHomeRequest { home };
@@ -101,6 +110,7 @@ fn rows_of(buckets: &[BucketInfo], owners: &BTreeMap<String, String>) -> Table {
         "REPLICATION",
         "HOME",
         "MAX LOSS",
+        "CLASS",
         "CONFIGURATIONS",
     ]);
     for bucket in buckets {
@@ -116,6 +126,7 @@ fn rows_of(buckets: &[BucketInfo], owners: &BTreeMap<String, String>) -> Table {
             bucket.replication.clone().unwrap_or_else(|| "default".to_owned()),
             bucket.home.clone().unwrap_or_else(|| "every datacenter".to_owned()),
             max_loss(bucket),
+            bucket.class.clone().unwrap_or_else(|| meridian_object::STANDARD_CLASS.to_owned()),
             bucket.configurations.join(", "),
         ]);
     }

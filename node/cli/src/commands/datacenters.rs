@@ -30,7 +30,9 @@ pub async fn datacenter(connection: &ConnectionArgs, command: &DatacenterCommand
         DatacenterCommand::Add(args) => add(connection, args).await,
         DatacenterCommand::Remove(args) => leaving_datacenters::remove(connection, args).await,
         DatacenterCommand::Forget(args) => leaving_datacenters::forget(connection, args).await,
-        DatacenterCommand::LostWrites { name } => super::lost_writes::lost_writes(connection, name).await,
+        DatacenterCommand::LostWrites { name } => {
+            super::leaving_datacenters::lost_writes::lost_writes(connection, name).await
+        }
     }
 }
 

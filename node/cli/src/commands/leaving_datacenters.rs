@@ -6,6 +6,8 @@
 //!
 //! Invariant: no key is reverted before the list of lost writes is on disk.
 
+pub(super) mod lost_writes;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use meridian_replication::{
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::lost_writes::{LostList, time};
+use self::lost_writes::{LostList, time};
 use super::secrets::advise_rotation;
 use super::short_bytes;
 use crate::arguments::ConnectionArgs;

@@ -2,17 +2,17 @@
 //! or S3 endpoints.
 
 mod bucket;
+mod classes;
 mod cluster;
 mod comparison;
 mod datacenters;
+mod disks;
 mod drill;
-mod events;
 mod import;
 mod inspect;
 mod inventory;
 mod kms;
 mod leaving_datacenters;
-mod lost_writes;
 mod membership;
 mod mount;
 mod repair;
@@ -25,9 +25,11 @@ mod verify;
 mod workers;
 
 pub use bucket::bucket;
+pub use classes::class;
 pub use cluster::{init, ready, status};
 pub use comparison::{replication_backlog, replication_verify};
 pub use datacenters::datacenter;
+pub use disks::disk;
 pub use drill::drill;
 pub use import::import;
 pub use inspect::{

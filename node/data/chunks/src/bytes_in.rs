@@ -26,6 +26,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 
 use crate::body::ByteStream;
+use crate::compression;
 use crate::error::ChunkError;
 use crate::incoming::{Gathered, Incoming};
 use crate::md5_lanes::BodyMd5;
@@ -173,6 +174,39 @@ pub fn greatest_stamp(chunks: &[ChunkRef]) -> Timestamp {
     chunks.iter().map(|chunk| chunk.stamp).max().unwrap_or(Timestamp::ZERO)
 }
 
+/// Where and how the chunks of a body are stored.
+#[derive(Debug, Clone, Copy)]
+pub struct BodyStorage {
+    pub code: ReplicaCode,
+    /// Whether the body is compressed if its first block shrinks.
+    pub compresses: bool,
+}
+
+/// The plaintext of a chunk.
+struct NewChunk {
+    data: Bytes,
+    /// The same for all chunks of a body, so that they form runs.
+    compresses: bool,
+    /// The result of `compression::probe`, for the first chunk.
+    probed: Option<Vec<u8>>,
+}
+
+impl NewChunk {
+    /// Returns the bytes to encrypt or to store.
+    async fn encode(self, store: &ChunkStore) -> Result<Bytes, ChunkError> {
+        let Self { data, compresses, probed } = self;
+        if !compresses {
+            return Ok(data);
+        }
+        if data.len() <= compression::BLOCK_SIZE {
+            return Ok(compression::compress(&data, probed).into());
+        }
+        let _turn = store.compressions.acquire().await;
+        let compressed = meridian_env::spawn_blocking(move || compression::compress(&data, probed).into()).await;
+        compressed.map_err(|error| ChunkError::Storage(format!("a compression ended early: {error}")))
+    }
+}
+
 /// How a body's chunks are encrypted.
 #[derive(Clone)]
 pub struct BodyCipher {
@@ -182,9 +216,13 @@ pub struct BodyCipher {
 }
 
 impl BodyCipher {
-    fn seal(&self, fid: Fid, index: u32, data: &[u8]) -> Bytes {
-        let length = u32::try_from(data.len()).expect("a chunk is at most CHUNK_SIZE_MAX");
-        Bytes::from(self.key.chunk(ChunkPosition { fid, part: self.part, index }, length).seal(data))
+    /// `length` is that of the plaintext.
+    fn seal(&self, fid: Fid, index: u32, data: &[u8], (length, is_compressed): (u32, bool)) -> Bytes {
+        let place = ChunkPosition { fid, part: self.part, index };
+        Bytes::from(match is_compressed {
+            true => compression::seal(data, length, &self.key, place),
+            false => self.key.chunk(place, length).seal(data),
+        })
     }
 }
 
@@ -226,10 +264,12 @@ async fn append_chunk(
     store: Arc<ChunkStore>,
     code: ReplicaCode,
     mut name: Option<Fid>,
-    data: Bytes,
+    chunk: NewChunk,
     cipher: Option<(BodyCipher, u32)>,
     _permit: OwnedSemaphorePermit,
 ) -> Result<ChunkRef, ChunkError> {
+    let (plain_length, is_compressed) = (chunk.data.len() as u32, chunk.compresses);
+    let data = chunk.encode(&store).await?;
     for _ in 0..APPEND_ATTEMPTS_MAX {
         let fid = match name.take() {
             Some(name) => name,
@@ -240,7 +280,7 @@ async fn append_chunk(
         };
         let volume = fid.volume;
         let stored = match &cipher {
-            Some((cipher, index)) => cipher.seal(fid, *index, &data),
+            Some((cipher, index)) => cipher.seal(fid, *index, &data, (plain_length, is_compressed)),
             None => data.clone(),
         };
         let length = u32::try_from(stored.len()).expect("a chunk is at most CHUNK_SIZE_MAX and its tags");
@@ -248,7 +288,8 @@ async fn append_chunk(
         match tokio::time::timeout(APPEND_WAIT, append).await {
             Ok(Ok(appended)) => {
                 let (end_offset, stamp) = (appended.end_offset, appended.stamp);
-                return Ok(ChunkRef { fid, whole_before: 0, length, end_offset, stamp });
+                let (length, compressed) = if is_compressed { (plain_length, Some(length)) } else { (length, None) };
+                return Ok(ChunkRef { fid, whole_before: 0, length, compressed, end_offset, stamp });
             }
             Ok(Err(error)) if error.take_another() => {
                 tracing::warn!(%volume, %error, "an append failed; taking another volume");
@@ -295,7 +336,7 @@ impl ChunkStore {
     #[boxed]
     pub async fn store_body(
         self: &Arc<Self>,
-        code: ReplicaCode,
+        storage: BodyStorage,
         body: ByteStream,
         length: Option<u64>,
         size_max: u64,
@@ -311,7 +352,7 @@ impl ChunkStore {
         let mut chunks = UncommittedChunks::new(self, cipher.is_some());
         let mut names = Names::default();
         let mut size = 0u64;
-        let mut index = 0;
+        let (mut index, BodyStorage { code, mut compresses }) = (0, storage);
         loop {
             let left = length.map_or(CHUNK_SIZE_MAX as u64, |length| length - size);
             let wanted = usize::try_from(left).unwrap_or(CHUNK_SIZE_MAX).min(CHUNK_SIZE_MAX);
@@ -337,7 +378,10 @@ impl ChunkStore {
                 None => index as usize,
             };
             let name = names.take(self, code, more).await;
-            let append = append_chunk(Arc::clone(self), code, name, data, sealed, permit);
+            let probed = (compresses && index == 0).then(|| compression::probe(&data)).flatten();
+            compresses &= index > 0 || probed.is_some();
+            let append =
+                append_chunk(Arc::clone(self), code, name, NewChunk { data, compresses, probed }, sealed, permit);
             let span = if index < CHUNKS_TRACED_MAX { parent.child("append") } else { Span::none() };
             let append = match span.is_on() {
                 true => Either::Left(append.instrument(span).boxed()),

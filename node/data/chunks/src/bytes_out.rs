@@ -20,12 +20,13 @@ use meridian_boxed::boxed;
 use meridian_cipher::{BLOCK_SIZE, ChunkPosition, DataKey, Window, plain_length, window};
 use meridian_index::{ChunkRef, PartSize};
 use meridian_types::limits::CHUNK_SIZE_MAX;
-use meridian_types::{Fid, NeedleKey};
-use tokio::sync::OwnedSemaphorePermit;
+use meridian_types::{Fid, NeedleKey, Planted};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::body::{ByteStream, StreamError};
+use crate::compression::{self, BlockTable};
 use crate::error::ChunkError;
 use crate::memory::{SMALL_SIZE_MAX, reserved, trim};
 use crate::remote::RemoteError;
@@ -73,9 +74,20 @@ pub trait ReadLease: Send {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Piece {
     fid: Fid,
-    /// The byte range within the needle's stored data.
+    /// The byte range within the needle's stored data, or within the plaintext of a compressed chunk.
     range: Range<u32>,
     sealed: Option<SealedPiece>,
+    compressed: Option<Arc<CompressedChunk>>,
+}
+
+/// What the pieces of a compressed chunk share.
+#[derive(Debug, PartialEq, Eq)]
+struct CompressedChunk {
+    place: ChunkPosition,
+    plain_length: u32,
+    /// The length of the needle's data. It is known for the last chunk of a run.
+    stored_length: Option<u32>,
+    table: OnceCell<BlockTable>,
 }
 
 /// What is needed to decrypt a piece.
@@ -248,6 +260,8 @@ struct Pieces {
     /// The range that is not yet split into pieces.
     range: Range<u64>,
     is_sealed: bool,
+    /// The compressed chunk of the previous piece.
+    compressed: Option<Arc<CompressedChunk>>,
 }
 
 impl Pieces {
@@ -256,7 +270,7 @@ impl Pieces {
         let mut places = Places::new(source.parts);
         let mut start = 0u64;
         for chunk in source.chunks {
-            let last_length = match &source.key {
+            let last_length = match source.key.as_ref().filter(|_| chunk.compressed.is_none()) {
                 None => chunk.length,
                 Some(_) => {
                     plain_length(chunk.length).ok_or_else(|| damaged("an encrypted chunk has an invalid length"))?
@@ -273,7 +287,7 @@ impl Pieces {
             // The row's size exceeds its chunks. Fail instead of returning a short body.
             return Err(ChunkError::Storage(format!("the row has chunks for {start} bytes, {} are needed", range.end)));
         }
-        Ok(Self { spans: spans.into_iter(), range, is_sealed: source.key.is_some() })
+        Ok(Self { spans: spans.into_iter(), range, is_sealed: source.key.is_some(), compressed: None })
     }
 
     fn is_empty(&self) -> bool {
@@ -310,17 +324,17 @@ impl Pieces {
         // Both offsets are within the chunk, whose length is a u32.
         let (from, to) = ((at - start) as u32, (self.range.end - start).min(u64::from(length)) as u32);
         let fid = Fid { key: NeedleKey(span.chunk.fid.key.0 + number), ..span.chunk.fid };
-        let (next, sealed) = match self.is_sealed {
-            false => (end_of_step(from, step).min(to), None),
-            true => (
-                end_of_blocks(from, step).min(to),
-                Some(ChunkPosition { fid, part: span.part, index: span.index + number as u32 }),
-            ),
-        };
+        let place = ChunkPosition { fid, part: span.part, index: span.index + number as u32 };
+        let is_sealed = self.is_sealed && span.chunk.compressed.is_none();
+        let next = if is_sealed { end_of_blocks(from, step) } else { end_of_step(from, step) }.min(to);
         self.range.start = start + u64::from(next);
-        Some(match sealed {
-            None => Piece { fid, range: from..next, sealed: None },
-            Some(place) => sealed_piece(place, from..next, length),
+        self.compressed = self.compressed.take().filter(|chunk| chunk.place == place).or_else(|| {
+            let stored_length = Some(span.chunk.compressed?).filter(|_| is_last);
+            Some(Arc::new(CompressedChunk { place, plain_length: length, stored_length, table: OnceCell::new() }))
+        });
+        Some(match is_sealed {
+            false => Piece { fid, range: from..next, sealed: None, compressed: self.compressed.clone() },
+            true => sealed_piece(place, from..next, length),
         })
     }
 }
@@ -343,7 +357,7 @@ fn end_of_blocks(from: u32, step: u32) -> u32 {
 fn sealed_piece(place: ChunkPosition, range: Range<u32>, chunk_length: u32) -> Piece {
     let window = window(range, chunk_length).expect("a piece has some bytes of its chunk");
     let (fid, range) = (place.fid, window.stored.clone());
-    Piece { fid, range, sealed: Some(SealedPiece { place, chunk_length, window }) }
+    Piece { fid, range, sealed: Some(SealedPiece { place, chunk_length, window }), compressed: None }
 }
 
 fn damaged(what: &str) -> ChunkError {
@@ -435,36 +449,82 @@ impl ChunkStore {
         Ok(reserved(bytes, permit))
     }
 
-    /// Reads a piece from a replica or mirror in this datacenter. If that fails, reads it from another datacenter.
+    /// Returns the plaintext of a piece.
     async fn read_bytes(&self, piece: Piece, key: Option<&DataKey>) -> Result<Bytes, ChunkError> {
-        let size = piece.size();
-        let bytes = match self.replicas.read(piece.fid, piece.range.clone()).await {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                // The needle has not arrived here yet, or is damaged. Try another datacenter. If that fails too, the
-                // client gets an error, and never wrong bytes (promise 8 in docs/rules.md).
-                tracing::debug!(fid = ?piece.fid, %error, "reading bytes from another datacenter");
-                Box::pin(self.fetch_piece(&piece)).await?
-            }
-        };
-        if bytes.len() != size {
-            return Err(ChunkError::Storage(format!("read {} bytes of {:?}, expected {size}", bytes.len(), piece.fid)));
+        if let Some(chunk) = &piece.compressed {
+            return Box::pin(self.read_compressed(chunk, piece.range, key)).await.map(Bytes::from);
         }
+        let bytes = self.read_stored(piece.fid, piece.range).await?;
+        let looks_compressed = || bytes.get(..5).is_some_and(|table| BlockTable::decode(table, 1, None).is_ok());
         match (&piece.sealed, key) {
+            (None, _) if Planted::CompressionGuessedFromBytes.is_enabled() && looks_compressed() => {
+                Ok(bytes.slice(5..))
+            }
             (None, _) => Ok(bytes),
             (Some(sealed), Some(key)) => Ok(Bytes::from(sealed.open(key, &bytes)?)),
             (Some(_), None) => Err(damaged("encrypted bytes without a key")),
         }
     }
 
-    async fn fetch_piece(&self, piece: &Piece) -> Result<Bytes, ChunkError> {
-        match tokio::time::timeout(REMOTE_WAIT, self.remote.fetch(piece.fid, piece.range.clone())).await {
+    /// The table costs a read of its own, once for each chunk, unless the whole needle is needed or is small.
+    async fn read_compressed(
+        &self,
+        chunk: &CompressedChunk,
+        plain: Range<u32>,
+        key: Option<&DataKey>,
+    ) -> Result<Vec<u8>, ChunkError> {
+        let (fid, sealing) = (chunk.place.fid, key.map(|key| (key, chunk.place)));
+        let is_all = plain == (0..chunk.plain_length);
+        let whole = match chunk.stored_length.filter(|length| is_all || *length <= SMALL_SIZE_MAX as u32) {
+            Some(length) => Some(self.read_stored(fid, 0..length).await?),
+            None => None,
+        };
+        let table = match chunk.table.get() {
+            Some(table) => table,
+            None => {
+                let range = 0..BlockTable::stored_length(chunk.plain_length, key.is_some());
+                let stored = self.read_unless_held(fid, range, whole.as_ref()).await?;
+                let table = BlockTable::decode(&stored, chunk.plain_length, sealing)?;
+                chunk.table.get_or_init(|| std::future::ready(table)).await
+            }
+        };
+        table.read(&plain, &self.read_unless_held(fid, table.stored_range(&plain), whole.as_ref()).await?, sealing)
+    }
+
+    async fn read_unless_held(&self, fid: Fid, range: Range<u32>, whole: Option<&Bytes>) -> Result<Bytes, ChunkError> {
+        match whole {
+            Some(whole) if whole.len() < range.end as usize => Err(compression::damaged()),
+            Some(whole) => Ok(whole.slice(range.start as usize..range.end as usize)),
+            None => self.read_stored(fid, range).await,
+        }
+    }
+
+    /// Reads bytes of a needle from a replica or mirror in this datacenter, or else from another datacenter.
+    async fn read_stored(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ChunkError> {
+        let size = range.len();
+        let bytes = match self.replicas.read(fid, range.clone()).await {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                // The needle has not arrived here yet, or is damaged. Try another datacenter. If that fails too, the
+                // client gets an error, and never wrong bytes (promise 8 in docs/rules.md).
+                tracing::debug!(?fid, %error, "reading bytes from another datacenter");
+                Box::pin(self.fetch(fid, range)).await?
+            }
+        };
+        if bytes.len() != size {
+            return Err(ChunkError::Storage(format!("read {} bytes of {fid:?}, expected {size}", bytes.len())));
+        }
+        Ok(bytes)
+    }
+
+    async fn fetch(&self, fid: Fid, range: Range<u32>) -> Result<Bytes, ChunkError> {
+        match tokio::time::timeout(REMOTE_WAIT, self.remote.fetch(fid, range)).await {
             Ok(Ok(bytes)) => Ok(bytes),
             Ok(Err(error @ (RemoteError::Unreachable { .. } | RemoteError::NotFound { .. }))) => {
                 Err(ChunkError::unavailable(format!("the object's bytes are not here: {error}")))
             }
             Err(_) => {
-                let datacenter = piece.fid.volume.datacenter();
+                let datacenter = fid.volume.datacenter();
                 let reason = format!("the object's bytes are not here, and datacenter {datacenter} is too slow");
                 Err(ChunkError::unavailable(reason))
             }
@@ -481,7 +541,7 @@ mod tests {
     fn chunk(key: u64, length: u32) -> ChunkRef {
         let volume = VolumeId::new(1, DatacenterId::new(1).unwrap()).unwrap();
         let fid = Fid { volume, key: NeedleKey(key), cookie: Cookie(1) };
-        ChunkRef { fid, whole_before: 0, length, end_offset: 0, stamp: Timestamp::ZERO }
+        ChunkRef { fid, whole_before: 0, compressed: None, length, end_offset: 0, stamp: Timestamp::ZERO }
     }
 
     fn pieces_of(source: &Source<'_>, range: &Range<u64>, step: u32) -> Result<Vec<Piece>, ChunkError> {

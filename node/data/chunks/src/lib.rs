@@ -7,6 +7,7 @@
 mod body;
 mod bytes_in;
 mod bytes_out;
+mod compression;
 mod error;
 mod incoming;
 mod md5_lanes;
@@ -16,8 +17,9 @@ mod spool;
 mod store;
 
 pub use body::{ByteStream, StreamError};
-pub use bytes_in::{BodyCipher, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp};
+pub use bytes_in::{BodyCipher, BodyStorage, ProposedChunks, StoredBody, UncommittedChunks, greatest_stamp};
 pub use bytes_out::{ReadLease, Source};
+pub use compression::is_compressed_already;
 pub use error::ChunkError;
 pub use incoming::Gathered;
 pub use memory::{SMALL_SIZE_MAX, reserved, trim};

@@ -21,6 +21,9 @@ use crate::spool::Spool;
 /// is refused if the budget is too small for it.
 const CHUNK_BUDGET_BYTES_MIN: usize = 2 * CHUNK_SIZE_MAX + UNHASHED_SIZE_MAX;
 
+/// At most this many chunks are compressed at once. Meanwhile each takes up to 4 MiB beyond the budget.
+const COMPRESSIONS_MAX: usize = 8;
+
 /// Stores streams as chunks in volumes (`store_body`), and reads them again (`open_stream`).
 pub struct ChunkStore {
     pub(crate) replicas: Replicas,
@@ -28,6 +31,7 @@ pub struct ChunkStore {
     pub(crate) remote: Arc<dyn RemoteChunks>,
     pub(crate) memory: TransferMemory,
     pub(crate) spool: Arc<Spool>,
+    pub(crate) compressions: Semaphore,
 }
 
 impl ChunkStore {
@@ -40,7 +44,7 @@ impl ChunkStore {
         remote: Arc<dyn RemoteChunks>,
     ) -> Arc<Self> {
         let memory = TransferMemory::new(budget_bytes.clamp(CHUNK_BUDGET_BYTES_MIN, Semaphore::MAX_PERMITS));
-        Arc::new(Self { replicas, control, remote, memory, spool })
+        Arc::new(Self { replicas, control, remote, memory, spool, compressions: Semaphore::new(COMPRESSIONS_MAX) })
     }
 
     /// The free transfer memory: the sum over the budgets for small and for large buffers.

@@ -73,6 +73,7 @@ impl Maintenance {
             }
         }
         self.writable.leave_full_disk();
+        self.writable.retire_unusable();
         if self.space.is_level_in_force() && !self.proposing.registry().repair.paused {
             self.writable.leave_garbage();
         }
@@ -82,7 +83,6 @@ impl Maintenance {
         if let Err(error) = grown {
             failed(error, "could not create a spare volume");
         }
-        self.writable.retire_missing();
         self.local_wake.notify_one();
         if self.keys.wants_more()
             && let Err(error) = self.keys.lease_keys().await

@@ -11,9 +11,10 @@ pub(crate) mod datacenters;
 pub(crate) mod liveness;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use meridian_index::ClassList;
 use meridian_replicas::Replicas;
 use meridian_topology::{LocalSet, Node, PlacementError, Policy, Tree};
 use meridian_types::{DatacenterId, DatacenterName, NodeId, ReplicaCode};
@@ -39,6 +40,9 @@ const FREE_BYTES_STEP: u64 = 256 << 20;
 /// score is this constant minus its number of replicas. One `FREE_BYTES_STEP` outweighs the highest score.
 const REPLICAS_COUNTED_MAX: u64 = 1 << 20;
 
+/// Returns the storage classes that this node knows.
+pub(crate) type ClassSource = Box<dyn Fn() -> Arc<ClassList> + Send + Sync>;
+
 /// This node's view of the datacenter for placement.
 pub(crate) struct PlacementView {
     datacenter: (DatacenterId, DatacenterName),
@@ -48,6 +52,7 @@ pub(crate) struct PlacementView {
     replicas: Replicas,
     suspects: Mutex<BTreeMap<NodeId, Instant>>,
     datacenters: RwLock<Arc<KnownDatacenters>>,
+    classes: OnceLock<ClassSource>,
 }
 
 impl PlacementView {
@@ -60,7 +65,7 @@ impl PlacementView {
     ) -> Self {
         let known = KnownDatacenters { all: members.clone(), members, ..KnownDatacenters::default() };
         let datacenters = RwLock::new(Arc::new(known));
-        Self { datacenter, node, liveness, replicas, suspects: Mutex::default(), datacenters }
+        Self { datacenter, node, liveness, replicas, suspects: Mutex::default(), datacenters, classes: OnceLock::new() }
     }
 
     pub(crate) fn datacenter(&self) -> DatacenterId {
@@ -87,7 +92,23 @@ impl PlacementView {
     /// Returns `class` with a replica code that can be met now. If a datacenter has left the cluster, is leaving or was
     /// lost, the returned code may require fewer mirrors than the original code.
     pub(crate) fn possible(&self, class: VolumeClass) -> VolumeClass {
-        VolumeClass { code: self.datacenters.read().possible(class.code), ..class }
+        let code = self.datacenters_of(class.code).map_or(class.code, |known| known.possible(class.code));
+        VolumeClass { code, ..class }
+    }
+
+    pub(crate) fn attach_classes(&self, classes: ClassSource) {
+        let _ = self.classes.set(classes);
+    }
+
+    /// The datacenters as the storage class of a volume sees them. `None` while that class is not known here.
+    pub(crate) fn datacenters_of(&self, code: ReplicaCode) -> Option<Arc<KnownDatacenters>> {
+        let known = self.datacenters();
+        if code.class().is_none() {
+            return Some(known);
+        }
+        let classes = self.classes.get()?();
+        let named = &classes.of(code)?.settings.datacenters;
+        Some(if named.is_empty() { known } else { Arc::new(known.only(named, self.datacenter())) })
     }
 
     /// Marks a node that failed to create a file as suspect.

@@ -216,6 +216,9 @@ impl RepairPlanner {
             };
             (node.id, seen)
         });
+        let nodes: BTreeMap<NodeId, RepairNode> = nodes.collect();
+        let full = nodes.iter().filter(|(_, node)| node.free_bytes == 0 && node.standing == Standing::Live);
+        let stranded = full.flat_map(|(id, _)| self.writable.incomplete_files(*id).into_iter().map(|it| (it, *id)));
         let mirrors = repair_mirrors(registry);
         let copies = registry.copies.values();
         let replaced = registry.replaced_files.iter().map(|file| meridian_topology::ReplacedFile {
@@ -225,7 +228,8 @@ impl RepairPlanner {
             dropped: file.dropped,
         });
         RepairState {
-            nodes: nodes.collect(),
+            stranded: stranded.collect(),
+            nodes,
             volumes: registry.volumes.iter().filter_map(repair_volume).collect(),
             mirrors: mirrors.collect(),
             copies: copies

@@ -110,6 +110,7 @@ impl Space {
             searched.insert(volume, (state.space.deleted_bytes, Instant::now()));
             match self.free(volume).await {
                 Ok(()) => {}
+                Err(VolumeError::Moving(_)) => _ = searched.remove(&volume),
                 Err(VolumeError::NoSuchVolume(_) | VolumeError::ShuttingDown) => {} // it was dropped meanwhile
                 Err(error) => {
                     tracing::warn!(%volume, %error, "could not free the space of deleted data yet");

@@ -27,7 +27,7 @@ use meridian_env::stop_point;
 use meridian_replicas::{PeerError, Refusal as PeerRefusal, ReplicaError, Replicas};
 use meridian_topology::{FileCensus, Policy};
 use meridian_types::{Epoch, NodeId, Planted, ReplicaCode, VolumeId};
-use meridian_volume::{VOLUME_HEADER_SIZE, VolumeSet, VolumeStatus};
+use meridian_volume::{VOLUME_HEADER_SIZE, VolumeError, VolumeSet, VolumeStatus};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -126,8 +126,11 @@ impl Writable {
     }
 
     /// Whether the local file of a volume must be kept although it was dropped here. While the node starts, this is not
-    /// known yet, so all mirrors are kept.
+    /// known yet, so all mirrors are kept. The same holds while a failed disk may return with one.
     pub(crate) fn must_keep(&self, volume: VolumeId) -> bool {
+        if volume.datacenter() != self.place.datacenter() && self.files.has_failed_disk() {
+            return true;
+        }
         let is_mirror = self.files.state(volume).is_some_and(|state| state.mirror);
         is_mirror && self.known.get().is_none_or(|known| known.has_last_bytes(volume))
     }
@@ -153,7 +156,7 @@ impl Writable {
 
     /// Whether this node's disk has room for appends to a volume. Always true if the volume has no file on this node.
     pub(crate) fn has_room(&self, volume: VolumeId) -> bool {
-        self.files.role(volume).is_none() || self.files.has_room()
+        self.files.has_room_for(volume)
     }
 
     /// Creates a volume to write to, unless another task has just created one. After a temporary failure, retries until
@@ -257,16 +260,23 @@ impl Writable {
         self.leased.lock().open.retain(|class, volumes| class.ttl_ms.is_none() || !volumes.is_empty());
     }
 
-    /// Retires an open volume if this node is one of its secondaries and the local file is missing. The data is then
-    /// copied from the other replicas (`repair::local`).
-    pub(crate) fn retire_missing(&self) {
+    /// Retires an open volume if its file on this node is missing or has failed, or if its disk is full while another
+    /// one has room. Missing data is then copied from the other replicas (`repair::local`).
+    pub(crate) fn retire_unusable(&self) {
         let registry = self.proposing.registry();
         let open = registry.volumes.iter().filter(|record| record.state == VolumeState::Open);
-        for record in open.filter(|record| record.secondaries.contains(&self.proposing.node())) {
-            if self.files.role(record.id).is_none() && self.leased.lock().retiring.insert(record.id) {
-                tracing::error!(volume = %record.id, "the file of an open volume is gone here; sealing the volume");
+        for volume in open.filter(|record| record.is_on(self.proposing.node())).map(|record| record.id) {
+            let is_cramped = !self.files.has_room_for(volume) && self.files.has_room();
+            if is_cramped || self.files.state(volume).is_none_or(|file| file.failed.is_some()) {
+                tracing::warn!(%volume, "the file of an open volume takes no appends here; sealing the volume");
+                self.retire_orphans(vec![volume]);
             }
         }
+    }
+
+    /// See `CommittedLengths::incomplete_files`. Empty while the node starts.
+    pub(crate) fn incomplete_files(&self, node: NodeId) -> Vec<VolumeId> {
+        self.known.get().map(|known| known.incomplete_files(node)).unwrap_or_default()
     }
 
     /// Seals the retired volumes, several at once, because each seal may wait for seconds for a silent replica. A
@@ -446,7 +456,12 @@ impl Writable {
                 false => missing.into(),
             })?;
         let (owner, policy) = (self.place.datacenter(), Policy::new(code, 0));
-        let mirrors = policy.select_mirrors(&self.place.datacenters().members, owner, registry.state.next_volume)?;
+        let unknown = || ControlError::NoWritableVolume { code, reason: "its class is not known here yet".to_owned() };
+        let known = self.place.datacenters_of(code).ok_or_else(unknown)?;
+        let mirrors = match &known.named {
+            Some(named) => named.iter().copied().collect(),
+            None => policy.select_mirrors(&known.members, owner, registry.state.next_volume)?,
+        };
         let command = |created| {
             let (primary, secondaries, mirrors) = (set.primary, set.secondaries.clone(), mirrors.clone());
             match class.ttl_ms {
@@ -535,7 +550,7 @@ impl Writable {
     /// Determines the final length of a volume that is being sealed. The length comes from the replicas, or from the
     /// mirrors if no complete replica is left.
     async fn end_of(&self, registry: &Registry, record: &VolumeRecord, is_sole: bool) -> Result<u64, ControlError> {
-        if registry.has_lost(record, &[]) {
+        if registry.has_lost(record, &[], &[]) {
             return self.mirrored(record.id).await;
         }
         if self.known.get().is_none() && !(is_sole && record.mirrors.is_empty()) {
@@ -545,10 +560,11 @@ impl Writable {
         }
         match self.fence(record.id, record.epoch, is_sole).await {
             Err(ControlError::Replica(ReplicaError::Sealing { source, .. }))
-                if registry.has_lost(record, &source.short) =>
+                if registry.has_lost(record, &source.short, &source.lost) =>
             {
                 self.mirrored(record.id).await
             }
+            Err(ControlError::Volume(VolumeError::Lost(_))) => self.mirrored(record.id).await,
             fenced => fenced,
         }
     }
@@ -584,13 +600,15 @@ impl Writable {
         Ok(length.max(VOLUME_HEADER_SIZE))
     }
 
-    /// Brings this node's replica of a sealed volume to its final length. Bytes that only lost nodes had are given up.
+    /// Brings this node's replica of a sealed volume to its final length. Unacknowledged bytes that only lost nodes or
+    /// disks had are given up.
     pub(crate) async fn complete(&self, volume: VolumeId) -> Result<(), ControlError> {
         let Err(error) = self.replicas.copy_here(volume).await else { return Ok(()) };
         let registry = self.proposing.registry();
         let holders = registry.volume(volume).into_iter().flat_map(VolumeRecord::replicas);
         let lost: Vec<NodeId> = holders.filter(|node| registry.lost_nodes.contains(node)).collect();
-        if let Some(known) = self.known.get().filter(|_| !lost.is_empty() && !Planted::LostTailAwaited.is_enabled()) {
+        let took_appends = self.files.state(volume).is_some_and(|file| file.fenced);
+        if let Some(known) = self.known.get().filter(|_| took_appends && !Planted::LostTailAwaited.is_enabled()) {
             let mirrored = known.mirrored(volume).await.map_err(|reason| ControlError::Adoption { volume, reason })?;
             if self.replicas.give_up_rest(volume, &lost, mirrored).await.map_err(replica_error)? {
                 return Ok(());

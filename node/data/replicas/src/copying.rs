@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::call::Verb;
 use crate::directory::{MirrorReader, Placement, Stage};
-use crate::error::ReplicaError;
+use crate::error::{PeerError, Refusal, ReplicaError};
 use crate::primary_replica::BATCH_SIZE_MAX;
 use crate::protocol::WINDOW_BYTES_MAX;
 use crate::protocol::sealing::FenceResponse;
@@ -65,7 +65,7 @@ impl Replicas {
         }
     }
 
-    /// Completes the local replica with a gap if only `lost` nodes had the rest of the volume (`lost-node-seals`).
+    /// Completes the local replica with a gap if at most `lost` nodes have the rest of the volume (`lost-node-seals`).
     /// Returns whether it did. `mirrored` is the length of the longest mirror. Call it after `copy_here` has failed.
     ///
     /// A seal that does not reach a replica may include appends that the replica never received. They were not
@@ -87,13 +87,13 @@ impl Replicas {
         for node in inner.others(&placement).into_iter().filter(|node| !lost.contains(node)) {
             let has_no_more = match inner.fence_at(&placement, node).await {
                 FenceResponse::Report { length, .. } => length <= end,
-                _ => inner.piece(Source::Node(node), &placement, end, 1).await.is_ok_and(|more| more.is_empty()),
+                _ => inner.has_nothing_from(node, &placement, end).await,
             };
             if !has_no_more {
                 return Ok(false);
             }
         }
-        tracing::warn!(%volume, end, length, "only a lost node had the end of a volume; it is replaced by a gap");
+        tracing::warn!(%volume, end, length, "no node has the end of a volume; it is replaced by a gap");
         inner.begin_filling(&placement).await?;
         inner.volumes.fill_with_gap(volume, end..length).await?;
         inner.volumes.seal_at(volume, placement.epoch, length).await?;
@@ -121,6 +121,15 @@ impl Inner {
         let is_replica = |placement: Placement| placement.replicas().any(|node| node == self.config.local.node);
         self.volumes.state(volume).is_some_and(|status| status.filling)
             && !self.peers.placement(volume).is_some_and(is_replica)
+    }
+
+    /// Whether a node confirms that it has no byte from `offset` on. After the failure of a disk, it may have no file.
+    async fn has_nothing_from(&self, node: NodeId, placement: &Placement, offset: u64) -> bool {
+        let limits = (1, self.config.timings.call_max + PIECE_GRACE);
+        match self.peers.request(node, placement, Verb::Range { offset, length: 1 }, &[], limits).await {
+            Ok(more) => more.is_empty(),
+            Err(error) => matches!(error, PeerError::Refused { refusal: Refusal::NoSuchVolume(_), .. }),
+        }
     }
 
     /// Returns the offset of the first missing byte.
@@ -208,7 +217,7 @@ impl Inner {
     /// Returns the sources in the order in which they are tried: first the other replicas of this datacenter, then the
     /// mirrors.
     pub(crate) fn sources(&self, placement: &Placement) -> Vec<Source> {
-        let has_mirrors = placement.code.other_datacenters() > 0 && self.mirrors.get().is_some();
+        let has_mirrors = placement.code.may_have_mirrors() && self.mirrors.get().is_some();
         let nodes = self.others(placement).into_iter().map(Source::Node);
         nodes.chain(has_mirrors.then_some(Source::Mirrors)).collect()
     }

@@ -114,6 +114,7 @@ impl Inner {
         };
         match report {
             Ok(FenceReport { epoch, length, committed }) => FenceResponse::Report { epoch, length, committed },
+            Err(Refusal::Lost) => FenceResponse::Lost,
             Err(refusal) => FenceResponse::Incomplete { reason: refusal.to_string() },
         }
     }
@@ -146,6 +147,7 @@ impl From<&VolumeError> for Refusal {
                 Self::WrongEpoch { current: *current, requested: *requested }
             }
             VolumeError::Incomplete { .. } | VolumeError::Filling(_) => Self::Incomplete(error.to_string()),
+            VolumeError::Lost(_) => Self::Lost,
             error if error.take_another() => Self::TakeAnother(error.to_string()),
             error => Self::Failed(error.to_string()),
         }

@@ -117,6 +117,8 @@ pub enum Refusal {
     Protocol(Refused),
     #[error("the replica is incomplete: {0}")]
     Incomplete(String),
+    #[error("its file was lost with a disk")]
+    Lost,
     /// The append may succeed in another volume.
     #[error("{0}")]
     TakeAnother(String),

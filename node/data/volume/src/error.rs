@@ -73,6 +73,13 @@ pub enum VolumeError {
     FileMissing(VolumeId),
     #[error("open volume file {file}: {reason}")]
     BadFile { file: String, reason: String },
+    #[error("volume {0} is moving to another disk")]
+    Moving(VolumeId),
+    #[error("the file of volume {0} was lost with its disk")]
+    Lost(VolumeId),
+    /// A data disk can't be used or changed as requested.
+    #[error("{0}")]
+    DiskRefused(String),
     #[error(transparent)]
     Disk(#[from] DiskError),
     #[error("the volumes are shutting down")]

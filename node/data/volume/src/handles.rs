@@ -54,6 +54,8 @@ handle! {
         fn growing_lengths() -> BTreeMap<VolumeId, u64>;
         fn growing_bytes() -> u64;
         fn sealed_lengths() -> Vec<(VolumeId, FileGeneration, u64)>;
+        fn replacements() -> u64;
+        fn has_failed_disk() -> bool;
         fn has_room() -> bool;
         fn changed() -> watch::Receiver<u64>;
     }

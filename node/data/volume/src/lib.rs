@@ -15,6 +15,7 @@
 //! - Bytes are verified before they are returned. Bytes that fail their checksum are reported as damaged and stay in
 //!   the file. The only exception is a torn write that a crash left at the end of the file. Such a write is cut off.
 
+mod disks;
 mod error;
 mod format;
 mod handles;
@@ -31,8 +32,10 @@ pub use handles::{FileChecks, GrowingFiles, NeedleLists, VolumeStates};
 pub use layout::VolumeLayout;
 pub use set::VolumeSet;
 pub use set::check::{CheckedPart, VolumeCheck};
+pub use set::data_disks::{DISKS_MAX, DiskSetup, DiskStatus};
 pub use set::delete_sets::DeleteCount;
 pub use set::live_needles::NeedleSum;
+pub use set::moving::DiskMove;
 pub use set::unknown_needles::{UnknownNeedle, UnknownNeedles};
 pub use status::{
     Appended, DamagedRange, FenceReport, ReplicaRole, VolumeHeader, VolumeOptions, VolumeSpace, VolumeStatus,

@@ -1,4 +1,4 @@
-//! The interface of this crate: all volumes on a node's disk, both this datacenter's own volumes and mirrors.
+//! The interface of this crate: all volumes on a node's disks, both this datacenter's own volumes and mirrors.
 //!
 //! `VolumeSet` looks up a volume and forwards the call to it. Callers decide which volume to write to, which
 //! datacenters mirror a volume, and when a volume is sealed (closed for appends). A volume stores blobs, which are
@@ -10,27 +10,33 @@
 //! `Sole`). A volume is in the set only when its files are durable.
 
 pub(crate) mod check;
+pub(crate) mod data_disks;
 pub(crate) mod delete_sets;
 pub(crate) mod live_needles;
+mod loading;
 pub(crate) mod missing_file;
+pub(crate) mod moving;
 pub(crate) mod unknown_needles;
 mod upkeep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
 use meridian_env::{Disk, DiskError, HybridClock};
 use meridian_types::limits::{NEEDLE_SIZE_MAX, VOLUME_SIZE_MAX};
-use meridian_types::{Cookie, Epoch, Fid, FileGeneration, NeedleKey, Timestamp, VolumeId};
+use meridian_types::{ClassId, Cookie, DiskId, Epoch, Fid, FileGeneration, NeedleKey, Timestamp, VolumeId};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use self::data_disks::{DiskSetup, DiskTable};
 use crate::VolumeError;
+use crate::disks::blocking;
+use crate::disks::volume_disk::VolumeDisk;
 use crate::format::gap;
 use crate::format::needle::NEEDLE_HEADER_SIZE;
 use crate::format::state::Phase;
@@ -38,24 +44,33 @@ use crate::status::{Appended, FenceReport, ReplicaRole, VolumeHeader, VolumeOpti
 use crate::volume::appender::Appender;
 use crate::volume::hole_punch::HolePunch;
 use crate::volume::overview::Changes;
-use crate::volume::reader::{self, blocking};
 use crate::volume::replica_file::ReplicaFile;
-use crate::volume::{Files, Volume, has_room, mirror, open, repair};
+use crate::volume::{Volume, mirror, open, reader, repair};
 
 /// How long a delete on a secondary waits for the committed length to advance. The primary reports the committed length
 /// within 100 ms.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// All volumes and mirrors on one node's disk.
+/// All volumes and mirrors on one node's disks.
 pub struct VolumeSet {
-    directory: PathBuf,
-    disk: Arc<dyn Disk>,
+    setup: DiskSetup,
+    table: RwLock<Arc<DiskTable>>,
+    /// Held while the table changes.
+    storing: Mutex<()>,
+    /// Held while a disk is added or removed.
+    commanding: Mutex<()>,
+    /// The volume that is moving, and its new disk.
+    moving: Mutex<Option<(VolumeId, DiskId)>>,
+    replacements: AtomicU64,
+    /// The type of disks of each storage class that names one.
+    disk_types: Mutex<BTreeMap<Option<ClassId>, String>>,
     clock: Arc<HybridClock>,
     size_max: u64,
     slots: RwLock<BTreeMap<VolumeId, Arc<Slot>>>,
     /// Held while a volume is created, reopened or removed.
     creating: Mutex<()>,
-    unopened: Mutex<Vec<(String, String)>>,
+    /// The disk, the stem of the files, and the reason.
+    unopened: Mutex<Vec<(DiskId, String, String)>>,
     pub(crate) changes: Arc<Changes>,
 }
 
@@ -85,10 +100,31 @@ impl VolumeSet {
         clock: Arc<HybridClock>,
         options: VolumeOptions,
     ) -> Result<Arc<Self>, VolumeError> {
-        disk.create_directory(directory)?;
+        let new_handle = Box::new(move || Arc::clone(&disk));
+        Self::open_disks(
+            DiskSetup { directory: directory.to_owned(), owner: String::new(), new_handle },
+            clock,
+            options,
+        )
+    }
+
+    /// Like `open_with`, for all disks of a node. An added disk that can't be read counts as failed.
+    ///
+    /// # Errors
+    /// `Disk` if the list of disks can't be read or written.
+    pub fn open_disks(
+        setup: DiskSetup,
+        clock: Arc<HybridClock>,
+        options: VolumeOptions,
+    ) -> Result<Arc<Self>, VolumeError> {
         let set = Self {
-            directory: directory.to_owned(),
-            disk,
+            table: RwLock::new(Arc::new(DiskTable::read(&setup)?)),
+            setup,
+            storing: Mutex::default(),
+            commanding: Mutex::default(),
+            moving: Mutex::default(),
+            disk_types: Mutex::default(),
+            replacements: AtomicU64::default(),
             clock,
             size_max: options.size_max.min(VOLUME_SIZE_MAX),
             slots: RwLock::default(),
@@ -96,42 +132,11 @@ impl VolumeSet {
             unopened: Mutex::default(),
             changes: Arc::new(Changes::new()),
         };
-        for (stem, has_state) in stems(&set.disk.list(directory)?) {
-            if let Err(error) = set.open_one(&stem, has_state) {
-                tracing::error!(file = stem, %error, "volume not opened");
-                set.unopened.lock().push((stem, error.to_string()));
-            }
-        }
+        set.load_disks()?;
         Ok(Arc::new(set))
     }
 
-    fn open_one(&self, stem: &str, has_state: bool) -> Result<(), VolumeError> {
-        let files = Files::of_stem(&self.directory, stem);
-        if !has_state {
-            // An interrupted creation leaves files without needles, which are ignored. A file that is longer than its
-            // header may hold needles, and is reported.
-            if !open::holds_needles(&*self.disk, &files)? {
-                return Ok(());
-            }
-            let reason = "it holds needles, but has no state file".to_owned();
-            return Err(VolumeError::BadFile { file: files.data.display().to_string(), reason });
-        }
-        let volume = open::open(&self.disk, &files, &self.changes)?;
-        // Sort the index now, so that startup never holds the indexes of all volumes in memory.
-        if volume.wants_sorting()
-            && let Err(error) = volume.sort_index()
-        {
-            tracing::warn!(volume = %volume.id(), %error, "the index stays in memory");
-        }
-        if self.slots.read().contains_key(&volume.id()) {
-            let reason = "another file of this volume is open".to_owned();
-            return Err(VolumeError::BadFile { file: files.data.display().to_string(), reason });
-        }
-        self.add(volume)
-    }
-
-    fn add(&self, volume: Volume) -> Result<(), VolumeError> {
-        let volume = Arc::new(volume);
+    fn add(&self, volume: Arc<Volume>) -> Result<(), VolumeError> {
         let appends = volume.role == ReplicaRole::Sole && {
             let tail = volume.tail.lock();
             tail.phase == Phase::Open && tail.failed.is_none()
@@ -154,7 +159,7 @@ impl VolumeSet {
     pub(crate) fn reopen(&self, volume: &Volume) -> Result<(), VolumeError> {
         let _creating = self.creating.lock();
         self.close(volume.id());
-        self.open_one(&format!("{}-{}", volume.id(), volume.identity.generation), true)
+        self.load_one(&volume.disk, true, false)
     }
 
     /// Removes a volume from the set. Its remaining files stay on the disk.
@@ -237,7 +242,10 @@ impl VolumeSet {
             let same = (volume.identity.generation, volume.code, volume.role) == (header.generation, header.code, role);
             return if same { Ok(()) } else { Err(VolumeError::Exists(header.volume)) };
         }
-        self.add(open::create(&self.disk, &self.directory, &header, (role, phase), &self.changes)?)
+        let disk = VolumeDisk::new(&self.disk_for(header)?, &format!("{}-{}", header.volume, header.generation));
+        let volume = Arc::new(open::create(&disk, &header, (role, phase), &self.changes)?);
+        self.note_written(std::slice::from_ref(&volume))?;
+        self.add(volume)
     }
 
     /// Appends a needle to a volume of this datacenter; durable on return, together with everything appended before it.
@@ -360,16 +368,6 @@ impl VolumeSet {
         blocking(move || repair::repair(&volume, offset, &data)).await
     }
 
-    /// Whether the disk has more free space than its reserve. The reserve is space that needles may not use.
-    pub fn has_room(&self) -> bool {
-        has_room(&*self.disk, &self.directory, 0)
-    }
-
-    /// Why the disk accepts no more writes, if it has failed.
-    pub fn disk_failure(&self) -> Option<String> {
-        self.disk.failed()
-    }
-
     /// The status of a local volume.
     pub fn state(&self, volume: VolumeId) -> Option<VolumeStatus> {
         Some(self.slot(volume).ok()?.volume.status())
@@ -397,7 +395,7 @@ impl VolumeSet {
 
     /// The volume files that could not be opened, with the reasons.
     pub fn unopened(&self) -> Vec<(String, String)> {
-        self.unopened.lock().clone()
+        self.unopened.lock().iter().map(|(_, stem, reason)| (stem.clone(), reason.clone())).collect()
     }
 
     /// Ensures that every later append to a volume of this datacenter gets a stamp above `t` (closed-before-watermark).
@@ -544,22 +542,22 @@ impl VolumeSet {
         let set = Arc::clone(self);
         blocking(move || {
             // A creation or a seal goes on although its caller was cancelled.
-            let (_creating, disk, directory) = (set.creating.lock(), &set.disk, &set.directory);
+            let _creating = set.creating.lock();
+            let mut disks: BTreeMap<_, _> = set.table().working().map(|(_, it)| (it.id, Arc::clone(it))).collect();
             if let Ok(slot) = set.slot(volume) {
                 set.close(volume);
                 slot.volume.stop();
                 if let Some(appender) = &slot.appender {
                     appender.stop();
                 }
-                let _lifecycle = slot.volume.locks.lifecycle.lock();
-                slot.volume.locks.is_removed.store(true, Ordering::Relaxed);
+                slot.volume.disk.set_closed(true);
+                // A disk that is returning is not in the table yet.
+                disks.extend(Some(slot.volume.disk.current()).filter(|it| it.works()).map(|it| (it.id, it)));
             }
             let prefix = format!("{volume}-");
-            for name in disk.list(directory)?.iter().filter(|name| name.starts_with(&prefix)) {
-                disk.remove(&directory.join(name))?;
-            }
-            set.unopened.lock().retain(|(stem, _)| !stem.starts_with(&prefix));
-            Ok(disk.sync_directory(directory)?)
+            disks.values().try_for_each(|disk| disk.remove_files(&prefix))?;
+            set.unopened.lock().retain(|(_, stem, _)| !stem.starts_with(&prefix));
+            Ok(set.note_obsolete(std::iter::once((volume, None)))?)
         })
         .await
     }
@@ -577,9 +575,10 @@ impl VolumeSet {
     /// is sealed at this epoch.
     ///
     /// # Errors
-    /// As `fence`; `Incomplete` when acknowledged bytes are missing from the replica; `Filling`.
+    /// As `fence`; `Incomplete` when acknowledged bytes are missing from the replica; `Filling`; `Lost`.
     pub async fn fence_report(&self, volume: VolumeId, epoch: Epoch) -> Result<FenceReport, VolumeError> {
-        let slot = self.slot(volume)?;
+        let slot =
+            self.slot(volume).map_err(|error| if self.is_lost(volume) { VolumeError::Lost(volume) } else { error })?;
         blocking(move || {
             slot.volume.fence(epoch)?;
             if let Some(appender) = &slot.appender {
@@ -630,16 +629,4 @@ impl VolumeSet {
             }
         }
     }
-}
-
-/// Returns the stems (`VOLUME-GENERATION`) of the volume files in `names`, newer generations first. The flag is true if
-/// the stem has a state file.
-fn stems(names: &[String]) -> Vec<(String, bool)> {
-    let with = |ending: &str| -> BTreeSet<&str> { names.iter().filter_map(|name| name.strip_suffix(ending)).collect() };
-    let (states, data) = (with(Files::STATE), with(Files::DATA));
-    let generation = |stem: &str| stem.rsplit_once('-').and_then(|(_, number)| number.parse::<u32>().ok());
-    let mut stems: Vec<(String, bool)> =
-        states.union(&data).map(|stem| ((*stem).to_owned(), states.contains(stem))).collect();
-    stems.sort_by_key(|(stem, _)| std::cmp::Reverse(generation(stem)));
-    stems
 }

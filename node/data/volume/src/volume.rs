@@ -34,12 +34,13 @@ pub(crate) mod sorting;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use meridian_env::{Disk, DiskError, DiskFile};
 use meridian_types::{Epoch, FileGeneration, NeedleKey, ReplicaCode, Timestamp, VolumeId};
 use parking_lot::{Mutex, RwLock};
 
+use crate::disks::volume_disk::VolumeDisk;
 use crate::format::ahead::Ahead;
 use crate::format::deletes::{Delete, DeleteJournal};
 use crate::format::file_header::VOLUME_HEADER_SIZE;
@@ -63,7 +64,7 @@ const JOURNAL_SYNC_EVERY_BYTES: u64 = 64 << 20;
 /// happens when less space is free.
 pub const DISK_RESERVE_BYTES: u64 = 512 << 20;
 
-/// The paths of a volume's files.
+/// The paths that a volume's files had when it was opened. `VolumeDisk` finds them after a move too.
 #[derive(Debug, Clone)]
 pub(crate) struct Files {
     pub(crate) state: PathBuf,
@@ -80,10 +81,6 @@ pub(crate) struct Files {
 impl Files {
     pub(crate) const STATE: &'static str = ".state";
     pub(crate) const DATA: &'static str = ".data";
-
-    pub(crate) fn new(directory: &Path, volume: VolumeId, generation: FileGeneration) -> Self {
-        Self::of_stem(directory, &format!("{volume}-{generation}"))
-    }
 
     pub(crate) fn of_stem(directory: &Path, stem: &str) -> Self {
         let path = |ending: &str| directory.join(format!("{stem}{ending}"));
@@ -122,8 +119,8 @@ pub(crate) struct Tail {
     pub(crate) phase: Phase,
     pub(crate) epoch: Epoch,
     pub(crate) failed: Option<String>,
-    /// The volume failed because the disk was full. Such a failure is cleared when the epoch ends.
-    pub(crate) found_no_space: bool,
+    /// The volume failed because the disk was full or out of use. Such a failure is cleared when the epoch ends.
+    pub(crate) failure_ends_with_epoch: bool,
     pub(crate) stopping: bool,
     pub(crate) damaged: Vec<DamagedRange>,
 }
@@ -133,7 +130,7 @@ impl Tail {
     /// bytes of the failed write will be truncated or overwritten. The needles of that write may still be durable on
     /// other replicas, so they stay in flight until the volume is sealed (closed-before-watermark).
     pub(crate) fn end_epoch(&mut self) {
-        if std::mem::take(&mut self.found_no_space) {
+        if std::mem::take(&mut self.failure_ends_with_epoch) {
             self.failed = None;
             self.in_flight = true;
         }
@@ -146,7 +143,7 @@ pub(crate) struct Volume {
     pub(crate) code: ReplicaCode,
     pub(crate) role: ReplicaRole,
     pub(crate) files: Files,
-    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) disk: Arc<VolumeDisk>,
     pub(crate) data: Arc<VolumeFile>,
     pub(crate) ahead: Ahead,
     pub(crate) index: RwLock<Index>,
@@ -168,8 +165,6 @@ pub(crate) struct Locks {
     pub(crate) sorting: Mutex<()>,
     /// Held while the state file is written.
     pub(crate) lifecycle: Mutex<()>,
-    /// Set under `lifecycle` before the files are removed. A state file must not be written after that.
-    pub(crate) is_removed: AtomicBool,
     /// Held while the bytes of deleted needles change, so that a read of raw bytes never sees a partial change.
     pub(crate) raw: RwLock<()>,
 }
@@ -304,12 +299,17 @@ impl Volume {
     /// Marks a replica as failed because its disk is full. The replica can't reuse the offsets of the failed write,
     /// because other replicas may have stored needles at these offsets. The failure is cleared in the next epoch.
     pub(crate) fn fail_without_space(&self, error: &dyn std::fmt::Display) -> VolumeError {
+        self.fail_for_epoch(error);
+        VolumeError::DiskFull(self.id())
+    }
+
+    /// Refuses appends until the volume is fenced.
+    pub(crate) fn fail_for_epoch(&self, error: &dyn std::fmt::Display) {
         {
             let mut tail = self.tail.lock();
-            tail.found_no_space = tail.failed.is_none();
+            tail.failure_ends_with_epoch = tail.failed.is_none();
         }
         self.fail(error);
-        VolumeError::DiskFull(self.id())
     }
 
     /// Converts a disk error from an operation that changes existing bytes of the file, such as a repair. After an
@@ -574,10 +574,6 @@ impl Volume {
     }
 
     fn write_state_of(&self, phase: Phase, epoch: Epoch, committed: u64) -> Result<(), DiskError> {
-        if self.locks.is_removed.load(Ordering::Relaxed) {
-            let (path, source) = (self.files.state.clone(), std::io::ErrorKind::NotFound.into());
-            return Err(DiskError::Io { act: "write", path, source });
-        }
         let FileIdentity { volume, generation } = self.identity;
         let state = VolumeState { volume, generation, epoch, code: self.code, role: self.role, phase, committed };
         state.write(&*self.disk, &self.files.state)

@@ -4,7 +4,9 @@
 //! policy; an error response does not reveal which access keys exist, nor which check failed.
 
 pub(crate) mod buckets;
+pub(crate) mod classes;
 mod datacenters;
+mod disks;
 mod drill;
 mod events;
 pub(crate) mod handlers;
@@ -122,6 +124,7 @@ pub(crate) fn routes() -> Routes<AdminState> {
     let modules = [
         status::routes,
         nodes::routes,
+        disks::routes,
         volumes::routes,
         replication::routes,
         history::routes,
@@ -131,6 +134,7 @@ pub(crate) fn routes() -> Routes<AdminState> {
         users::routes,
         kms::routes,
         buckets::routes,
+        classes::routes,
         events::routes,
         imports::routes,
     ];

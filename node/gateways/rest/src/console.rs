@@ -53,7 +53,7 @@ macro_rules! assets {
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The first asset is the page itself.
-static ASSETS: [Asset; 15] = assets! {
+static ASSETS: [Asset; 16] = assets! {
     "index.html": "text/html; charset=utf-8",
     "style.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
@@ -68,6 +68,7 @@ static ASSETS: [Asset; 15] = assets! {
     "objects.js": SCRIPT,
     "replication.js": SCRIPT,
     "sign.js": SCRIPT,
+    "storage.js": SCRIPT,
     "upload.js": SCRIPT,
 };
 

@@ -25,7 +25,10 @@ mod openapi;
 mod operations;
 mod server;
 
-pub use admin::buckets::{BucketChangeRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo};
+pub use admin::buckets::{
+    BucketChangeRequest, BucketClassRequest, BucketHomeRequest, BucketInfo, BucketRequest, LossBudgetInfo,
+};
+pub use admin::classes::{ClassInfo, ClassRequest};
 pub use admin::handlers::Done;
 pub use admin::kms::{KmsKeyAction, KmsKeyChanged, KmsKeyRequest};
 pub use admin::nodes::{DrainRequest, Removal, RemoveRequest};

@@ -265,6 +265,8 @@ async fn count(State(metrics): State<Arc<NodeMetrics>>, request: Request, next: 
         Some("/admin/v1/nodes/remove") => "node-remove",
         Some("/admin/v1/nodes/add") => "node-add",
         Some(path) if path.starts_with("/admin/v1/datacenters") => "datacenters",
+        Some("/admin/v1/disks") => "disks",
+        Some("/admin/v1/classes") => "classes",
         Some("/admin/v1/repair") => "repair",
         Some("/admin/v1/secrets") => "secrets",
         Some("/admin/v1/verification") => "verification",

@@ -7,6 +7,7 @@
 
 mod adopt;
 mod catalog;
+mod classes;
 mod correct;
 mod datacenters;
 mod derived;

@@ -20,6 +20,7 @@ use meridian_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::encoding::MutationError;
+use crate::queries::class_rows::{ClassRow, ClassSettings};
 use crate::queries::compared_rows::ComparedRow;
 use crate::queries::copy_rows::{CopiedPart, CopyPhase, CopyReason, CopyRow};
 use crate::queries::event_rows::EventMove;
@@ -429,6 +430,12 @@ pub enum Operation {
         bypass_governance: bool,
         read: Stamp,
     },
+    /// Stores a class, unless its row has another stamp than `seen`. Catalog only. From feature level 5 on.
+    PutClass {
+        name: String,
+        settings: ClassSettings,
+        seen: Option<Stamp>,
+    },
 }
 
 impl Operation {
@@ -709,6 +716,8 @@ pub enum Mutation {
         key: ObjectKey,
         after: Stamp,
     },
+    /// From feature level 5 on.
+    Class(ClassRow),
 }
 
 row!(Command, Command, 1);

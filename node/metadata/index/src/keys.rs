@@ -89,6 +89,8 @@ pub(crate) const GROUPS: &[u8] = b"g";
 /// KMS keys are in the range of the groups, whose names contain no NUL. A letter of their own would add a range to the
 /// comparison of datacenters, which older releases would refuse.
 pub(crate) const KMS_KEYS: &[u8] = b"g\0";
+/// Storage classes follow the KMS keys, for the same reason. The id of a key contains no `~`.
+pub(crate) const CLASSES: &[u8] = b"g\0~";
 pub(crate) const DATACENTERS: &[u8] = b"D";
 pub(crate) const EVENT_PROGRESS: &[u8] = b"E";
 pub(crate) const USER_CHANGES: &[u8] = b"x";
@@ -451,6 +453,10 @@ pub(crate) fn user(name: &str) -> Vec<u8> {
 
 pub(crate) fn group(name: &str) -> Vec<u8> {
     join(b'g', &[name.as_bytes()])
+}
+
+pub(crate) fn class(name: &str) -> Vec<u8> {
+    [CLASSES, name.as_bytes()].concat()
 }
 
 pub(crate) fn kms_key(id: &str) -> Vec<u8> {

@@ -6,6 +6,7 @@
 //! All functions take a view that must not change during the call; the caller uses raft's read index to ensure that the
 //! view is recent enough. Invariants: nothing here writes; a damaged row is an error, never treated as missing.
 
+pub(crate) mod class_rows;
 pub(crate) mod compared_rows;
 pub(crate) mod conflict_losers;
 pub(crate) mod copy_rows;

@@ -73,6 +73,7 @@ pub(crate) fn chunk(number: u64, length: u32) -> ChunkRef {
     ChunkRef {
         fid,
         whole_before: 0,
+        compressed: None,
         length,
         end_offset: (17 << 30) + number,
         stamp: Timestamp::from_unix_ms(1_790_000_000_000),

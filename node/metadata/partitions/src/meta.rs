@@ -22,8 +22,8 @@ use meridian_boxed::boxed;
 use meridian_env::HybridClock;
 use meridian_index::query::{self, Query};
 use meridian_index::{
-    BucketHome, Command, Correction, EventMove, Operation, Outcome, ROWS_COUNTED_MAX, ReclaimName, RemoteOutcome,
-    Response, WriteFreezeAttempt, queries,
+    BucketHome, ClassList, Command, Correction, EventMove, Operation, Outcome, ROWS_COUNTED_MAX, ReclaimName,
+    RemoteOutcome, Response, WriteFreezeAttempt, queries,
 };
 use meridian_raft::{EncodedQuery, GroupMembers, Leadership, MemberChange, RaftHost, ReadAt};
 use meridian_replicator::{Batch, OriginCursor, StableTimes};
@@ -104,6 +104,8 @@ struct Inner {
     workers: Workers,
     _stop: StopOnDrop,
     requests: AtomicU64,
+    /// The storage classes, and the position of the catalog at which they were read.
+    classes: parking_lot::Mutex<(Option<u64>, Arc<ClassList>)>,
 }
 
 impl Meta {
@@ -168,7 +170,18 @@ impl Meta {
         workers.run_to_end("replicas of partitions", |health| follower.run(health));
         let partitions = config.partitions;
         let requests = AtomicU64::new(0);
-        let inner = Inner { host, slots, partitions, plan, advanced, activity, workers, _stop, requests };
+        let inner = Inner {
+            host,
+            slots,
+            partitions,
+            plan,
+            advanced,
+            activity,
+            workers,
+            _stop,
+            requests,
+            classes: Default::default(),
+        };
         Ok(Meta { inner: Arc::new(inner) })
     }
 
@@ -563,6 +576,21 @@ impl Meta {
     /// `NoSuchPartition`, `NotHere`.
     pub fn applied(&self, partition: PartitionId) -> Result<u64, MetaError> {
         Ok(*self.slot(partition)?.group()?.applied().borrow())
+    }
+
+    /// The storage classes in this node's replica of the catalog. They are read again only after it has changed.
+    ///
+    /// # Errors
+    /// This node has no replica yet, or a row is damaged.
+    pub fn classes(&self) -> Result<Arc<ClassList>, MetaError> {
+        let (applied, mut cached) = (Some(self.applied(PartitionId::CATALOG)?), self.inner.classes.lock());
+        if cached.0 != applied {
+            let partition = PartitionId::CATALOG;
+            let read = ClassList::read(&self.local_view(partition)?);
+            *cached =
+                (applied, Arc::new(read.map_err(|error| MetaError::Damaged { partition, reason: error.to_string() })?));
+        }
+        Ok(Arc::clone(&cached.1))
     }
 
     /// Whether this node leads the partition and may stamp (stamps-only-rise).

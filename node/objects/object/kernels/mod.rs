@@ -71,8 +71,14 @@ fn key(number: u64) -> ObjectKey {
 fn body(number: u64) -> ObjectBody {
     let fid = Fid { volume: volume_id(), key: NeedleKey(number), cookie: Cookie(0x8765_4321) };
     let end_offset = (17 << 30) + number * 1064;
-    let chunk =
-        ChunkRef { fid, whole_before: 0, length: OBJECT_BYTES as u32, end_offset, stamp: stamp(number).timestamp };
+    let chunk = ChunkRef {
+        fid,
+        whole_before: 0,
+        compressed: None,
+        length: OBJECT_BYTES as u32,
+        end_offset,
+        stamp: stamp(number).timestamp,
+    };
     ObjectBody {
         size: OBJECT_BYTES as u64,
         etag: format!("{number:032x}"),

@@ -5,6 +5,7 @@
 //! the bucket's writes in every partition, with a write freeze (freeze-bucket-everywhere).
 
 mod cache;
+pub(crate) mod classes;
 mod delete;
 pub(crate) mod event_rules;
 mod home;
@@ -15,6 +16,7 @@ pub(crate) mod write_freezing;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use meridian_boxed::boxed;
 use meridian_control::{Control, ControlError};
@@ -47,6 +49,7 @@ struct Node {
     /// The names of the webhooks that event rules may use.
     webhooks: BTreeSet<String>,
     cache: BucketCache,
+    has_classes_level: AtomicBool,
     /// This node's running attempts to delete or move a bucket. There is at most one attempt per bucket
     /// (freeze-bucket-everywhere).
     write_freezing: Mutex<HashMap<BucketId, WriteFreezeAttempt>>,
@@ -67,8 +70,19 @@ impl Buckets {
         cluster_keys: ClusterKeys,
         webhooks: BTreeSet<String>,
     ) -> Self {
-        let (cache, write_freezing) = Default::default();
-        Self { rows, node: Arc::new(Node { control, default_code, cluster_keys, webhooks, cache, write_freezing }) }
+        let (cache, has_classes_level, write_freezing) = Default::default();
+        Self {
+            rows,
+            node: Arc::new(Node {
+                control,
+                default_code,
+                cluster_keys,
+                webhooks,
+                cache,
+                has_classes_level,
+                write_freezing,
+            }),
+        }
     }
 
     pub(crate) fn traced(&self, trace: &RequestTrace) -> Self {
@@ -249,11 +263,6 @@ impl Buckets {
         let own = self.rows.datacenter();
         row.iter().for_each(|row| self.rows.trace().note_entry(PartitionId::CATALOG, row.updated, own));
         row.filter(BucketRow::is_active).map(Arc::new)
-    }
-
-    /// The replica code for new data in a bucket: the bucket's own code, or else the default (code-fits-machines).
-    pub(crate) fn code_of(&self, bucket: &BucketRow) -> ReplicaCode {
-        bucket.settings.code.unwrap_or(self.node.default_code)
     }
 }
 

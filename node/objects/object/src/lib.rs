@@ -27,6 +27,7 @@ pub use blobs::open::{BlobBody, BlobInfo, OpenBlob};
 pub use blobs::places::{BlobNode, VolumeLocations};
 pub use blobs::put::{BLOB_SIZE_MAX, BlobOutcome, PutBlob};
 pub use blobs::{BLOB_WORD_LENGTH_MAX, Blobs};
+pub use buckets::classes::CLASSES_MAX;
 pub use buckets::event_rules::{EVENT_RULES_MAX, EventRule, event_name, event_rules};
 pub use buckets::limits::UsageReport;
 pub use buckets::write_freezing::{freeze_bucket, write_freeze_outcome};
@@ -63,11 +64,11 @@ pub use meridian_accounts::{
 };
 pub use meridian_chunks::{ByteStream, RemoteChunks, RemoteError, Spool, StreamError};
 pub use meridian_index::{
-    AccessKey, Attributes, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm, Condition,
-    DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow, ListedChecksum, ListedObject,
-    MemberKind, ObjectLock, PartSize, Profile, Retention, RetentionMode, SettingChange, SettingName, Stored,
-    UploadChecksum, Usage, UserChange, UserRefusal, UserRow, VersionId, VersionIdError, Versioning, Wanted,
-    imported_place, present,
+    AccessKey, Attributes, BucketRow, BucketSettings, BucketState, Change, Checksum, ChecksumAlgorithm, ClassSettings,
+    Compression, Condition, DefaultRetention, DocumentKind, Encryption, EncryptionMethod, GroupChange, GroupRow,
+    ListedChecksum, ListedObject, MemberKind, ObjectLock, PartSize, Profile, Retention, RetentionMode, STANDARD_CLASS,
+    SettingChange, SettingName, Stored, UploadChecksum, Usage, UserChange, UserRefusal, UserRow, VersionId,
+    VersionIdError, Versioning, Wanted, imported_place, is_class_name, present,
 };
 pub use meridian_replicator::{LossBudget, WhenUnreachable, WhenUnreachableError};
 pub use meridian_rows::{

@@ -108,6 +108,8 @@ impl Objects {
     ) -> Self {
         let ObjectsConfig { datacenter, partitions, region, default_code: code, cluster_keys: keys, spool, .. } =
             config;
+        let catalog = meta.clone();
+        control.attach_classes(move || catalog.classes().unwrap_or_default());
         let rows = Rows::new(datacenter, region, partitions, meta, clock, remote.clone(), others);
         let chunks =
             ChunkStore::new(config.chunk_budget_bytes, spool, replicas.clone(), control.clone(), remote.clone());
@@ -216,24 +218,26 @@ impl Objects {
         }
     }
 
-    /// Stores a body under the replica code of its bucket.
+    /// Stores a body under its storage class, which is recorded in `attributes`.
     ///
     /// # Errors
-    /// Those of `ChunkStore::store_body`. `InvalidArgument`, before any byte is received: the client sent
+    /// Those of `Buckets::storage` and `ChunkStore::store_body`.
+    /// `InvalidArgument`, before any byte is received: the client sent
     /// `x-meridian-ack: remote`, but the replica code keeps no copy in another datacenter.
     async fn store_body(
         &self,
         bucket: &BucketRow,
+        attributes: &mut meridian_index::Attributes,
         body: ByteStream,
         length: Option<u64>,
         size_max: u64,
         cipher: Option<BodyCipher>,
     ) -> Result<StoredBody, ObjectError> {
-        let (code, trace) = (self.buckets.code_of(bucket), self.rows.trace());
+        let (storage, trace) = (self.buckets.storage(bucket, attributes).await?, self.rows.trace());
         // A body that is too large is refused for that reason.
         if length.is_none_or(|length| length <= size_max) {
-            trace.check_copies(code.other_datacenters())?;
+            trace.check_copies(storage.code.other_datacenters())?;
         }
-        Ok(self.parts.chunks.store_body(code, body, length, size_max, cipher, trace.parent()).await?)
+        Ok(self.parts.chunks.store_body(storage, body, length, size_max, cipher, trace.parent()).await?)
     }
 }

@@ -150,12 +150,9 @@ impl MirrorRenewal {
     /// Adds a second mirror for a forgotten datacenter's volumes that have only one mirror. This datacenter mirrors
     /// only the volumes that `Survivors::further_mirrors` assigns to it.
     async fn adopt_further(&self, forgotten: &Source) {
-        let volumes = self
-            .peers
-            .survivors_of(forgotten.id())
-            .await
-            .0
-            .further_mirrors(self.local.own(), &self.peers.leaving_datacenters());
+        let (survivors, _) = self.peers.survivors_of(forgotten.id()).await;
+        let (classes, leaving) = (self.local.meta.classes().unwrap_or_default(), self.peers.leaving_datacenters());
+        let volumes = survivors.further_mirrors(self.local.own(), &leaving, &|code, id| classes.allows(code, id));
         if volumes.is_empty() {
             return;
         }

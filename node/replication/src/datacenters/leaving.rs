@@ -127,6 +127,15 @@ impl Datacenters {
                 "{name} is the home of bucket {first}{more}; choose another home: meridian bucket set {first} --home …"
             ));
         }
+        let stays = |other: &DatacenterId| *other != id && self.local.state_of(*other) == DatacenterState::Member;
+        for class in &self.local.meta.classes().unwrap_or_default().0 {
+            let (named, class) = (&class.settings.datacenters, &class.name);
+            if named.contains(&id) && !named.iter().any(stays) {
+                waits_for.push(format!(
+                    "class {class} has no other datacenter: meridian class set {class} --datacenters {name},…"
+                ));
+            }
+        }
         let state = self.local.state_of(id).name().to_owned();
         Ok(LeavingDatacenter { name: name.to_owned(), state, writes_left, bytes_left, mirrored_bytes, waits_for })
     }
@@ -145,7 +154,8 @@ impl Datacenters {
         let silent: BTreeMap<_, _> = reports.iter().flat_map(|(_, reasons)| reasons).collect();
         waits_for
             .extend(silent.into_iter().map(|(id, why)| format!("{} does not respond: {why}", self.peers.name_of(*id))));
-        Ok(reports.iter().map(|(survivors, _)| survivors.bytes_to_hand_over(&leaving)).sum())
+        let classes = self.local.meta.classes().unwrap_or_default();
+        Ok(reports.iter().map(|(it, _)| it.bytes_to_hand_over(&leaving, &|code, id| classes.allows(code, id))).sum())
     }
 
     /// The bytes that the other datacenters mirror to `datacenter`, according to their own reports.

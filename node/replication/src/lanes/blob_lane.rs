@@ -250,7 +250,11 @@ async fn take_report(
     let elsewhere = || volumes.iter().filter(|volume| !volume.mirrored_here).map(|volume| volume.id);
     elsewhere().for_each(|volume| targets.leave(volume));
     let dropped = volumes.iter().filter(|volume| volume.dropped && !kept.contains(&volume.id)).map(|volume| volume.id);
-    let dropped: Vec<VolumeId> = dropped.filter(|volume| lanes.local.volumes.role(*volume).is_some()).collect();
+    let is_here = |volume: &VolumeId| {
+        lanes.local.volumes.role(*volume).is_some()
+            || lanes.local.control.mirror_node(*volume) == Some(lanes.local.node())
+    };
+    let dropped: Vec<VolumeId> = dropped.filter(is_here).collect();
     if !dropped.is_empty()
         && let Err(error) = lanes.local.control.drop_mirrors(&dropped).await
     {

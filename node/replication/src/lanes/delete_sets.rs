@@ -19,7 +19,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::join_all;
 use meridian_control::RebuildStage;
 use meridian_replicas::PeerClient;
-use meridian_types::{DatacenterId, FileGeneration, Planted, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, FileGeneration, NeedleKey, Planted, Timestamp, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, VolumeLayout, decode_deletes};
 use meridian_workers::Health;
 
@@ -73,6 +73,14 @@ fn decode_counts(bytes: &[u8], owner: DatacenterId) -> Option<(u64, Vec<DeleteCo
     rest.is_empty().then_some((u64::from_le_bytes(*token), counts))
 }
 
+/// A position in the deletes of another node's file.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    count: u64,
+    /// The delete before the position. A file that was rebuilt has its deletes in another order.
+    last: Option<(NeedleKey, u64)>,
+}
+
 /// Another node that holds replicas or mirrors. The local node fetches deletes from it.
 struct Holder {
     owner: DatacenterId,
@@ -80,8 +88,8 @@ struct Holder {
     has_mirrors: bool,
     /// The token of the last list of counts that was processed completely, with all its deletes fetched.
     known: u64,
-    /// How many deletes of each volume were fetched from the holder since the local node started.
-    taken: BTreeMap<(VolumeId, FileGeneration), u64>,
+    /// How far the deletes of each volume were fetched from the holder since the local node started.
+    taken: BTreeMap<(VolumeId, FileGeneration), Cursor>,
 }
 
 /// Keeps fetching the deletes of a source datacenter's volumes until it is stopped.
@@ -141,16 +149,21 @@ struct Holders {
     owner: DatacenterId,
     has_mirrors: bool,
     all: Vec<Holder>,
+    /// `VolumeStates::replacements` at the last round.
+    replacements: u64,
 }
 
 impl Holders {
     fn new(owner: DatacenterId, has_mirrors: bool) -> Self {
-        Self { owner, has_mirrors, all: Vec::new() }
+        Self { owner, has_mirrors, all: Vec::new(), replacements: 0 }
     }
 
     /// Pauses, and then fetches the new deletes of each node in `links`.
     async fn round(&mut self, lanes: &Lanes, links: Vec<Arc<PeerClient>>) -> Result<(), String> {
         let Self { owner, has_mirrors, .. } = *self;
+        if std::mem::replace(&mut self.replacements, lanes.local.volumes.replacements()) != self.replacements {
+            self.all.clear(); // a disk may have returned with files that miss deletes
+        }
         self.all.retain(|holder| links.iter().any(|bulk| Arc::ptr_eq(bulk, &holder.bulk)));
         for bulk in links {
             if !self.all.iter().any(|holder| Arc::ptr_eq(&bulk, &holder.bulk)) {
@@ -174,21 +187,22 @@ impl Holder {
         if token == self.known {
             return Ok(());
         }
+        self.taken.retain(|(volume, _), _| counts.binary_search_by_key(volume, |it| it.volume).is_ok());
         let mut failed = None;
         for DeleteCount { volume, generation, count, .. } in counts {
-            let taken = self.taken.get(&(volume, generation)).copied().unwrap_or(0);
+            let taken = self.taken.get(&(volume, generation)).copied().unwrap_or_default();
             let is_here =
                 || lanes.local.volumes.state(volume).is_some_and(|state| state.header.generation == generation);
             // A restored disk may have appended other needles than the mirrors know. It can't have in a volume that
             // a rebuild has registered, which has no creation time.
             let may_differ = || lanes.local.control.volume(volume).is_some_and(|it| it.created > Timestamp::ZERO);
             let is_refused = || self.has_mirrors && (may_differ() || Planted::DeletesNotRelayed.is_enabled());
-            if taken >= count || !is_here() || is_refused() {
+            if taken.count == count || !is_here() || is_refused() {
                 continue;
             }
-            match take_deletes(&*lanes.layout, &self.bulk, volume, generation, taken).await {
-                Ok(_) => {
-                    self.taken.insert((volume, generation), count);
+            match take_after(&*lanes.layout, &self.bulk, (volume, generation), taken).await {
+                Ok(reached) => {
+                    self.taken.insert((volume, generation), reached);
                 }
                 Err(reason) => failed = Some(format!("volume {volume}: {reason}")),
             }
@@ -207,18 +221,32 @@ pub async fn take_deletes(
     generation: FileGeneration,
     skip: u64,
 ) -> Result<u64, String> {
-    let mut reached = skip;
+    Ok(take_after(layout, bulk, (volume, generation), Cursor { count: skip, last: None }).await?.count)
+}
+
+/// Begins again if the cursor does not fit the other node's file.
+async fn take_after(
+    layout: &dyn VolumeLayout,
+    bulk: &PeerClient,
+    (volume, generation): (VolumeId, FileGeneration),
+    mut cursor: Cursor,
+) -> Result<Cursor, String> {
+    let mut expected = cursor.last;
     loop {
-        let path = deletes_path(volume, generation, usize::try_from(reached).unwrap_or(usize::MAX));
+        let skip = cursor.count - u64::from(expected.is_some());
+        let path = deletes_path(volume, generation, usize::try_from(skip).unwrap_or(usize::MAX));
         let bytes = bulk.get(&path, DELETES_IN_MESSAGE_MAX * COUNT_SIZE, DEADLINE).await;
         let deletes = decode_deletes(&bytes.map_err(|error| error.to_string())?).ok_or("invalid delete list")?;
-        let count = deletes.len();
-        if count > 0 {
-            layout.delete_all(volume, &deletes).await.map_err(|error| error.to_string())?;
+        if expected.take().is_some_and(|expected| deletes.first() != Some(&expected)) {
+            cursor = Cursor::default();
+            continue;
         }
-        reached += count as u64;
-        if count < DELETES_IN_MESSAGE_MAX {
-            return Ok(reached);
+        if let Some(new @ [.., last]) = deletes.get((cursor.count - skip) as usize..) {
+            layout.delete_all(volume, new).await.map_err(|error| error.to_string())?;
+            cursor = Cursor { count: skip + deletes.len() as u64, last: Some(*last) };
+        }
+        if deletes.len() < DELETES_IN_MESSAGE_MAX {
+            return Ok(cursor);
         }
     }
 }

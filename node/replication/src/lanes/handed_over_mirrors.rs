@@ -70,6 +70,7 @@ impl Lanes {
         if let Some((from, file)) = former {
             self.copy_mirror(from, *file, volume).await?;
         }
+        self.peers.check_disks()?;
         self.local.control.complete_mirrors(&[volume]).await.map_err(|error| error.to_string())
     }
 

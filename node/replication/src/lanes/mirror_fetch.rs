@@ -210,6 +210,9 @@ impl MirrorFetch {
                     self.source.update(|facts| facts.fetched(self.volume, self.generation, have));
                 }
                 Err(failure) => {
+                    if self.lanes.local.volumes.state(self.volume).is_none_or(|file| file.committed < have) {
+                        return; // its disk has failed; the next list of volumes starts the mirror again
+                    }
                     failed_checks += u32::from(failure.corrupt);
                     has_deletes &= !failure.corrupt;
                     let FetchFailure { reason, .. } = failure;

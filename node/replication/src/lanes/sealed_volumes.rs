@@ -29,6 +29,8 @@ pub(crate) struct SealedVolumes {
     /// Describes the last full list: its token, when it was received, and how many mirrors of the source this node held
     /// then.
     listed: Option<(u64, Instant, usize)>,
+    /// `VolumeStates::replacements` at the last request.
+    replacements: u64,
     /// The mirrors on this node that the control group has not yet recorded as complete, with the sealed lengths of
     /// their volumes.
     growing: BTreeMap<VolumeId, u64>,
@@ -36,7 +38,10 @@ pub(crate) struct SealedVolumes {
 
 impl SealedVolumes {
     /// The token to send to the source. 0 requests the whole list.
-    pub(crate) fn known(&self, lanes: &Lanes, source: &Source) -> u64 {
+    pub(crate) fn known(&mut self, lanes: &Lanes, source: &Source) -> u64 {
+        if std::mem::replace(&mut self.replacements, lanes.local.volumes.replacements()) != self.replacements {
+            self.listed = None; // mirrors may be gone with their disk
+        }
         let Some((token, at, held)) = self.listed else { return 0 };
         // A full list is needed to find a mirror that was assigned to this node or moved away.
         let is_as_before = held == mirrors_here(lanes, source.id())

@@ -22,6 +22,9 @@ use crate::nodes::Nodes;
 pub struct VolumeListing {
     pub volume: u32,
     pub code: String,
+    /// The name of its storage class.
+    #[serde(default)]
+    pub class: String,
     /// `creating`, `open`, `sealing`, `sealed` or `dropped`.
     pub state: String,
     pub epoch: u32,
@@ -85,6 +88,11 @@ pub struct NodeListing {
 }
 
 impl Nodes {
+    fn class_name(&self, code: meridian_types::ReplicaCode) -> String {
+        let Some(id) = code.class() else { return meridian_index::STANDARD_CLASS.to_owned() };
+        self.local.meta.classes().unwrap_or_default().of(code).map_or_else(|| id.0.to_string(), |row| row.name.clone())
+    }
+
     /// The nodes of this datacenter, by id.
     pub fn list(&self) -> Vec<NodeListing> {
         let (volumes, mirrors) = (self.local.control.volumes(), self.local.control.mirrors());
@@ -215,6 +223,7 @@ impl Nodes {
                 expires_unix_ms: expiry.map(|expiry| expiry.expires.unix_ms()),
                 volume: record.id.get(),
                 code: record.code.to_string(),
+                class: self.class_name(record.code),
                 state: state_name(record.state).to_owned(),
                 epoch: record.epoch.0,
                 length,

@@ -16,7 +16,7 @@ use futures::future::join_all;
 use meridian_control::{CommittedLengths, VolumeRecord};
 use meridian_replicas::MirrorReader;
 use meridian_topology::FileCensus;
-use meridian_types::{FileGeneration, VolumeId};
+use meridian_types::{FileGeneration, NodeId, VolumeId};
 use meridian_volume::DELETES_IN_MESSAGE_MAX;
 use meridian_wire::call;
 use meridian_wire::replication::MirrorsRequest;
@@ -56,6 +56,10 @@ impl CommittedLengths for KnownFiles {
 
     fn reported_mirrors(&self) -> FileCensus {
         self.0.upgrade().map(|peers| peers.reachable_mirrors()).unwrap_or_default()
+    }
+
+    fn incomplete_files(&self, node: NodeId) -> Vec<VolumeId> {
+        self.0.upgrade().map(|peers| peers.incomplete_files(node)).unwrap_or_default()
     }
 
     fn has_last_bytes(&self, volume: VolumeId) -> bool {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use meridian_control::{NodeRecord, VolumeRecord, VolumeState};
 use meridian_index::ChunkRef;
-use meridian_types::{DatacenterId, NodeId, VolumeId};
+use meridian_types::{DatacenterId, NodeId, Planted, VolumeId};
 use meridian_wire::replication::{MirrorCopy, MirrorsReply};
 
 use crate::peers::Peers;
@@ -41,10 +41,10 @@ impl Peers {
     pub(crate) fn header_at(&self, node: NodeId, volume: VolumeId) -> Option<(String, u32, u32)> {
         if node == self.local.node() {
             let header = self.local.volumes.state(volume)?.header;
-            return Some((header.code.to_string(), header.generation.0, header.epoch.0));
+            return Some((header.code.encode(), header.generation.0, header.epoch.0));
         }
         let file = self.siblings.get(node)?.volume(volume)?;
-        Some((file.code?.to_string(), file.generation.0, file.epoch.0))
+        Some((file.code?.encode(), file.generation.0, file.epoch.0))
     }
 
     /// The volumes of `owner` that have a mirror in this datacenter, each with the node that stores the mirror.
@@ -146,6 +146,53 @@ impl Peers {
         }
         let file = self.siblings.get(node).and_then(|sibling| sibling.volume(volume.id));
         file.is_some_and(|file| file.sealed && file.committed >= length)
+    }
+
+    /// The volumes and mirrors that `node` should have, and of which it has no file, or one that is shorter than the
+    /// sealed volume. Empty if the node has not reported.
+    pub fn incomplete_files(&self, node: NodeId) -> Vec<VolumeId> {
+        let registry = self.local.control.registry();
+        let own = registry.volumes().iter().filter(|it| it.state != VolumeState::Creating && it.is_on(node));
+        let mut mirrors = self.local.control.mirrors();
+        mirrors.extend(self.sources.ids().into_iter().flat_map(|owner| self.mirrors_held(owner)));
+        let end_of = |volume: VolumeId| self.sources.get(volume.datacenter())?.known_volumes.lock().end_of(volume);
+        let mirrors = mirrors.into_iter().filter(|(_, holder)| *holder == node);
+        let mirrors = mirrors.map(|(volume, _)| (volume, end_of(volume).filter(|end| *end < u64::MAX)));
+        let is_incomplete = |(volume, end): &(VolumeId, Option<u64>)| match self.length_at(node, *volume) {
+            Some(length) => end.is_some_and(|end| length < end),
+            None => *end != Some(0) && self.is_absent_at(node, *volume),
+        };
+        own.map(|it| (it.id, it.sealed_length)).chain(mirrors).filter(is_incomplete).map(|(volume, _)| volume).collect()
+    }
+
+    /// Fails while a disk of this datacenter may return with longer mirrors than the nodes report. Call this before
+    /// bytes are given up because no mirror has them (`one-adopter`).
+    pub(crate) fn check_disks(&self) -> Result<(), String> {
+        let has_failed = self.local.volumes.has_failed_disk() || self.siblings.iter().any(|it| it.has_failed_disk());
+        if has_failed && !Planted::FailedDiskCountsAsEmpty.is_enabled() {
+            let name = &self.local.config.datacenter_name;
+            return Err(format!(
+                "a failed disk in {name} may have mirrors; add it again or remove it, see `meridian disk list`"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a mirror here may be the last copy of its volume, because its datacenter is unreachable or gone.
+    pub fn may_have_last_mirrors(&self) -> bool {
+        !self.adopted().is_empty() || self.sources.all().iter().any(|source| source.is_silent())
+    }
+
+    /// Whether the absence of a needle here proves nothing: this node's replica of its volume is missing or unfinished,
+    /// and so are the others.
+    pub(crate) fn awaits_replica(&self, volume: VolumeId) -> bool {
+        let is_awaited = |record: VolumeRecord| {
+            let is_whole =
+                |node| self.length_at(node, volume).is_some_and(|it| it >= record.sealed_length.unwrap_or(0));
+            record.state != VolumeState::Creating && record.is_on(self.local.node()) && !record.replicas().any(is_whole)
+        };
+        self.local.control.volume(volume).is_some_and(is_awaited)
+            || self.is_given_up(volume.datacenter()) && self.local.volumes.has_failed_disk()
     }
 
     /// Whether a volume has a complete replica in this datacenter. An open volume has one. While a volume is being

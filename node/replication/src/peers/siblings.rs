@@ -70,6 +70,8 @@ pub struct Sibling {
     /// Set when a request gets no response. Reads then try other nodes first. The next list of its volumes
     /// clears the flag.
     failing: AtomicBool,
+    /// See `NodeVolumesReply::has_failed_disk`.
+    has_failed_disk: AtomicBool,
 }
 
 impl Sibling {
@@ -87,6 +89,7 @@ impl Sibling {
             volumes: Mutex::default(),
             clock: Mutex::default(),
             failing: AtomicBool::new(false),
+            has_failed_disk: AtomicBool::new(false),
         })
     }
 
@@ -109,8 +112,9 @@ impl Sibling {
     }
 
     /// Stores a report. If `is_whole` is true, the report lists all files. Otherwise it may omit sealed files.
-    pub(crate) fn take(&self, listed: Volumes, is_whole: bool) -> Change {
+    pub(crate) fn take(&self, listed: Volumes, is_whole: bool, has_failed_disk: bool) -> Change {
         let mut volumes = self.volumes.lock();
+        self.has_failed_disk.store(has_failed_disk, Ordering::Relaxed);
         let Some(known) = volumes.as_mut().filter(|_| !is_whole) else {
             let has_grown = volumes.as_ref().is_some_and(|before| committed(before) != committed(&listed));
             let before = volumes.replace(listed.clone());
@@ -149,6 +153,10 @@ impl Sibling {
 
     pub fn failed(&self) {
         self.failing.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_failed_disk(&self) -> bool {
+        self.has_failed_disk.load(Ordering::Relaxed)
     }
 
     pub fn is_failing(&self) -> bool {

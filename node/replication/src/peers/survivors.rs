@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::{join_all, try_join_all};
 use meridian_index::{DatacenterState, query};
 use meridian_replicator::{Remains, Survivors};
-use meridian_types::{DatacenterId, Planted, Timestamp, VolumeId};
+use meridian_types::{DatacenterId, Planted, ReplicaCode, Timestamp, VolumeId};
 use meridian_wire::common::PartitionPosition;
 use meridian_wire::replication::{MirrorCopy, RemainsReply, RemainsRequest};
 use meridian_wire::{call, fields};
@@ -37,9 +37,10 @@ impl Peers {
             Ok::<_, String>((partition, cursor))
         });
         let cursors = try_join_all(cursors).await?;
-        let (mut mirrors, former) = (BTreeMap::new(), self.former_holders());
+        let (mut mirrors, mut codes, former) = (BTreeMap::new(), BTreeMap::new(), self.former_holders());
         for (volume, node) in self.mirrors_held(datacenter) {
             let nodes = former.get(&volume).into_iter().flatten().copied().chain([node]);
+            codes.extend(nodes.clone().find_map(|node| classed(volume, &self.header_at(node, volume)?.0)));
             let length = self.longest_mirror(volume, nodes).map_err(|node| {
                 format!(
                     "node {node} has a copy of volume {volume}, but has not reported it yet; start the node, or \
@@ -48,11 +49,13 @@ impl Peers {
             })?;
             mirrors.insert(volume, length);
         }
+        self.check_disks()?;
         Ok(Remains {
             is_given_up,
             through: cursors.iter().map(|(_, cursor)| cursor.applied_through).min().unwrap_or(Timestamp::ZERO),
             applied: cursors.into_iter().map(|(partition, cursor)| (partition, cursor.position)).collect(),
             mirrors,
+            codes,
         })
     }
 
@@ -101,6 +104,11 @@ impl Peers {
     }
 }
 
+/// An entry of `Remains::codes`, if the code has a class.
+fn classed(volume: VolumeId, code: &str) -> Option<(VolumeId, ReplicaCode)> {
+    Some((volume, ReplicaCode::decode(code).ok().filter(|code| code.class().is_some())?))
+}
+
 pub(crate) fn remains_to_wire(remains: Remains) -> RemainsReply {
     let applied = remains.applied.into_iter().map(PartitionPosition::from);
     let mirrors = remains.mirrors.into_iter();
@@ -109,7 +117,12 @@ pub(crate) fn remains_to_wire(remains: Remains) -> RemainsReply {
         applied: applied.collect(),
         applied_through: remains.through.raw(),
         mirrors: mirrors
-            .map(|(volume, length_bytes)| MirrorCopy { volume: volume.get(), length_bytes, ..MirrorCopy::default() })
+            .map(|(volume, length_bytes)| MirrorCopy {
+                volume: volume.get(),
+                length_bytes,
+                code: remains.codes.get(&volume).map(|code| code.encode()).unwrap_or_default(),
+                ..MirrorCopy::default()
+            })
             .collect(),
     }
 }
@@ -121,6 +134,7 @@ fn from_wire(reply: &RemainsReply) -> Result<Remains, String> {
     let mirrors = mirrors.collect::<Result<BTreeMap<VolumeId, u64>, fields::FieldError>>();
     Ok(Remains {
         is_given_up: reply.is_given_up,
+        codes: reply.mirrors.iter().filter_map(|it| classed(VolumeId::from_raw(it.volume).ok()?, &it.code)).collect(),
         applied,
         through: Timestamp::from_raw(reply.applied_through),
         mirrors: mirrors.map_err(|error| error.to_string())?,
@@ -143,6 +157,7 @@ mod tests {
             applied: [(PartitionId(0), position), (PartitionId::CATALOG, position)].into(),
             through: Timestamp::from_raw(99),
             mirrors: [(VolumeId::from_raw(0x101).unwrap(), 4096)].into(),
+            codes: classed(VolumeId::from_raw(0x101).unwrap(), "100@7").into_iter().collect(),
         };
         assert_eq!(from_wire(&remains_to_wire(remains.clone())), Ok(remains));
     }

@@ -58,7 +58,7 @@ impl SiblingVolumes {
                     sibling.responded(self.local.monotonic_ms(), Timestamp::from_raw(reply.wall));
                     self.take_lags(&reply);
                     let is_whole = reply.sealed_token == 0 || reply.sealed_token != sealed_known;
-                    let change = sibling.take(volumes, is_whole);
+                    let change = sibling.take(volumes, is_whole, reply.has_failed_disk);
                     sealed_known = reply.sealed_token;
                     if change.is_any {
                         self.changes.notify_datacenters();

@@ -254,6 +254,10 @@ impl Remote {
                 }
             }
         }
+        if self.peers.awaits_replica(fid.volume) {
+            let reason = format!("volume {} has no complete file; see `meridian status`", fid.volume);
+            unreachable.push((self.local.config.datacenter_name.to_string(), reason));
+        }
         if unreachable.is_empty() {
             return Err(RemoteError::NotFound { reason: format!("no datacenter has the needle {fid:?}") });
         }

@@ -236,6 +236,8 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
     let Some(wanted) = Wanted::parse(request.uri().path(), request.uri().query().unwrap_or("")) else {
         return refuse(StatusCode::BAD_REQUEST, "no such path");
     };
+    let needle = if let Wanted::Needle { fid, .. } | Wanted::Prefix { fid, .. } = wanted { Some(fid) } else { None };
+    let is_awaited = |fid: Fid| volumes.service.awaits_replica(fid.volume, volumes.states.has_failed_disk());
     let read = match wanted {
         Wanted::Needle { fid, from, to } => volumes.layout.read(fid, from..to).await.map(|bytes| (bytes, None)),
         Wanted::Prefix { fid, size } => volumes.layout.read_prefix(fid, size).await.map(|(bytes, length)| {
@@ -266,6 +268,7 @@ async fn reply(volumes: &Volumes, request: &Request<Incoming>, stopping: watch::
             }
             response
         }
+        Err(_) if needle.is_some_and(is_awaited) => refuse(StatusCode::SERVICE_UNAVAILABLE, "its volume is missing"),
         Err(error) => refuse(status_of(&error), &error.to_string()),
     }
 }

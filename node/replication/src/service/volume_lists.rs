@@ -68,7 +68,7 @@ impl VolumeLists {
                     volume: record.id.get(),
                     generation: record.generation.0,
                     epoch: record.epoch.0,
-                    code: record.code.to_string(),
+                    code: record.code.encode(),
                     // Report the sealed length of a sealed volume, even if the local file is shorter
                     // (committed-bytes-only, closed-before-watermark).
                     committed_bytes: record.sealed_length.unwrap_or_else(|| state.map_or(0, |state| state.committed)),
@@ -80,7 +80,8 @@ impl VolumeLists {
                     mirrored_here: record.state != VolumeState::Dropped && record.mirrors.contains(&peer.datacenter),
                     primary: record.primary.0,
                     unreported: unreported && record.sealed_length.is_none(),
-                    unsettled: record.sealed_length.is_none() && state.is_some_and(|state| state.unsettled),
+                    // A file that is missing, as on a failed disk, does not show that the volume has lost bytes.
+                    unsettled: record.sealed_length.is_none() && state.is_none_or(|state| state.unsettled),
                     dropped: record.state == VolumeState::Dropped,
                     stored_in: record.mirrors.iter().chain([&self.local.own()]).map(|id| u32::from(id.get())).collect(),
                     held_bytes: 0,
@@ -101,6 +102,7 @@ impl VolumeLists {
         let version = self.await_version(self.changes.of_node(), request.known_version, request.wait_ms).await?;
         let report = self.lags.recent_lags().into_iter();
         let lags = report.map(|(id, durable_through)| ToldLag { datacenter: u32::from(id.get()), durable_through });
+        let had_failed_disk = self.local.volumes.has_failed_disk();
         let (volumes, sealed_token) = node_volumes(&self.local.volumes, request.sealed_known);
         let volumes = volumes.into_iter().map(|state| NodeVolume {
             volume: state.header.volume.get(),
@@ -111,14 +113,15 @@ impl VolumeLists {
             sealed: state.sealed,
             live_bytes: state.space.live_bytes,
             occupied_bytes: state.space.occupied_bytes,
-            code: state.header.code.to_string(),
+            code: state.header.code.encode(),
             epoch: state.header.epoch.0,
             needles: state.needles,
             deletes: self.local.volumes.delete_count(state.header.volume),
         });
         let (volumes, lags) = (volumes.collect(), lags.collect());
         let wall = self.local.clock.wall().raw();
-        Ok(NodeVolumesReply { version, volumes, lags, wall, sealed_token })
+        let has_failed_disk = had_failed_disk || self.local.volumes.has_failed_disk();
+        Ok(NodeVolumesReply { version, volumes, lags, wall, sealed_token, has_failed_disk })
     }
 
     /// Waits until the version differs from `known`, and returns it. The caller reads the volumes afterwards, so a

@@ -67,7 +67,11 @@ impl Inspection {
         reports: &[&StatusReply],
     ) -> BudgetStatus {
         let home = row.settings.home.map(|home| self.peers.name_of(home));
-        let code = row.settings.code.map(|code| usize::from(code.other_datacenters()));
+        let code = row
+            .settings
+            .code
+            .filter(|_| row.settings.document(DocumentKind::StorageClass).is_none())
+            .map(|code| usize::from(code.other_datacenters()));
         let writers = status.datacenters.iter().map(|writer| writer.name.as_str());
         let writers = writers.filter(|writer| home.as_deref().is_none_or(|home| home == *writer));
         let lags = writers.map(|writer| {

@@ -26,6 +26,7 @@ fn file() -> NodeFile {
             tls: "tls".into(),
             secrets: "secrets.toml".into(),
             feature_level_max: None,
+            smart_reports: None,
             joins: false,
             datacenter_joins: false,
         },

@@ -145,7 +145,7 @@ impl Consensus {
         workers.serving.run_to_end("bulk port", |_| bulk);
         let gossip = start_gossip(config, boot_counter, clock, secrets.keeper().gossip_keys(), &workers.all).await?;
         feature_level::announce(&gossip, config.feature_level)?;
-        free_space::announce(&workers.serving, &gossip, config.data.join("volumes"));
+        free_space::announce(&workers.serving, &gossip, volumes);
         secrets::announce_expiry(&workers.serving, &gossip, tls.clone());
         workers.serving.run("exchange secrets", |health| secrets.clone().follow(health));
 

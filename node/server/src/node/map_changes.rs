@@ -123,7 +123,7 @@ impl MapChanges {
         let all: BTreeSet<DatacenterId> = datacenters.iter().map(|datacenter| datacenter.id).collect();
         let members = all.iter().copied().filter(is_mirroring).collect();
         let (departed, is_leaving) = (self.map.departed(), self.map.state_of(own.id) == DatacenterState::Leaving);
-        self.control.set_datacenters(KnownDatacenters { all, members, departed, is_leaving });
+        self.control.set_datacenters(KnownDatacenters { all, members, departed, is_leaving, named: None });
         let groups = self.map.groups();
         self.control.apply_plan(&groups);
         self.meta.apply_plan(&groups);

@@ -102,6 +102,7 @@ pub(super) fn maintenance_config(config: &NodeConfig) -> MaintenanceConfig {
     MaintenanceConfig {
         verification: VerifyConfig { file: config.data.join("verification"), period },
         comparison: CompareConfig { file: config.data.join("comparison"), period: COMPARISON_PERIOD },
+        smart_reports: config.smart_reports.clone(),
     }
 }
 

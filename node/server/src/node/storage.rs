@@ -6,7 +6,7 @@ use anyhow::Result;
 use meridian_env::{DiskRoom, HybridClock, OnDemandDisk, SystemClock, local_disk, says_no_space};
 use meridian_replicator::ClockConfig;
 use meridian_store::Store;
-use meridian_volume::{DISK_RESERVE_BYTES, VolumeOptions, VolumeSet};
+use meridian_volume::{DISK_RESERVE_BYTES, DiskSetup, VolumeOptions, VolumeSet};
 use rustix::process::{Resource, getrlimit};
 
 use crate::config::NodeConfig;
@@ -83,6 +83,9 @@ async fn open_volumes(config: &NodeConfig, clock: Arc<HybridClock>) -> Result<Ar
     // Volumes get a quarter of the file descriptors. The rest is for connections and the metadata store.
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let disk = OnDemandDisk::new(local_disk(), (descriptors / 4).min(VOLUME_FILES_OPEN_MAX) as usize);
-    let open = move || VolumeSet::open_with(&directory, disk, clock, options);
+    let owner =
+        format!("node {} in datacenter {} of cluster {}", config.member.id, config.datacenter.id, config.cluster);
+    let setup = DiskSetup { directory, owner, new_handle: Box::new(move || disk.beside(local_disk())) };
+    let open = move || VolumeSet::open_disks(setup, clock, options);
     Ok(meridian_env::spawn_blocking(open).await??)
 }

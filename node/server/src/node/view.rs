@@ -77,14 +77,9 @@ impl View {
         has_quorum && (!self.meta.is_here(partition) || self.meta.leader(partition).is_some())
     }
 
-    /// The free space on this node's disk.
-    fn free_bytes(&self) -> Option<u64> {
-        meridian_env::free_bytes(&self.config.data.join("volumes")).ok()
-    }
-
     /// The free space, if it is too small for a new volume.
     fn too_little_free(&self) -> Option<u64> {
-        self.free_bytes().filter(|free| *free < PLACEMENT_FREE_BYTES_MIN)
+        Some(free_space::for_volumes(&self.storage.volumes)).filter(|free| *free < PLACEMENT_FREE_BYTES_MIN)
     }
 
     /// The value of `meridian_disk_full`: 0 if there is room, 1 if object data is refused, 2 if only deletes work, 3 if
@@ -140,6 +135,9 @@ impl NodeView for View {
         }
         if !self.control.ready() && full_disk.is_none() {
             missing.push(match self.too_little_free() {
+                Some(_) if self.storage.volumes.has_failed_disk() => {
+                    "a disk has failed, and no other has room".to_owned()
+                }
                 Some(free) => free_space::too_little(free),
                 None => "the control group has no leader yet, or no volume is writable".to_owned(),
             });
@@ -222,7 +220,7 @@ impl NodeView for View {
                 without: missed.iter().map(name_of).collect(),
             })
             .collect();
-        let verification = self.maintenance.scrub.verification().await;
+        let (verification, disks) = tokio::join!(self.maintenance.scrub.verification(), self.maintenance.disks.list());
         let readiness = self.readiness();
         let own = (self.config.member.id, self.config.member.name.as_str());
         Status {
@@ -238,6 +236,7 @@ impl NodeView for View {
             volumes: Some(volumes),
             short_volumes,
             verification,
+            disks,
             rebuilds: self.replication.reporter.rebuilds(),
             unreachable_datacenters: self.replication.peers.unreachable_datacenters(),
             failing_workers: workers::failing(own, &self.workers, &self.gossip),
@@ -278,12 +277,10 @@ impl NodeView for View {
         }
         self.figures.show_counters();
         events::show(&self.events, wall, metrics);
-        if let Some(free) = self.free_bytes() {
-            metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free as f64);
-        }
-        if let Ok(size) = meridian_env::size_bytes(&self.config.data) {
-            metrics.gauge("meridian_disk_size_bytes", Vec::new()).set(size as f64);
-        }
+        let (directories, free): (Vec<_>, Vec<u64>) = self.storage.volumes.active_directories().into_iter().unzip();
+        let sizes = directories.iter().filter_map(|directory| meridian_env::size_bytes(directory).ok());
+        metrics.gauge("meridian_disk_free_bytes", Vec::new()).set(free.iter().sum::<u64>() as f64);
+        metrics.gauge("meridian_disk_size_bytes", Vec::new()).set(sizes.sum::<u64>() as f64);
         metrics.gauge("meridian_disk_full", Vec::new()).set(self.disk_full());
         self.figures.show_usage(&self.meta, self.config.rest.bucket_metrics);
         figures::show(metrics, self.storage.clock.wall(), &self.replication, &self.maintenance, &self.storage.volumes);

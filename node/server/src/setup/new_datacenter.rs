@@ -150,6 +150,7 @@ impl ClusterFiles {
                 tls: "tls".into(),
                 secrets: "secrets.toml".into(),
                 feature_level_max: None,
+                smart_reports: None,
                 joins: false,
                 datacenter_joins: true,
             };

@@ -234,6 +234,7 @@ impl ClusterDirectory {
             tls: "tls".into(),
             secrets: "secrets.toml".into(),
             feature_level_max: None,
+            smart_reports: None,
             joins: true,
             // The new node gets the catalog (buckets and users) from the existing nodes of its datacenter, not from
             // other datacenters.

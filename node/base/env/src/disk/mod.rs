@@ -23,6 +23,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::io::Errno;
+
 pub use fault::{Fault, FaultDisk};
 pub use on_demand::OnDemandDisk;
 pub use real::RealDisk;
@@ -46,6 +48,20 @@ impl DiskError {
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::Io { source, .. }
             if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
+    }
+
+    /// The device or its file system reports a defect.
+    pub fn is_of_device(&self) -> bool {
+        matches!(self.errno(), Some(Errno::IO | Errno::ROFS | Errno::NXIO | Errno::NODEV | Errno::UCLEAN))
+    }
+
+    /// There are too many open files, or there is too little memory. This says nothing about the disk.
+    pub fn is_of_process(&self) -> bool {
+        matches!(self.errno(), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
+    }
+
+    fn errno(&self) -> Option<Errno> {
+        if let Self::Io { source, .. } = self { Errno::from_io_error(source) } else { None }
     }
 
     pub fn is_not_found(&self) -> bool {
@@ -85,6 +101,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
 
     /// Free space in bytes on the file system of `path`, which must exist; `None` if unknown.
     fn free_bytes(&self, _path: &Path) -> Option<u64> {
+        None
+    }
+
+    /// The number of the device that `path` is on (`st_dev`); `None` if unknown.
+    fn device_number(&self, _path: &Path) -> Option<u64> {
         None
     }
 

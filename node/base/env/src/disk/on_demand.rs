@@ -56,6 +56,11 @@ impl OnDemandDisk {
         Arc::new(Self { inner, open_files: Arc::new(open_files) })
     }
 
+    /// Wraps another disk. Its files count towards the limit of this one.
+    pub fn beside(&self, inner: Arc<dyn Disk>) -> Arc<Self> {
+        Arc::new(Self { inner, open_files: Arc::clone(&self.open_files) })
+    }
+
     fn file(&self, path: &Path, handle: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let shared = Arc::new(Shared {
             path: path.to_owned(),
@@ -221,6 +226,10 @@ impl Disk for OnDemandDisk {
 
     fn sync_directory(&self, directory: &Path) -> Result<(), DiskError> {
         self.inner.sync_directory(directory)
+    }
+
+    fn device_number(&self, path: &Path) -> Option<u64> {
+        self.inner.device_number(path)
     }
 
     fn free_bytes(&self, path: &Path) -> Option<u64> {

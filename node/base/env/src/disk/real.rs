@@ -92,6 +92,10 @@ impl Disk for RealDisk {
         handle.sync_all().map_err(|error| self.poison.after_sync(DiskError::io("sync directory", directory, error)))
     }
 
+    fn device_number(&self, path: &Path) -> Option<u64> {
+        Some(std::fs::metadata(path).ok()?.dev())
+    }
+
     fn free_bytes(&self, path: &Path) -> Option<u64> {
         Self::available_bytes(path).ok()
     }

@@ -56,6 +56,8 @@ struct Device {
     seen: BTreeMap<PathBuf, Inode>,
     durable: BTreeMap<PathBuf, Inode>,
     unsynced: Vec<NameChange>,
+    /// Directories that stand for disks of their own, and are unplugged.
+    unplugged: Vec<PathBuf>,
 }
 
 /// A disk in memory that loses unsynced data when its power is cut. All clones of the `Arc` share one device.
@@ -90,6 +92,22 @@ impl SimulatedDisk {
     /// A second device with the same content, like a snapshot of a virtual machine's disk.
     pub fn duplicate(&self) -> Arc<Self> {
         Arc::new(Self { device: Arc::new(Mutex::new(self.device.lock().clone())) })
+    }
+
+    /// While a directory is unplugged, every operation below it returns EIO.
+    pub fn set_unplugged(&self, directory: &Path, is_unplugged: bool) {
+        let mut device = self.device.lock();
+        device.unplugged.retain(|other| other != directory);
+        device.unplugged.extend(is_unplugged.then(|| directory.to_owned()));
+    }
+
+    /// Moves a directory, as if its disk were mounted elsewhere. Open files stay usable.
+    pub fn remount(&self, from: &Path, to: &Path) {
+        let moved = |path: PathBuf| path.strip_prefix(from).map_or_else(|_| path.clone(), |rest| to.join(rest));
+        let mut device = self.device.lock();
+        device.seen = std::mem::take(&mut device.seen).into_iter().map(|(path, inode)| (moved(path), inode)).collect();
+        device.durable = device.seen.clone();
+        device.unsynced.clear();
     }
 
     pub fn is_powered(&self) -> bool {
@@ -197,6 +215,11 @@ impl Content {
 }
 
 impl Device {
+    fn check_plugged(&self, act: &'static str, path: &Path) -> Result<(), DiskError> {
+        let is_unplugged = self.unplugged.iter().any(|directory| path.starts_with(directory));
+        if is_unplugged { Err(DiskError::io(act, path, rustix::io::Errno::IO)) } else { Ok(()) }
+    }
+
     /// Counts a write or sync; returns false if the power fails during it or is off.
     fn operate(&mut self) -> bool {
         match &mut self.operations_left {
@@ -208,6 +231,7 @@ impl Device {
     }
 
     fn change_names(&mut self, act: &'static str, path: &Path, change: NameChange) -> Result<(), DiskError> {
+        self.check_plugged(act, path)?;
         if !self.powered {
             return Err(DiskError::io(act, path, power_lost()));
         }
@@ -232,6 +256,7 @@ impl Disk for SimulatedDisk {
 
     fn open(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskError> {
         let device = self.device.lock();
+        device.check_plugged("open", path)?;
         match device.seen.get(path) {
             _ if !device.powered => Err(DiskError::io("open", path, power_lost())),
             None => Err(DiskError::io("open", path, io::Error::from(io::ErrorKind::NotFound))),
@@ -245,6 +270,7 @@ impl Disk for SimulatedDisk {
 
     fn list(&self, directory: &Path) -> Result<Vec<String>, DiskError> {
         let device = self.device.lock();
+        device.check_plugged("list", directory)?;
         let inside = device.seen.keys().filter(|path| path.parent() == Some(directory));
         Ok(inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
     }
@@ -263,6 +289,7 @@ impl Disk for SimulatedDisk {
 
     fn sync_directory(&self, directory: &Path) -> Result<(), DiskError> {
         let mut device = self.device.lock();
+        device.check_plugged("sync directory", directory)?;
         if !device.operate() {
             return Err(DiskError::io("sync directory", directory, power_lost()));
         }
@@ -296,6 +323,7 @@ impl SimulatedFile {
         if device.life != self.life {
             return Err(DiskError::io(act, &self.path, power_lost()));
         }
+        device.check_plugged(act, &self.path)?;
         let was_powered = device.powered;
         let powered = if changes { device.operate() } else { was_powered };
         // A write that the power cut interrupts is still recorded, so that it may partly survive. All other operations

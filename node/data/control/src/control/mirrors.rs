@@ -153,11 +153,13 @@ impl Control {
         if self.feature_level() < REPAIR_LEVEL {
             return Ok(0);
         }
-        let (known, own) = (self.inner.place.datacenters(), self.inner.config.datacenter);
+        let (place, own) = (&self.inner.place, self.inner.config.datacenter);
         let registry = self.registry();
         let present = registry.volumes().iter().filter(|volume| volume.state != VolumeState::Dropped);
         let changed: Vec<(VolumeId, Vec<DatacenterId>)> = present
-            .filter_map(|volume| Some((volume.id, known.mirrors_for(own, volume, has_replica(volume))?)))
+            .filter_map(|volume| {
+                Some((volume.id, place.datacenters_of(volume.code)?.mirrors_for(own, volume, has_replica(volume))?))
+            })
             .collect();
         for volumes in changed.chunks(MIRRORS_IN_COMMAND_MAX) {
             self.inner.proposing.commit_repair(Command::SetMirrors { volumes: volumes.to_vec() }).await?;
@@ -175,7 +177,10 @@ fn share_out(
     liveness: &Liveness,
     volumes: impl IntoIterator<Item = VolumeId>,
 ) -> Result<BTreeMap<NodeId, Vec<VolumeId>>, ControlError> {
+    let has_room = |node: NodeId| liveness.free_bytes(node).is_none_or(|free| free >= crate::PLACEMENT_FREE_BYTES_MIN);
     let usable = registry.nodes.iter().filter(|node| !node.draining && liveness.is_live(node.id));
+    let is_room_left = usable.clone().any(|node| has_room(node.id));
+    let usable = usable.filter(|node| has_room(node.id) || !is_room_left);
     let mut counts: BTreeMap<NodeId, usize> = usable.map(|node| (node.id, 0)).collect();
     for node in registry.mirrors.values() {
         counts.entry(*node).and_modify(|count| *count += 1);

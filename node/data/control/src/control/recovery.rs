@@ -32,6 +32,10 @@ pub struct SpaceView {
 }
 
 impl Control {
+    pub fn is_repair_paused(&self) -> bool {
+        self.inner.proposing.registry().repair.paused
+    }
+
     /// The committed state of repair: running copies, replaced files and mirrors of sealed volumes.
     pub fn repair(&self) -> RepairView {
         let registry = self.inner.proposing.registry();

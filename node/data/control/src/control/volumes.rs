@@ -30,6 +30,11 @@ impl Control {
         Ok(self.inner.place.check(&self.inner.proposing.registry(), code)?)
     }
 
+    /// Sets where the storage classes are looked up. Until then, volumes with a class get no new mirrors.
+    pub fn attach_classes(&self, classes: impl Fn() -> Arc<meridian_index::ClassList> + Send + Sync + 'static) {
+        self.inner.place.attach_classes(Box::new(classes));
+    }
+
     /// Returns an open volume with this replica code that this node can write to. Normally needs no round trip.
     ///
     /// # Errors

@@ -30,16 +30,29 @@ pub struct KnownDatacenters {
     pub departed: u8,
     /// This datacenter is leaving.
     pub is_leaving: bool,
+    /// Set by `only`: these members get a mirror, and no others, whatever the replica code says.
+    pub named: Option<BTreeSet<DatacenterId>>,
 }
 
 /// The minimum number of mirrors of each volume of a leaving datacenter, provided that enough datacenters remain.
 const MIRRORS_LEFT_MIN: usize = 2;
 
 impl KnownDatacenters {
+    /// For the volumes that `own` writes in a class with `named` datacenters (class-names-datacenters).
+    pub(crate) fn only(&self, named: &BTreeSet<DatacenterId>, own: DatacenterId) -> Self {
+        Self {
+            named: Some(self.members.intersection(named).copied().filter(|id| *id != own).collect()),
+            ..self.clone()
+        }
+    }
+
     /// Returns the replica code to use for new volumes. If `code` can't be met because datacenters have left or were
     /// lost, the result has fewer mirrors. If `code` requires more datacenters than the cluster ever had, `code` is
     /// returned unchanged, and volume placement then refuses it.
     pub(crate) fn possible(&self, code: ReplicaCode) -> ReplicaCode {
+        if let Some(named) = &self.named {
+            return code.with_other_datacenters(named.len() as u8);
+        }
         let others = u8::try_from(self.members.len().saturating_sub(1)).unwrap_or(u8::MAX);
         match code.other_datacenters() {
             x if x > others && x <= others.saturating_add(self.departed) => code.with_other_datacenters(others),
@@ -68,10 +81,9 @@ impl KnownDatacenters {
         let wanted = if self.is_leaving { (copied_to + 1).max(MIRRORS_LEFT_MIN) } else { copied_to };
         let first = record.id.get() as usize % others.len().max(1);
         for other in others.iter().cycle().skip(first).take(others.len()) {
-            if mirrors.len() >= wanted {
-                break;
+            if self.named.as_ref().map_or(mirrors.len() < wanted, |named| named.contains(other)) {
+                mirrors.insert(*other);
             }
-            mirrors.insert(*other);
         }
         let before: BTreeSet<DatacenterId> = record.mirrors.iter().copied().collect();
         (mirrors != before).then(|| mirrors.into_iter().collect())
@@ -91,7 +103,7 @@ mod tests {
 
     fn known(members: &[u8], departed: u8, is_leaving: bool) -> KnownDatacenters {
         let members: BTreeSet<DatacenterId> = members.iter().map(|id| dc(*id)).collect();
-        KnownDatacenters { all: members.clone(), members, departed, is_leaving }
+        KnownDatacenters { all: members.clone(), members, departed, is_leaving, named: None }
     }
 
     fn mirrors(known: &KnownDatacenters, code: &str, mirrors: &[u8]) -> Option<Vec<DatacenterId>> {

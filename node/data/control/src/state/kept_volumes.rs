@@ -54,7 +54,8 @@ impl KeptVolume {
         let due = Policy::new(code, 0).select_mirrors(members, own, self.volume.counter()).unwrap_or_default();
         let missing = usize::from(code.other_datacenters()).saturating_sub(mirrors.len());
         let added: Vec<DatacenterId> = due.into_iter().filter(|due| !mirrors.contains(due)).take(missing).collect();
-        mirrors.extend(added);
+        // The class is not known yet. Its volumes get their missing mirrors later (class-names-datacenters).
+        mirrors.extend(added.into_iter().filter(|_| code.class().is_none()));
         VolumeRecord {
             id: self.volume,
             code,

@@ -180,9 +180,10 @@ impl Registry {
     }
 
     /// Whether a volume has no complete replica left: at least one of its nodes is lost, and all others are lost or
-    /// listed in `short`. `short` lists the nodes whose replicas are missing committed bytes.
-    pub(crate) fn has_lost(&self, volume: &VolumeRecord, short: &[NodeId]) -> bool {
-        let is_lost = |node: &NodeId| self.lost_nodes.contains(node);
+    /// listed in `short`. `short` lists the nodes whose replicas are missing committed bytes. The nodes in
+    /// `lost_files` count as lost.
+    pub(crate) fn has_lost(&self, volume: &VolumeRecord, short: &[NodeId], lost_files: &[NodeId]) -> bool {
+        let is_lost = |node: &NodeId| self.lost_nodes.contains(node) || lost_files.contains(node);
         volume.replicas().any(|node| is_lost(&node))
             && volume.replicas().all(|node| is_lost(&node) || short.contains(&node))
     }

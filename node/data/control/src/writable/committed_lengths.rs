@@ -10,7 +10,7 @@
 
 use async_trait::async_trait;
 use meridian_topology::FileCensus;
-use meridian_types::VolumeId;
+use meridian_types::{NodeId, VolumeId};
 
 /// Reports how many bytes of a volume are known to be committed. A seal uses this to avoid losing acknowledged bytes.
 #[async_trait]
@@ -28,6 +28,9 @@ pub trait CommittedLengths: Send + Sync {
     /// The mirrors of this datacenter's volumes that the reachable datacenters last reported. Repair counts only these
     /// as copies (`count-what-exists`). The call sends no request.
     fn reported_mirrors(&self) -> FileCensus;
+
+    /// The volumes and mirrors that `node` should have, and of which it last reported no file or an incomplete one.
+    fn incomplete_files(&self, node: NodeId) -> Vec<VolumeId>;
 
     /// Whether this node's mirror of a volume may have bytes that neither the volume's datacenter nor the new holder of
     /// the mirror has. Such a file is not deleted.

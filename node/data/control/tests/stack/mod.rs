@@ -51,6 +51,10 @@ impl CommittedLengths for MirrorLength {
         meridian_topology::FileCensus::default()
     }
 
+    fn incomplete_files(&self, _: NodeId) -> Vec<VolumeId> {
+        Vec::new()
+    }
+
     fn has_last_bytes(&self, _volume: VolumeId) -> bool {
         false
     }

@@ -26,6 +26,8 @@ pub enum FenceResponse {
     Report { epoch: Epoch, length: u64, committed: u64 },
     /// The replica responded but does not count: its file is missing or incomplete, or it cannot record the epoch.
     Incomplete { reason: String },
+    /// The replica's file was on a disk that an operator has given up.
+    Lost,
     /// There was no response.
     Unreachable { reason: String },
 }
@@ -48,6 +50,8 @@ pub struct Decision {
 pub struct Undecided {
     /// Replicas that have recorded the new epoch, and have fewer bytes than were committed.
     pub short: Vec<NodeId>,
+    /// Replicas whose files will never return.
+    pub lost: Vec<NodeId>,
     pub reasons: Vec<String>,
 }
 
@@ -99,6 +103,7 @@ impl Sealing {
                     reports.push((*node, 0))
                 }
                 FenceResponse::Incomplete { reason } => decision.failed.push((*node, reason.clone())),
+                FenceResponse::Lost => decision.failed.push((*node, "its file was lost with a disk".to_owned())),
                 FenceResponse::Unreachable { .. } => decision.silent.push(*node),
             }
         }
@@ -114,7 +119,8 @@ impl Sealing {
             }
         }
         if decision.complete.is_empty() {
-            return Err(Undecided { short, reasons: self.reasons(&decision) });
+            let lost = self.responses.iter().filter(|(_, it)| **it == FenceResponse::Lost).map(|(node, _)| *node);
+            return Err(Undecided { short, lost: lost.collect(), reasons: self.reasons(&decision) });
         }
         Ok(decision)
     }

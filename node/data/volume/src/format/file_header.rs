@@ -7,14 +7,15 @@
 //!   12  volume      u32
 //!   16  generation  u32
 //!   20  code        three digits as text, then a zero
-//!   24  zeros
+//!   24  class       u32  the id of the storage class, or zero
+//!   28  zeros
 //!   60  checksum    u32  CRC32C of the 60 bytes before it
 //! ```
 //!
 //! The header depends only on the volume's identity, so that a mirror writes identical bytes.
 
 use meridian_env::{DiskError, DiskFile};
-use meridian_types::{FileGeneration, ReplicaCode, VolumeId};
+use meridian_types::{ClassId, FileGeneration, ReplicaCode, VolumeId};
 
 use crate::format::needle::{FileIdentity, checksum};
 
@@ -62,6 +63,7 @@ pub(crate) fn encode(kind: FileKind, header: &FileHeader) -> [u8; SIZE] {
     bytes[12..16].copy_from_slice(&header.identity.volume.get().to_le_bytes());
     bytes[16..20].copy_from_slice(&header.identity.generation.0.to_le_bytes());
     bytes[20..23].copy_from_slice(header.code.to_string().as_bytes());
+    bytes[24..28].copy_from_slice(&header.code.class().map_or(0, |class| class.0.get()).to_le_bytes());
     let crc = checksum(&[&bytes[..CHECKED]]);
     bytes[CHECKED..].copy_from_slice(&crc.to_le_bytes());
     bytes
@@ -89,13 +91,13 @@ pub(crate) fn decode(kind: FileKind, bytes: &[u8]) -> Result<FileHeader, String>
     if u32_at(8) != VERSION {
         return Err(format!("its version is {}, the newest known is {VERSION}", u32_at(8)));
     }
-    let code = std::str::from_utf8(&bytes[20..23]).ok().and_then(|text| text.parse().ok());
+    let code = std::str::from_utf8(&bytes[20..23]).ok().and_then(|text| text.parse::<ReplicaCode>().ok());
     Ok(FileHeader {
         identity: FileIdentity {
             volume: VolumeId::from_raw(u32_at(12)).map_err(|error| error.to_string())?,
             generation: FileGeneration(u32_at(16)),
         },
-        code: code.ok_or("its replica code is invalid")?,
+        code: code.ok_or("its replica code is invalid")?.with_class(u32_at(24).try_into().ok().map(ClassId)),
     })
 }
 

@@ -12,9 +12,10 @@ use std::collections::{HashSet, VecDeque};
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use meridian_env::DiskFile;
+use meridian_env::{Disk, DiskFile};
 use meridian_types::{NeedleKey, VolumeId};
 
+use crate::disks::blocking;
 use crate::format::deletes::{Delete, DeleteJournal, DeletesPoint};
 use crate::format::file_header::{self, FileHeader, FileKind, VOLUME_HEADER_SIZE};
 use crate::format::index::NeedleLocation;
@@ -23,7 +24,6 @@ use crate::format::needle::{span, verify};
 use crate::format::state::VolumeState;
 use crate::format::window::Window;
 use crate::volume::index_rebuild::rebuild_index;
-use crate::volume::reader::blocking;
 use crate::volume::{Volume, repair};
 use crate::{DamagedRange, VolumeError, VolumeSet};
 

@@ -6,8 +6,8 @@
 
 use meridian_types::{FileGeneration, NeedleKey, Planted, VolumeId};
 
+use crate::disks::blocking;
 use crate::volume::overview::Summary;
-use crate::volume::reader::blocking;
 use crate::{ReplicaRole, VolumeError, VolumeSet};
 
 /// The number of deletes in a volume's journal. It only grows.

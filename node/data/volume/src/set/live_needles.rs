@@ -14,10 +14,10 @@ use std::ops::Range;
 
 use meridian_types::{FileGeneration, NeedleKey, VolumeId};
 
+use crate::disks::blocking;
 use crate::format::journal::as_gap;
 use crate::format::needle::span;
 use crate::volume::Volume;
-use crate::volume::reader::blocking;
 use crate::{VOLUME_HEADER_SIZE, VolumeError, VolumeSet};
 
 /// The fingerprint of the live needles that begin in a part of a volume: their number and the sum of their hashes.

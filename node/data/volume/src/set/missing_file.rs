@@ -9,12 +9,12 @@
 use std::io::IoSlice;
 use std::sync::Arc;
 
-use meridian_env::{DiskError, DiskFile};
+use meridian_env::{Disk, DiskError, DiskFile};
 use meridian_types::VolumeId;
 
+use crate::disks::blocking;
 use crate::format::state::Phase;
 use crate::volume::Volume;
-use crate::volume::reader::blocking;
 use crate::{ReplicaRole, VolumeError, VolumeSet};
 
 /// Bytes that are copied at once.

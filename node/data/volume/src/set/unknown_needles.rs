@@ -10,11 +10,11 @@ use std::sync::Arc;
 use meridian_env::DiskFile;
 use meridian_types::{NeedleKey, Timestamp, VolumeId};
 
+use crate::disks::blocking;
 use crate::format::index::NeedleLocation;
 use crate::format::journal::as_gap;
 use crate::format::needle::{BLOCK_SIZE, front_size, span, verify_blocks, verify_front};
 use crate::volume::Volume;
-use crate::volume::reader::blocking;
 use crate::{VolumeError, VolumeSet};
 
 /// The maximum number of needles that one step reads. A step reads at most 64 KiB of each needle's data.

@@ -3,8 +3,8 @@
 use meridian_types::VolumeId;
 use parking_lot::MutexGuard;
 
+use crate::disks::blocking;
 use crate::volume::overview::Summary;
-use crate::volume::reader::blocking;
 use crate::{Packing, VolumeError, VolumeSet};
 
 impl VolumeSet {

@@ -105,6 +105,12 @@ impl Appender {
         self.join();
     }
 
+    /// Lets the thread end without waiting for it, because its disk may hang.
+    pub(crate) fn abandon(&self) {
+        self.queue.lock().take();
+        self.thread.try_lock().and_then(|mut thread| thread.take());
+    }
+
     fn join(&self) {
         if let Some(thread) = self.thread.lock().take() {
             thread.join();

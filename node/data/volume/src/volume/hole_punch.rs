@@ -24,13 +24,13 @@ use std::sync::atomic::Ordering;
 use meridian_env::disk::HOLE_ALIGNMENT;
 use meridian_env::{DiskError, DiskFile};
 
+use crate::disks::blocking;
 use crate::format::file_header::VOLUME_HEADER_SIZE;
 use crate::format::gap;
 use crate::format::journal::as_gap;
 use crate::format::needle::{NEEDLE_HEADER_SIZE, span};
 use crate::format::state::Phase;
 use crate::volume::Volume;
-use crate::volume::reader::blocking;
 use crate::{ReplicaRole, VolumeError};
 
 /// Longest hole that is made in one call, in bytes. While a hole is made, reads of the file's raw bytes must wait. This
@@ -102,6 +102,9 @@ fn check_takes_holes(volume: &Volume) -> Result<(), VolumeError> {
     if tail.stopping {
         // `stopping` is also set while the volume's files are being deleted.
         return Err(VolumeError::ShuttingDown);
+    }
+    if volume.disk.is_moving() {
+        return Err(VolumeError::Moving(volume.id())); // each hole would set the move back
     }
     let takes = matches!(tail.phase, Phase::Sealed { .. }) || volume.role == ReplicaRole::Mirror;
     if takes { Ok(()) } else { Err(VolumeError::Unsealed(volume.id())) }

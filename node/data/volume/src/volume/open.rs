@@ -21,6 +21,7 @@ use meridian_types::limits::VOLUME_SIZE_MAX;
 use meridian_types::{Epoch, Timestamp};
 use parking_lot::{Mutex, RwLock};
 
+use crate::disks::volume_disk::VolumeDisk;
 use crate::format::ahead::{Ahead, is_ahead};
 use crate::format::deletes::{DeleteJournal, LoadedDeletes};
 use crate::format::file_header::{self, FileHeader, FileKind, VOLUME_HEADER_SIZE};
@@ -39,15 +40,15 @@ use crate::{DamagedRange, ReplicaRole, VolumeError, VolumeHeader};
 /// Creates the files of a new, empty volume; all are durable on return. Replaces the remains of an interrupted
 /// creation.
 pub(crate) fn create(
-    disk: &Arc<dyn Disk>,
-    directory: &Path,
+    disk: &Arc<VolumeDisk>,
     header: &VolumeHeader,
     (role, phase): (ReplicaRole, Phase),
     changes: &Arc<Changes>,
 ) -> Result<Volume, VolumeError> {
     let VolumeHeader { volume, generation, epoch, code } = *header;
-    let files = Files::new(directory, volume, generation);
+    let files = Files::of_stem(&disk.current().directory, &disk.stem);
     let file_header = FileHeader { identity: FileIdentity { volume, generation }, code };
+    disk.current().remove_marked(&disk.stem)?;
     refuse_leftovers(&**disk, &files)?;
     disk.remove(&files.data)?;
     disk.remove(&files.deletes)?;
@@ -134,7 +135,7 @@ fn open_data(disk: &dyn Disk, files: &Files) -> Result<Arc<dyn DiskFile>, DiskEr
 ///
 /// # Errors
 /// `BadFile` when the volume cannot be identified; `Disk`.
-pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) -> Result<Volume, VolumeError> {
+pub(crate) fn open(disk: &Arc<VolumeDisk>, files: &Files, changes: &Arc<Changes>) -> Result<Volume, VolumeError> {
     let file = VolumeFile::new(open_data(&**disk, files)?);
     let data: Arc<dyn DiskFile> = file.clone();
     let mut first = [0; VOLUME_HEADER_SIZE as usize];
@@ -212,7 +213,7 @@ pub(crate) fn open(disk: &Arc<dyn Disk>, files: &Files, changes: &Arc<Changes>) 
             phase: state.phase,
             epoch: state.epoch,
             failed,
-            found_no_space: false,
+            failure_ends_with_epoch: false,
             stopping: false,
             damaged: recovered.damaged,
         }),
@@ -231,7 +232,7 @@ fn bad_file(files: &Files, reason: String) -> VolumeError {
 }
 
 struct Recovery<'a> {
-    disk: &'a Arc<dyn Disk>,
+    disk: &'a Arc<VolumeDisk>,
     files: &'a Files,
     data: &'a Arc<dyn DiskFile>,
     header: FileHeader,

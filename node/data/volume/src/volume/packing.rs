@@ -17,9 +17,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use meridian_env::DiskFile;
+use meridian_env::{Disk, DiskFile};
 use meridian_types::NeedleKey;
 
+use crate::disks::blocking;
 use crate::error::invalid;
 use crate::format::file_header::{self, FileHeader, FileKind, VOLUME_HEADER_SIZE};
 use crate::format::index::NeedleLocation;
@@ -28,7 +29,6 @@ use crate::format::packed_file::{Packed, PackedNames};
 use crate::format::sorted_index::{Covered, SortedIndex};
 use crate::volume::Volume;
 use crate::volume::hole_punch::deleted_runs;
-use crate::volume::reader::blocking;
 use crate::{ReplicaRole, VolumeError};
 
 /// A volume is packed only if packing frees at least this many bytes. Packing must also free at least as many bytes as
@@ -194,6 +194,6 @@ impl Volume {
         let freed = space.occupied_bytes.saturating_sub(space.live_bytes);
         let grows = self.role == ReplicaRole::Mirror
             && self.counters.committed_before.load(Ordering::Relaxed) != self.committed();
-        self.may_sort() && !grows && freed >= FREED_BYTES_MIN && freed >= space.live_bytes
+        self.may_sort() && !grows && !self.disk.is_moving() && freed >= FREED_BYTES_MIN && freed >= space.live_bytes
     }
 }

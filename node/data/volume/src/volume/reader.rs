@@ -53,7 +53,7 @@ async fn find(volume: &Arc<Volume>, fid: Fid) -> Result<NeedleLocation, VolumeEr
         return found;
     }
     let volume = Arc::clone(volume);
-    blocking(move || volume.find(fid)).await
+    volume.disk.current().read(move || volume.find(fid)).await
 }
 
 async fn read_at(
@@ -66,7 +66,7 @@ async fn read_at(
         let Range { start, end } = range;
         let checked = volume.clone();
         // Check the cookie first, because the error below reveals the needle's size.
-        blocking(move || size(&checked, fid)).await?;
+        volume.disk.current().read(move || size(&checked, fid)).await?;
         return Err(VolumeError::RangeOutside { start, end, size: place.length });
     }
     let read = NeedleRead { fid, place, range };
@@ -79,7 +79,7 @@ async fn read_at(
             return Ok(bytes);
         }
     }
-    blocking(move || read.run_blocking(&volume)).await
+    volume.disk.current().read(move || read.run_blocking(&volume)).await
 }
 
 /// Returns up to `size_max` bytes from the start of a needle's data, and the total length of the data.
@@ -118,22 +118,25 @@ pub(crate) async fn read_raw(volume: Arc<Volume>, offset: u64, size_max: usize) 
             return Ok(buffer.into());
         }
     }
-    blocking(move || {
-        let mut buffer = Vec::new();
-        let unchanged = volume.locks.raw.read();
-        volume.data.append_at(&mut buffer, size as usize, offset)?;
-        drop(unchanged);
-        if !starts_whole(&volume, offset, &buffer) {
-            // The caller is copying the volume. It had copied some needles before they were replaced by a gap, so
-            // `offset` is now in the middle of that gap. Return a gap header for the rest of the gap.
-            let runs = deleted_runs(&volume)?;
-            if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
-                buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
+    volume
+        .disk
+        .current()
+        .read(move || {
+            let mut buffer = Vec::new();
+            let unchanged = volume.locks.raw.read();
+            volume.data.append_at(&mut buffer, size as usize, offset)?;
+            drop(unchanged);
+            if !starts_whole(&volume, offset, &buffer) {
+                // The caller is copying the volume. It had copied some needles before they were replaced by a gap, so
+                // `offset` is now in the middle of that gap. Return a gap header for the rest of the gap.
+                let runs = deleted_runs(&volume)?;
+                if let Some(run) = runs.iter().find(|run| run.contains(&offset) && run.end - offset >= HEADER_SIZE) {
+                    buffer[..NEEDLE_HEADER_SIZE].copy_from_slice(&gap::encode(volume.identity, offset, run.end));
+                }
             }
-        }
-        Ok(buffer.into())
-    })
-    .await
+            Ok(buffer.into())
+        })
+        .await
 }
 
 /// Checks `bytes`, which was read at `offset`. Returns false if `bytes` starts with a needle whose space was freed.
@@ -147,17 +150,6 @@ fn starts_whole(volume: &Volume, offset: u64, bytes: &[u8]) -> bool {
     }
     let first = verify(volume.identity, offset, bytes);
     matches!(first, Ok(_) | Err(NeedleError::Short { .. })) || gap::decode(volume.identity, offset, bytes).is_some()
-}
-
-/// Runs work that waits for the device on a blocking thread.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
-) -> Result<T, VolumeError> {
-    match meridian_env::spawn_blocking(work).await {
-        Ok(outcome) => outcome,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => Err(VolumeError::ShuttingDown), // the runtime is shutting down
-    }
 }
 
 impl NeedleRead {

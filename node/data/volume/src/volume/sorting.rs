@@ -11,7 +11,7 @@
 
 use std::sync::atomic::Ordering;
 
-use meridian_env::DiskError;
+use meridian_env::{Disk, DiskError};
 use parking_lot::MutexGuard;
 
 use crate::format::file_header::FileHeader;

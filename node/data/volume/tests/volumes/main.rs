@@ -4,6 +4,7 @@ mod append;
 mod close;
 mod crash;
 mod damage;
+mod disks;
 mod faults;
 mod live_needles;
 mod mirrors;

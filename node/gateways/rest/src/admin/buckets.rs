@@ -3,8 +3,8 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use meridian_object::{
-    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, SettingChange,
-    UsageReport,
+    ADMINISTRATOR, BucketRow, BucketSettings, DocumentKind, LossBudget, ObjectError, Objects, Quota, STANDARD_CLASS,
+    SettingChange, UsageReport,
 };
 use meridian_types::{BucketName, ReplicaCode};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,9 @@ pub struct BucketInfo {
     pub versioning: String,
     /// The bucket's replica code; `None`: the cluster's default.
     pub replication: Option<String>,
+    /// The storage class of objects that name none; `None`: STANDARD.
+    #[serde(default)]
+    pub class: Option<String>,
     /// The only datacenter that accepts writes to the bucket; `None`: all accept them.
     pub home: Option<String>,
     /// The names of the bucket configurations that are set, such as `policy`.
@@ -60,6 +63,9 @@ pub struct BucketRequest {
     /// The name of the user who will own the bucket. The default is the administrator.
     pub owner: Option<String>,
     pub replication: Option<String>,
+    /// The storage class of objects that name none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
     /// The only datacenter that accepts writes, or `none`.
     pub home: Option<String>,
 }
@@ -70,6 +76,13 @@ pub struct BucketRequest {
 pub struct BucketChangeRequest {
     /// A replica code such as `110`; `None`: the cluster's default.
     pub replication: Option<String>,
+}
+
+/// A request to change the default storage class of a bucket.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketClassRequest {
+    pub class: String,
 }
 
 /// A request to change the home of a bucket.
@@ -86,6 +99,7 @@ pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
         .post("buckets", create, "createBucket", "Create a bucket")
         .get("buckets/{bucket}", show, "showBucket", "Show a bucket")
         .put("buckets/{bucket}", change_code, "changeBucket", "Change a bucket's replica code")
+        .put("buckets/{bucket}/class", change_class, "setBucketClass", "Set the default storage class of a bucket")
         .put("buckets/{bucket}/home", change_home, "moveBucketHome", "Set, move or remove the home of a bucket")
         .put("buckets/{bucket}/quota", change_quota, "setBucketQuota", "Limit what a bucket stores")
         .put("buckets/{bucket}/max-loss", change_max_loss, "setBucketLossBudget", "Limit what a bucket may lose")
@@ -113,7 +127,9 @@ async fn create(State(state): State<AdminState>, request: Sent<BucketRequest>) -
         Some(user) => objects.accounts().existing_user(user).await?.account().to_owned(),
     };
     let home = request.home.as_deref().map(|name| objects.buckets().home_named(name)).transpose()?.flatten();
-    let settings = BucketSettings { code, home, ..BucketSettings::default() };
+    let class = objects.buckets().class_document(request.class.as_deref().unwrap_or(STANDARD_CLASS)).await?;
+    let documents = class.map(|name| (DocumentKind::StorageClass, name)).into_iter().collect();
+    let settings = BucketSettings { code, home, documents, ..BucketSettings::default() };
     let outcome = objects.buckets().create_bucket(&name, settings, &owner).await?;
     if outcome.existed {
         return Err(ObjectError::BucketAlreadyOwnedByYou(name).into());
@@ -135,6 +151,16 @@ async fn change_code(
     let code = checked_code(&state.objects, request.replication.as_deref())?;
     state.objects.buckets().change_bucket(&name, SettingChange::Code(code)).await?;
     let row = state.objects.buckets().head_bucket(&name).await?;
+    reply(&state.objects, &row).await
+}
+
+async fn change_class(
+    State(state): State<AdminState>,
+    Path(bucket): Path<String>,
+    request: Sent<BucketClassRequest>,
+) -> Reply<BucketInfo> {
+    let (request, name) = (request.read_as("request")?, bucket_named(&bucket)?);
+    let row = state.objects.buckets().set_default_class(&name, &request.class).await?;
     reply(&state.objects, &row).await
 }
 
@@ -199,6 +225,7 @@ impl BucketInfo {
                 max_loss_ms: Some(budget.max_loss_ms),
                 when_unreachable: Some(budget.when_unreachable.name().to_owned()),
             }),
+            class: meridian_object::Buckets::default_class(row).map(str::to_owned),
             home: objects.buckets().home_of(row),
             name: row.name.to_string(),
             id: row.id.to_string(),
@@ -211,8 +238,8 @@ impl BucketInfo {
                 .documents
                 .keys()
                 .filter(|kind| {
-                    use DocumentKind::{ExpiringObjects, Import, ImportProgress, LossBudget, Quota};
-                    !matches!(kind, Quota | ExpiringObjects | LossBudget | Import | ImportProgress)
+                    use DocumentKind::{ExpiringObjects, Import, ImportProgress, LossBudget, Quota, StorageClass};
+                    !matches!(kind, Quota | ExpiringObjects | LossBudget | Import | ImportProgress | StorageClass)
                 })
                 .map(|kind| meridian_object::SettingName::Document(*kind).to_string())
                 .collect(),

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Query, State};
-use meridian_maintenance::VerificationListing;
+use meridian_maintenance::{DiskListing, VerificationListing};
 use meridian_replication::{RebuildListing, StableStatus};
 use meridian_workers::WorkerReport;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,8 @@ pub struct Status {
     pub volumes: Option<Vec<LocalVolume>>,
     pub short_volumes: Vec<ShortVolume>,
     pub verification: VerificationListing,
+    #[serde(default)]
+    pub disks: DiskListing,
     pub rebuilds: Vec<RebuildListing>,
     pub unreachable_datacenters: Vec<String>,
     #[serde(default)]

@@ -127,6 +127,7 @@ mod tests {
         VolumeListing {
             volume: id,
             code: "200".to_owned(),
+            class: String::new(),
             state: "open".to_owned(),
             epoch: 1,
             length: Some(64),

@@ -10,9 +10,9 @@ use crate::protocol::context::RequestContext;
 const REGION_HEADER: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 const CHARGED_HEADER: HeaderName = HeaderName::from_static("x-amz-request-charged");
 
-/// The region that was named when the bucket was created, or else this datacenter's name.
+/// See `Buckets::region_of`.
 pub(crate) fn region_of(objects: &Objects, row: &BucketRow) -> String {
-    row.settings.region.as_ref().unwrap_or_else(|| objects.region()).to_string()
+    objects.buckets().region_of(row)
 }
 
 /// Adds the response headers that depend on the bucket's configuration.

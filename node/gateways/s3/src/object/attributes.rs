@@ -177,21 +177,9 @@ pub(crate) fn tag_set(attributes: &Attributes) -> Vec<Tag> {
     attributes.tags.iter().map(tag).collect()
 }
 
-/// S3's storage classes. All objects are stored in the same way. The class is only recorded and shown in responses.
-const STORAGE_CLASSES: [&str; 8] = [
-    "STANDARD",
-    "REDUCED_REDUNDANCY",
-    "STANDARD_IA",
-    "ONEZONE_IA",
-    "INTELLIGENT_TIERING",
-    "GLACIER",
-    "DEEP_ARCHIVE",
-    "GLACIER_IR",
-];
-
-/// Validates a storage class. Returns `None` for the default class, which responses omit.
+/// Validates the form of a class's name. Returns `None` for the default class, which responses omit.
 fn checked_storage_class(class: String) -> S3Result<Option<String>> {
-    if !STORAGE_CLASSES.contains(&class.as_str()) {
+    if !meridian_object::is_class_name(&class) {
         return Err(error(s3s::S3ErrorCode::InvalidStorageClass, "The storage class you specified is not valid"));
     }
     Ok((class != "STANDARD").then_some(class))
@@ -305,7 +293,7 @@ mod tests {
     fn storage_classes_and_redirects_are_validated_as_in_s3() {
         let class = |class: &str| checked_storage_class(class.to_owned());
         assert_eq!((class("STANDARD").unwrap(), class("GLACIER").unwrap().as_deref()), (None, Some("GLACIER")));
-        assert_eq!(class("COLD").unwrap_err().code().as_str(), "InvalidStorageClass");
+        assert_eq!(class("NO NAME").unwrap_err().code().as_str(), "InvalidStorageClass");
         assert!(checked_redirect("/a".to_owned()).is_ok() && checked_redirect("https://a/b".to_owned()).is_ok());
         assert_eq!(checked_redirect("a".to_owned()).unwrap_err().code().as_str(), "InvalidRedirectLocation");
     }

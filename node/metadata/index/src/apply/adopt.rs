@@ -23,6 +23,7 @@ use crate::apply::machine::MachineError;
 use crate::apply::users::{is_valid_group, is_valid_user};
 use crate::command::Response;
 use crate::kv::KvRead;
+use crate::queries::class_rows::{ClassRow, is_class_name};
 use crate::queries::copy_rows::{
     CopiedLog, CopiedPart, CopiedRow, CopyPhase, CopyReason, CopyRow, contained_in_both, copy_row,
 };
@@ -72,6 +73,7 @@ enum Copied {
     User(Box<UserRow>),
     Group(Box<GroupRow>),
     KmsKey(Box<KmsKeyRow>),
+    Class(Box<ClassRow>),
     Datacenter(Box<DatacenterRow>),
 }
 
@@ -84,6 +86,7 @@ impl Copied {
             Self::Bucket(stored) => stored.row.updated.timestamp,
             Self::User(user) => user.updated.timestamp,
             Self::Group(group) => group.updated.timestamp,
+            Self::Class(row) => row.updated.timestamp,
             Self::KmsKey(row) => row.updated.timestamp,
             Self::Datacenter(row) => row.changed.timestamp,
             Self::Superseded { .. }
@@ -272,6 +275,10 @@ impl Apply<'_, '_> {
                 let user: UserRow = decoded(value)?;
                 is_valid_user(&user).then(|| Copied::User(Box::new(user))).ok_or_else(misplaced)
             }
+            b'g' if place.starts_with(keys::CLASSES) => {
+                let row: ClassRow = decoded(value)?;
+                is_class_name(&row.name).then(|| Copied::Class(Box::new(row))).ok_or_else(misplaced)
+            }
             b'g' if place.starts_with(keys::KMS_KEYS) => {
                 let row: KmsKeyRow = decoded(value)?;
                 row.is_valid().then(|| Copied::KmsKey(Box::new(row))).ok_or_else(misplaced)
@@ -339,6 +346,7 @@ impl Apply<'_, '_> {
             }
             Copied::User(user) => self.place_user(*user),
             Copied::Group(group) => self.place_group(*group),
+            Copied::Class(row) => self.place_class(&row),
             Copied::KmsKey(row) => self.place_kms_key(*row),
             Copied::Datacenter(row) => self.place_datacenter(&row),
         }

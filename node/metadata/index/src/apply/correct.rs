@@ -46,6 +46,7 @@ impl Apply<'_, '_> {
                 ComparedRow::Bucket(stored) => self.place_bucket(*stored)?,
                 ComparedRow::User(user) => self.place_user(*user)?,
                 ComparedRow::Group(group) => self.place_group(*group)?,
+                ComparedRow::Class(row) => self.place_class(&row)?,
                 ComparedRow::KmsKey(row) => self.place_kms_key(*row)?,
                 ComparedRow::Datacenter(datacenter) => self.place_datacenter(&datacenter)?,
             }

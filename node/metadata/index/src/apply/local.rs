@@ -117,6 +117,9 @@ impl Apply<'_, '_> {
             Operation::ChangeBucket { bucket, change } => self.change_setting(stamp, bucket, change)?,
             Operation::ChangeUser { name, change } => self.change_user(stamp, name, change)?,
             Operation::ChangeGroup { name, change } => self.change_group(stamp, name, change)?,
+            Operation::PutClass { name, settings, seen } => {
+                self.put_class(crate::ClassRow { name, settings, updated: stamp }, seen)?
+            }
             Operation::ChangeKmsKey { id, change } => self.change_kms_key(stamp, &id, change)?,
             Operation::ChangeDatacenter { row, before } => self.change_datacenter(stamp, *row, before)?,
             Operation::FallBack { bucket, key, version, lost, to } => {
@@ -278,6 +281,7 @@ impl Operation {
             | Operation::ChangeUser { .. }
             | Operation::ChangeGroup { .. }
             | Operation::ChangeKmsKey { .. }
+            | Operation::PutClass { .. }
             | Operation::ChangeDatacenter { .. }
             | Operation::UnderWriteFreeze { .. } => true,
             Operation::Traced { operation, .. } | Operation::Repeated { operation, .. } => operation.is_for_catalog(),

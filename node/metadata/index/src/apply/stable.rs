@@ -222,6 +222,7 @@ fn target(entry: &LogEntry) -> Target {
             | Mutation::User(_)
             | Mutation::Group(_)
             | Mutation::KmsKey(_)
+            | Mutation::Class(_)
             | Mutation::Datacenter(_),
         )
         | Err(_) => Target::Nothing,

@@ -48,7 +48,10 @@ impl Mutation {
 
     /// Whether the mutation belongs to the catalog's log rather than to a partition's.
     pub(crate) fn is_for_catalog(&self) -> bool {
-        matches!(self, Self::Bucket(_) | Self::User(_) | Self::Group(_) | Self::Datacenter(_) | Self::KmsKey(_))
+        matches!(
+            self,
+            Self::Bucket(_) | Self::User(_) | Self::Group(_) | Self::Datacenter(_) | Self::KmsKey(_) | Self::Class(_)
+        )
     }
 
     /// Whether an encoded mutation writes an object or a delete marker. Such a row stays until it is superseded.

@@ -66,6 +66,7 @@ pub fn unarrived(
                     Ok(Mutation::Bucket(row)) => row.name.to_string(),
                     Ok(Mutation::User(user)) => user.name,
                     Ok(Mutation::Group(group)) => group.name,
+                    Ok(Mutation::Class(row)) => row.name,
                     Ok(Mutation::KmsKey(row)) => row.id,
                     Ok(Mutation::Datacenter(row)) => row.name.to_string(),
                     _ => String::new(),

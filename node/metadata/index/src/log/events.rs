@@ -202,7 +202,8 @@ fn event_of(entry: LogEntry) -> Option<ObjectEvent> {
         | Mutation::User(_)
         | Mutation::Group(_)
         | Mutation::Datacenter(_)
-        | Mutation::KmsKey(_) => None,
+        | Mutation::KmsKey(_)
+        | Mutation::Class(_) => None,
     }
 }
 

@@ -244,7 +244,8 @@ pub(crate) fn version_of(entry: LogEntry, mutation: Mutation) -> Option<(BucketI
         | Mutation::User(_)
         | Mutation::Group(_)
         | Mutation::Datacenter(_)
-        | Mutation::KmsKey(_) => None,
+        | Mutation::KmsKey(_)
+        | Mutation::Class(_) => None,
     }
 }
 

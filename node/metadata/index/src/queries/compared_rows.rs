@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::IndexError;
 use crate::keys;
+use crate::queries::class_rows::ClassRow;
 use crate::queries::decode;
 use crate::queries::kms_rows::KmsKeyRow;
 use crate::rows::catalog_rows::StoredBucket;
@@ -34,6 +35,7 @@ pub enum ComparedRow {
     Group(Box<GroupRow>),
     Datacenter(Box<DatacenterRow>),
     KmsKey(Box<KmsKeyRow>),
+    Class(Box<ClassRow>),
 }
 
 /// The value that a datacenter stores under the key of a row.
@@ -67,6 +69,7 @@ impl ComparedRow {
             }
             Some(b'b') => decode(row, value).map(|bucket| Self::Bucket(Box::new(bucket))),
             Some(b'w') => decode(row, value).map(|user| Self::User(Box::new(user))),
+            Some(b'g') if row.starts_with(keys::CLASSES) => decode(row, value).map(|it| Self::Class(Box::new(it))),
             Some(b'g') if row.starts_with(keys::KMS_KEYS) => decode(row, value).map(|key| Self::KmsKey(Box::new(key))),
             Some(b'g') => decode(row, value).map(|group| Self::Group(Box::new(group))),
             Some(b'D') => decode(row, value).map(|datacenter| Self::Datacenter(Box::new(datacenter))),
@@ -85,6 +88,7 @@ impl ComparedRow {
             Self::Bucket(stored) => keys::bucket(&stored.row.name),
             Self::User(user) => keys::user(&user.name),
             Self::Group(group) => keys::group(&group.name),
+            Self::Class(class) => keys::class(&class.name),
             Self::KmsKey(key) => keys::kms_key(&key.id),
             Self::Datacenter(datacenter) => keys::datacenter(datacenter.id),
         }
@@ -106,6 +110,7 @@ impl ComparedRow {
             }
             Self::User(user) => postcard::to_extend(user, bytes),
             Self::Group(group) => postcard::to_extend(group, bytes),
+            Self::Class(class) => postcard::to_extend(class, bytes),
             Self::KmsKey(key) => postcard::to_extend(key, bytes),
             Self::Datacenter(datacenter) => postcard::to_extend(datacenter, bytes),
         };
@@ -135,6 +140,7 @@ impl ComparedRow {
                     .collect()
             }
             Self::Group(group) => of(&group.policies).chain([group.state_changed, group.updated]).collect(),
+            Self::Class(class) => [class.updated].into(),
             Self::KmsKey(key) => key.decided.into_iter().chain([key.updated]).collect(),
             Self::Datacenter(datacenter) => vec![datacenter.changed],
         }
@@ -178,6 +184,9 @@ impl ComparedRow {
             }
             (Self::User(one), Self::User(other)) => Some(Self::User(Box::new(merge_user(Some(one), other)))),
             (Self::Group(one), Self::Group(other)) => Some(Self::Group(Box::new(merge_group(Some(one), other)))),
+            (Self::Class(one), Self::Class(other)) => {
+                Some(Self::Class(if one.updated < other.updated { other } else { one }.clone()))
+            }
             (Self::KmsKey(one), Self::KmsKey(other)) => Some(Self::KmsKey(Box::new(one.merged(other)))),
             (Self::Datacenter(one), Self::Datacenter(other)) => {
                 Some(Self::Datacenter(Box::new(merge_datacenter(Some(one), other))))

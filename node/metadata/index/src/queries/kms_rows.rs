@@ -64,7 +64,8 @@ pub fn is_kms_key_id(id: &str) -> bool {
 /// # Errors
 /// `IndexError` when the store fails or the row is damaged.
 pub fn kms_key_row(kv: &dyn KvRead, id: &str) -> Result<Option<KmsKeyRow>, IndexError> {
-    read(kv, &keys::kms_key(id))
+    // Another id could name the row of a class.
+    if is_kms_key_id(id) { read(kv, &keys::kms_key(id)) } else { Ok(None) }
 }
 
 /// The first `limit` KMS keys, sorted by id.
@@ -72,8 +73,7 @@ pub fn kms_key_row(kv: &dyn KvRead, id: &str) -> Result<Option<KmsKeyRow>, Index
 /// # Errors
 /// `IndexError` when the store fails or a row is damaged.
 pub fn kms_key_rows(kv: &dyn KvRead, limit: usize) -> Result<Vec<KmsKeyRow>, IndexError> {
-    let end = keys::successor(keys::KMS_KEYS.to_vec());
-    collect(kv, keys::KMS_KEYS, &end, limit, |key, value| decode(key, value).map(Some))
+    collect(kv, keys::KMS_KEYS, keys::CLASSES, limit, |key, value| decode(key, value).map(Some))
 }
 
 row!(KmsKeyRow, KmsKeyRow, 1);

@@ -28,7 +28,7 @@ pub struct Attributes {
     pub user_metadata: Vec<(String, String)>,
     pub tags: Vec<(String, String)>,
     pub website_redirect: Option<String>,
-    /// The storage class is only returned to clients. It does not affect how the object is stored. `None` is STANDARD.
+    /// The storage class that clients see. A name without a `ClassRow` is only a label. `None` is STANDARD.
     pub storage_class: Option<String>,
     /// The account that wrote the object, if that is not the bucket's owner.
     pub owner: Option<String>,

@@ -54,6 +54,8 @@ pub enum DocumentKind {
     Import,
     /// The progress of that import. From feature level 2 on.
     ImportProgress,
+    /// The name of the storage class of objects that name none. From feature level 5 on.
+    StorageClass,
 }
 
 /// Names one setting of a bucket. Discriminants are on disk.
@@ -95,6 +97,7 @@ impl fmt::Display for SettingName {
                 DocumentKind::LossBudget => "loss-budget",
                 DocumentKind::Import => "import",
                 DocumentKind::ImportProgress => "import-progress",
+                DocumentKind::StorageClass => "storage-class",
             },
         })
     }

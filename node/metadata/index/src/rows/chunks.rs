@@ -7,7 +7,8 @@
 //! reference names the whole run, and is no larger than the reference to a single chunk.
 //!
 //! Invariants:
-//! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` bytes before encryption).
+//! - Every chunk of a run except the last has the full size (`CHUNK_SIZE_MAX` bytes before compression and
+//!   encryption).
 //! - A run never crosses a horizon. A horizon is a point in time: a needle that is older than the horizon may be
 //!   deleted if no row refers to the needle (horizon-before-sweep). Horizons lie at multiples of `HORIZON_STEP`, so the
 //!   stamps of all needles of a run lie between two consecutive horizons.
@@ -15,12 +16,18 @@
 
 use std::time::Duration;
 
+use meridian_types::limits::CHUNK_SIZE_MAX;
 use meridian_types::{Fid, NeedleKey, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// `StoredRef::length` holds the number of full chunks in the bits from this position upwards. The lower bits are
 /// enough for the length of a chunk.
 const COUNT_SHIFT: u32 = 24;
+/// This bit of `StoredRef::length` says that the chunks are compressed (compression-is-invisible). `end_offset` then
+/// holds the stored length of the last chunk in the bits from `STORED_SHIFT` upwards. From feature level 5 on.
+const COMPRESSED: u32 = 1 << (COUNT_SHIFT - 1);
+const STORED_SHIFT: u32 = 40;
+const _: () = assert!(meridian_types::limits::VOLUME_SIZE_MAX >> STORED_SHIFT == 0);
 /// The maximum number of chunks that one reference can name.
 pub const CHUNKS_IN_RUN_MAX: usize = 1 << (u32::BITS - COUNT_SHIFT);
 
@@ -47,8 +54,10 @@ pub struct ChunkRef {
     pub fid: Fid,
     /// The number of full chunks before the last one.
     pub whole_before: u8,
-    /// Bytes of the last chunk's data, without the needle's header.
+    /// Bytes of the last chunk's data, without the needle's header. If it is compressed: bytes of its plaintext.
     pub length: u32,
+    /// Set if the chunks are compressed: the bytes of the last needle's data.
+    pub compressed: Option<u32>,
     /// The offset in the volume file just after the needle that ends last.
     pub end_offset: u64,
     /// The greatest of the needles' stamps, which the volume's primary assigned (closed-before-watermark).
@@ -69,13 +78,13 @@ impl ChunkRef {
 
     /// Appends this chunk to `chunks`, which holds the references to the preceding chunks of the same object. If the
     /// chunk continues the last run, that run is extended. Otherwise the chunk gets a new reference. `whole_length` is
-    /// the stored length of a full chunk.
+    /// the stored length of a full chunk that is not compressed.
     pub fn append_to(self, chunks: &mut Vec<ChunkRef>, whole_length: u32) {
         if let Some(last) = chunks.last_mut()
             && last.is_followed_by(&self, whole_length)
         {
             last.whole_before += 1;
-            last.length = self.length;
+            (last.length, last.compressed) = (self.length, self.compressed);
             last.end_offset = last.end_offset.max(self.end_offset);
             last.stamp = last.stamp.max(self.stamp);
         } else {
@@ -85,7 +94,9 @@ impl ChunkRef {
 
     fn is_followed_by(&self, next: &ChunkRef, whole_length: u32) -> bool {
         let follows = Fid { key: NeedleKey(self.fid.key.0 + self.count() as u64), ..self.fid };
-        let is_next = next.fid == follows && next.whole_before == 0 && self.length == whole_length;
+        let whole_length = self.compressed.map_or(whole_length, |_| CHUNK_SIZE_MAX as u32);
+        let is_alike = self.compressed.is_some() == next.compressed.is_some();
+        let is_next = is_alike && next.fid == follows && next.whole_before == 0 && self.length == whole_length;
         is_next && self.count() < CHUNKS_IN_RUN_MAX && step_of(self.stamp) == step_of(next.stamp)
     }
 }
@@ -103,14 +114,18 @@ impl From<StoredRef> for ChunkRef {
     fn from(stored: StoredRef) -> Self {
         let StoredRef { fid, length, end_offset, stamp } = stored;
         let whole_before = (length >> COUNT_SHIFT) as u8;
-        Self { fid, whole_before, length: length & ((1 << COUNT_SHIFT) - 1), end_offset, stamp }
+        let compressed = (length & COMPRESSED != 0).then_some((end_offset >> STORED_SHIFT) as u32);
+        let end_offset = compressed.map_or(end_offset, |_| end_offset & ((1 << STORED_SHIFT) - 1));
+        Self { fid, whole_before, length: length & (COMPRESSED - 1), compressed, end_offset, stamp }
     }
 }
 
 impl From<ChunkRef> for StoredRef {
     fn from(chunk: ChunkRef) -> Self {
-        let ChunkRef { fid, whole_before, length, end_offset, stamp } = chunk;
-        assert!(length >> COUNT_SHIFT == 0, "the chunk length overflows its field in the reference");
+        let ChunkRef { fid, whole_before, length, compressed, end_offset, stamp } = chunk;
+        assert!(length < COMPRESSED, "the chunk length overflows its field in the reference");
+        let length = compressed.map_or(length, |_| length | COMPRESSED);
+        let end_offset = end_offset | u64::from(compressed.unwrap_or(0)) << STORED_SHIFT;
         Self { fid, length: u32::from(whole_before) << COUNT_SHIFT | length, end_offset, stamp }
     }
 }
@@ -119,7 +134,6 @@ impl From<ChunkRef> for StoredRef {
 mod tests {
     use super::*;
     use crate::testing::chunk;
-    use meridian_types::limits::CHUNK_SIZE_MAX;
     use meridian_types::{RecordKind, decode_record, encode_record};
 
     const WHOLE: u32 = CHUNK_SIZE_MAX as u32;
@@ -164,6 +178,19 @@ mod tests {
             chunks.iter().map(|run| (run.count(), run.stamp <= horizon)).collect::<Vec<_>>(),
             [(2, true), (2, false)]
         );
+    }
+
+    #[test]
+    fn compressed_chunks_form_runs_of_their_own_and_have_fixed_bytes() {
+        let (first, mut chunks) = (chunk(5, WHOLE), Vec::new());
+        for (place, compressed) in [(0, None), (1, Some(900)), (2, Some(800))] {
+            ChunkRef { compressed, ..follower(&first, place, WHOLE) }.append_to(&mut chunks, WHOLE);
+        }
+        let [_, run] = chunks[..] else { panic!("{chunks:?}") };
+        let stored =
+            encode_record(RecordKind::PartRow, 1, &(run.fid, 0x01c0_0000_u32, 800 << 40 | run.end_offset, run.stamp));
+        assert_eq!(encode_record(RecordKind::PartRow, 1, &run), stored);
+        assert_eq!(decode_record::<ChunkRef>(RecordKind::PartRow, 1, &stored).unwrap(), run);
     }
 
     #[test]

@@ -147,7 +147,14 @@ impl OpenBlob {
             return Ok(BlobBody::Whole(reserved(bytes, permit)));
         }
         drop(permit);
-        let needle = ChunkRef { fid, whole_before: 0, length: needle_size, end_offset: 0, stamp: Timestamp::ZERO };
+        let needle = ChunkRef {
+            fid,
+            whole_before: 0,
+            compressed: None,
+            length: needle_size,
+            end_offset: 0,
+            stamp: Timestamp::ZERO,
+        };
         let range = range.start + head_size..range.end + head_size;
         let source = Source { chunks: &[needle], parts: &[], key: None };
         Ok(BlobBody::Stream(chunks.open_stream(&source, range, None).await?))

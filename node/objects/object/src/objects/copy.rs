@@ -104,6 +104,10 @@ impl Objects {
             return Err(ObjectError::CopySourceTooLarge { size, size_max });
         }
         let attributes = copied_attributes(&request, &source.info.attributes);
+        // An imported object may have the name of any class.
+        if attributes.storage_class != source.info.attributes.storage_class {
+            self.buckets.check_class(&attributes).await?;
+        }
         let body = source.open(&self.parts.chunks, data_key, 0..size).await?;
         let checksums = source.info.checksums.clone();
         let (body, finish): (_, BodyFinish) = match (request.digest, checksums.first()) {

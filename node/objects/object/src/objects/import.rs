@@ -335,7 +335,7 @@ impl Objects {
             // The last body takes all remaining bytes, so that a transfer that is too long is detected.
             let bytes = next_bytes(Arc::clone(&rest), if stored.len() + 1 == count { u64::MAX } else { length });
             let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part });
-            let body = self.store_body(bucket, bytes, Some(length), OBJECT_SIZE_MAX, cipher).await?;
+            let body = self.store_body(bucket, &mut attributes, bytes, Some(length), OBJECT_SIZE_MAX, cipher).await?;
             check_md5(md5, body.md5)?;
             stored.push(body);
         }

@@ -74,6 +74,7 @@ impl Objects {
         request: PutRequest,
         requested: RequestedEncryption,
     ) -> Result<PutOutcome, ObjectError> {
+        self.buckets.check_class(&request.attributes).await?;
         self.put_up_to(PART_SIZE_MAX, request, requested).await
     }
 
@@ -119,7 +120,7 @@ impl Objects {
         attributes.encryption = new.as_ref().map(|new| new.encryption.clone());
 
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: 0 });
-        let stored = self.store_body(bucket, request.body, request.length, size_max, cipher).await?;
+        let stored = self.store_body(bucket, &mut attributes, request.body, request.length, size_max, cipher).await?;
         check_md5(request.content_md5, stored.md5)?;
         let checksums = request.finish.map_or(Ok(Vec::new()), |finish| finish())?;
         let (size, etag) = (stored.size, NewEncryption::etag(new.as_ref(), stored.md5));

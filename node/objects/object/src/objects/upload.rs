@@ -155,6 +155,8 @@ impl Objects {
         let mut attributes = with_default_lock(&bucket, attributes, initiated.unix_ms())?;
         let encryption = self.parts.data_keys.new_encryption(&bucket, &key, &requested)?.map(|new| new.encryption);
         attributes.encryption.clone_from(&encryption);
+        self.buckets.check_class(&attributes).await?;
+        self.buckets.storage(&bucket, &mut attributes).await?;
         let partition = self.rows.partition(bucket.id, &key);
         let operation = Operation::CreateUpload { bucket: bucket.id, key, upload, attributes, initiated, checksum };
         match self.rows.propose(partition, operation, Timestamp::ZERO).await.outcome? {
@@ -214,7 +216,7 @@ impl Objects {
             }
         };
         let cipher = new.as_ref().map(|new| BodyCipher { key: Arc::clone(&new.key), part: number });
-        let stored = self.store_body(&bucket, body, length, PART_SIZE_MAX, cipher).await?;
+        let stored = self.store_body(&bucket, &mut row.attributes.clone(), body, length, PART_SIZE_MAX, cipher).await?;
         check_md5(content_md5, stored.md5)?;
         let claimed = finish.map_or(Ok(Vec::new()), |finish| finish())?;
         check_algorithm(row.checksum, &claimed)?;

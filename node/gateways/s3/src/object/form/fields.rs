@@ -205,6 +205,6 @@ mod tests {
         assert_eq!(refusal(&[("x-amz-meta-a", "two\r\nlines")]), "InvalidArgument");
         assert_eq!(refusal(&[("content-type", "two\nlines")]), "InvalidArgument");
         assert_eq!(refusal(&[("x-amz-object-lock-retain-until-date", "soon")]), "InvalidArgument");
-        assert_eq!(refusal(&[("x-amz-storage-class", "COLD")]), "InvalidStorageClass");
+        assert_eq!(refusal(&[("x-amz-storage-class", "NO NAME")]), "InvalidStorageClass");
     }
 }

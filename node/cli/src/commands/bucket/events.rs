@@ -7,10 +7,10 @@ use http::Method;
 use meridian_events::RuleReport;
 use meridian_object::EventRule;
 
-use super::inspect::{encode, time_of};
-use super::user::show;
 use crate::arguments::{ConnectionArgs, EventsCommand};
 use crate::client::AdminClient;
+use crate::commands::inspect::{encode, time_of};
+use crate::commands::user::show;
 use crate::output::{Table, table};
 
 /// The default events of a rule.

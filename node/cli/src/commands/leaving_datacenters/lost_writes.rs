@@ -17,10 +17,10 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::leaving_datacenters::{PAGE_DEADLINE, PROGRESS_INTERVAL};
-use super::short_bytes;
+use super::{PAGE_DEADLINE, PROGRESS_INTERVAL};
 use crate::arguments::ConnectionArgs;
 use crate::client::AdminClient;
+use crate::commands::short_bytes;
 use crate::output::{remark, say, say_json, table};
 
 /// Lost writes without duplicates, by bucket, key, version, time and ETag.

@@ -1,0 +1,41 @@
+//! The commands for storage classes. `commands/classes.rs` implements them.
+
+use clap::{Args, Subcommand};
+use meridian_types::ReplicaCode;
+
+#[derive(Debug, Subcommand)]
+pub enum ClassCommand {
+    /// Create a class. Clients choose it with `x-amz-storage-class`, or get it as the default of their bucket.
+    Create {
+        #[command(flatten)]
+        class: ClassArgs,
+        /// The replica code, such as 110. It can't be changed later. Default: the code of the bucket.
+        #[arg(long, value_name = "XYZ", conflicts_with = "datacenters")]
+        replication: Option<ReplicaCode>,
+    },
+    /// Change a class. Its volumes move to the new type of disks, and are copied to added datacenters. Compression
+    /// applies to new objects.
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true)
+        .args(["datacenters", "disk_type", "compression"]))]
+    Set(ClassArgs),
+    /// List the classes.
+    List,
+    /// Show a class, and where the data is that one datacenter has written to it.
+    Show { name: String },
+}
+
+#[derive(Debug, Args)]
+pub struct ClassArgs {
+    /// Up to 32 letters, digits, `-` and `_`. Some clients accept only the names of S3, such as STANDARD_IA.
+    pub name: String,
+    /// Store the bytes in each of these datacenters, and in no other. Datacenters can be added later, but not removed.
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    pub datacenters: Option<Vec<String>>,
+    /// The type of the disks that store it, or `any`.
+    #[arg(long, value_name = "TAG")]
+    pub disk_type: Option<String>,
+    /// Which objects are compressed. With `all`, the stored length of an encrypted object reveals something of its
+    /// content. A new class has `unencrypted`.
+    #[arg(long, value_parser = ["off", "unencrypted", "all"])]
+    pub compression: Option<String>,
+}

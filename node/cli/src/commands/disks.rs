@@ -1,0 +1,130 @@
+//! `meridian disk`, and the lines about disks in `meridian status`.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use meridian_maintenance::{
+    DISK_COMMAND_DEADLINE, DiskAction, DiskCondition, DiskInfo, DiskListing, DiskRequest, NodeDisks,
+};
+use meridian_replication::short_duration;
+use tokio::time::Instant;
+
+use super::short_bytes;
+use crate::arguments::ConnectionArgs;
+use crate::arguments::disks::{DiskCommand, DiskName};
+use crate::client::AdminClient;
+use crate::output::{remark, say, say_json, table};
+
+const PATH: &str = "/admin/v1/disks";
+const POLL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+pub async fn disk(connection: &ConnectionArgs, command: DiskCommand) -> Result<ExitCode> {
+    let of = |DiskName { node, path }, action| DiskRequest { node, path, action, disk_type: None, device: None };
+    let (request, outcome) = match command {
+        DiskCommand::List => return list(connection).await,
+        DiskCommand::Add { disk, disk_type, device } => {
+            (DiskRequest { disk_type, device, ..of(disk, DiskAction::Add) }, "is in use")
+        }
+        DiskCommand::Drain { disk, undo: true } => (of(disk, DiskAction::Undrain), "is no longer drained"),
+        DiskCommand::Drain { disk, .. } => (of(disk, DiskAction::Drain), "is being drained; see `meridian disk list`"),
+        DiskCommand::Remove { disk, lost: false, .. } => (of(disk, DiskAction::Remove), "is empty and removed"),
+        DiskCommand::Remove { disk, force: false, .. } => (of(disk, DiskAction::RemoveLost), "is given up"),
+        DiskCommand::Remove { disk, .. } => (of(disk, DiskAction::ForceLost), "is given up"),
+    };
+    let client = AdminClient::connect_beside(connection, &request.node)?;
+    if request.action == DiskAction::Remove {
+        drain(&client, &request).await?;
+    }
+    let node: NodeDisks = client.post(PATH, &request, DISK_COMMAND_DEADLINE).await?;
+    let added = find(&node, &request).filter(|disk| request.action == DiskAction::Add && disk.device_number.is_some());
+    let shares =
+        |other: &&DiskInfo| added.is_some_and(|it| it.device_number == other.device_number && it.path != other.path);
+    if let Some(other) = node.disks.iter().find(shares) {
+        remark(format!("warning: it is on the same file system as {}; is the disk mounted?", other.path));
+    }
+    if connection.json { say_json(&node) } else { say(format!("{} on {} {outcome}", request.path, request.node)) }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn find<'n>(node: &'n NodeDisks, request: &DiskRequest) -> Option<&'n DiskInfo> {
+    node.disks.iter().find(|disk| Path::new(&disk.path) == Path::new(&request.path))
+}
+
+/// Drains a disk, and prints the progress until it is no longer draining.
+async fn drain(client: &AdminClient, request: &DiskRequest) -> Result<()> {
+    let begin = DiskRequest { action: DiskAction::Drain, ..request.clone() };
+    let mut node: NodeDisks = client.post(PATH, &begin, DISK_COMMAND_DEADLINE).await?;
+    let (began, mut printed) = (Instant::now(), Instant::now());
+    let total = find(&node, request).map_or(0, |disk| disk.occupied_bytes);
+    while let Some(disk) = find(&node, request).filter(|disk| disk.state == DiskCondition::Draining) {
+        if printed.elapsed() >= PROGRESS_INTERVAL {
+            printed = Instant::now();
+            let left = disk.occupied_bytes;
+            let ms = (began.elapsed().as_millis() * u128::from(left)).checked_div(total.saturating_sub(left).into());
+            let outlook = node.problem.clone().or(ms.map(|ms| format!("about {}", short_duration(ms as u64))));
+            let outlook = outlook.map(|text| format!(": {text}")).unwrap_or_default();
+            remark(format!("{} volumes ({}) are left{outlook}", disk.volumes, short_bytes(left)));
+        }
+        tokio::time::sleep(POLL).await;
+        let listing: DiskListing = client.get(PATH).await?;
+        match listing.nodes.into_iter().find(|node| node.node == request.node) {
+            Some(current) => node = current,
+            None => bail!("{} does not respond; it goes on draining when it runs; repeat this command", request.node),
+        }
+    }
+    Ok(())
+}
+
+async fn list(connection: &ConnectionArgs) -> Result<ExitCode> {
+    let listing: DiskListing = AdminClient::connect(connection)?.get(PATH).await?;
+    let warnings = warnings(&listing);
+    let code = ExitCode::from(u8::from(!warnings.is_empty() || !listing.silent.is_empty()));
+    if connection.json {
+        return say_json(&listing).map(|_| code);
+    }
+    let mut rows = table(&["NODE", "PATH", "TYPE", "STATE", "VOLUMES", "OCCUPIED", "FREE", "SMART", "WEAR"]);
+    let mut notes = Vec::new();
+    for node in &listing.nodes {
+        for disk in &node.disks {
+            let smart = disk.smart.as_ref();
+            rows.add_row(vec![
+                node.node.clone(),
+                disk.path.clone(),
+                disk.disk_type.clone(),
+                format!("{:?}", disk.state).to_lowercase(),
+                disk.volumes.to_string(),
+                short_bytes(disk.occupied_bytes),
+                disk.free_bytes.map_or_else(|| "?".to_owned(), short_bytes),
+                smart.map_or("?", |smart| if smart.predicts_failure { "FAILING" } else { "ok" }).to_owned(),
+                smart.and_then(|smart| smart.wear_percent).map(|wear| format!("{wear} %")).unwrap_or_default(),
+            ]);
+            let reason = disk.reason.as_ref().filter(|_| disk.state != DiskCondition::Failed);
+            notes.extend(reason.map(|reason| format!("{} on {} gets no data: {reason}", disk.path, node.node)));
+        }
+        notes.extend(node.problem.as_ref().map(|problem| format!("{}: {problem}", node.node)));
+    }
+    say(rows)?;
+    for line in notes.iter().chain(&warnings).chain(listing.silent.values()) {
+        say(line)?;
+    }
+    Ok(code)
+}
+
+/// A line for each disk that has failed or predicts its failure.
+pub(super) fn warnings(listing: &DiskListing) -> Vec<String> {
+    let line = |NodeDisks { node, missing_volumes, .. }: &NodeDisks, disk: &DiskInfo| {
+        let (path, reason) = (&disk.path, disk.reason.as_deref().unwrap_or_default());
+        if disk.state == DiskCondition::Failed {
+            return Some(format!(
+                "DISK FAILED: {path} on {node}: {reason}. Volumes left to rebuild: {missing_volumes}. If it works \
+                 again, run `meridian disk add {node} {path}`; if not, `meridian disk remove {node} {path} --lost`"
+            ));
+        }
+        let device = &disk.smart.as_ref().filter(|smart| smart.predicts_failure)?.device;
+        Some(format!("DISK IS FAILING: {path} on {node}: SMART predicts the failure of {device}; replace it"))
+    };
+    listing.nodes.iter().flat_map(|node| node.disks.iter().filter_map(move |disk| line(node, disk))).collect()
+}

@@ -1,0 +1,153 @@
+//! Chooses the disk of a new file, and moves volumes between the disks of a node. `meridian_topology` decides, and
+//! `volume_disk` copies the files.
+//!
+//! Invariants: one volume moves at a time. While it moves, no other file of it is created on the target disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use meridian_topology::{PlannedDisk, PlannedFile, choose_disk, plan_disk_move};
+use meridian_types::{ClassId, DiskId, ReplicaCode, VolumeId};
+
+use super::data_disks::refused;
+use crate::disks::volume_disk::STEP_BYTES;
+use crate::disks::{DataDisk, blocking};
+use crate::format::state::Phase;
+use crate::volume::{Files, Volume, has_room, open};
+use crate::{DISK_RESERVE_BYTES, ReplicaRole, VolumeError, VolumeHeader, VolumeSet};
+
+/// A mirror is never sealed. It counts as growing while it is shorter than this.
+const NEW_MIRROR_BYTES: u64 = 1 << 20;
+/// The free space of a disk that does not know it.
+const UNKNOWN_FREE_BYTES: u64 = 1 << 50;
+
+/// Moves a volume to another disk, step by step. If it is dropped before the last step, the volume stays where it is.
+pub struct DiskMove {
+    set: Arc<VolumeSet>,
+    volume: Arc<Volume>,
+    to: Arc<DataDisk>,
+    has_caught_up: bool,
+}
+
+impl VolumeSet {
+    /// Sets the type of disks of each storage class. Returns how many volumes are on a disk of another type.
+    pub fn set_disk_types(&self, disk_types: BTreeMap<Option<ClassId>, String>) -> usize {
+        let (table, volumes) = (self.table(), if disk_types.is_empty() { Vec::new() } else { self.all_opened() });
+        *self.disk_types.lock() = disk_types;
+        let types = volumes.iter().filter_map(|it| self.disk_type(it.code).zip(table.get(it.disk.current().id).ok()));
+        types.filter(|(wanted, (record, _))| *wanted != record.disk_type).count()
+    }
+
+    fn disk_type(&self, code: ReplicaCode) -> Option<String> {
+        self.disk_types.lock().get(&code.class()).cloned()
+    }
+
+    fn planned_disks(&self, may_move: impl Fn(VolumeId) -> bool) -> Vec<PlannedDisk> {
+        let table = self.table();
+        let disks = table.working().map(|(record, disk)| {
+            let free_bytes = disk.device.free_bytes(&disk.directory).unwrap_or(UNKNOWN_FREE_BYTES);
+            PlannedDisk {
+                id: record.id,
+                disk_type: record.disk_type.clone(),
+                is_draining: record.drain.is_some(),
+                free_bytes: free_bytes.saturating_sub(DISK_RESERVE_BYTES),
+                files: Vec::new(),
+            }
+        });
+        let mut disks: Vec<PlannedDisk> = disks.collect();
+        for volume in if disks.len() > 1 { self.all_opened() } else { Vec::new() } {
+            let is_growing = match volume.role {
+                ReplicaRole::Mirror => volume.committed() < NEW_MIRROR_BYTES,
+                _ => !matches!(volume.tail.lock().phase, Phase::Sealed { .. }),
+            };
+            let (id, occupied_bytes) = (volume.disk.current().id, volume.space().occupied_bytes);
+            let (may_move, disk_type) = (may_move(volume.id()), self.disk_type(volume.code));
+            if let Some(disk) = disks.iter_mut().find(|disk| disk.id == id) {
+                disk.files.push(PlannedFile { volume: volume.id(), occupied_bytes, is_growing, may_move, disk_type });
+            }
+        }
+        disks
+    }
+
+    /// The disk for a new file of `volume`. Its identity has just been read (no-identity-no-writes).
+    pub(super) fn disk_for(
+        &self,
+        VolumeHeader { volume, code, .. }: VolumeHeader,
+    ) -> Result<Arc<DataDisk>, VolumeError> {
+        let mut disks = self.planned_disks(|_| false);
+        disks.retain(|disk| *self.moving.lock() != Some((volume, disk.id)));
+        while let Some(id) = choose_disk(&disks, self.disk_type(code).as_deref()) {
+            if self.probe_disk(id).is_ok() {
+                return Ok(Arc::clone(self.table().get(id)?.1));
+            }
+            disks.retain(|disk| disk.id != id);
+        }
+        Err(refused("no disk of this node works; see `meridian disk list`"))
+    }
+
+    /// The volume that should move next, and its new disk. Reads the free space of the disks.
+    pub fn next_move(&self, may_move: impl Fn(VolumeId) -> bool) -> Option<(VolumeId, DiskId)> {
+        plan_disk_move(&self.planned_disks(may_move))
+    }
+
+    /// Begins to move a volume. It stays in use, but the space of its deleted needles is not freed meanwhile.
+    ///
+    /// # Errors
+    /// `NoSuchVolume`; `DiskRefused` if another volume is moving, or the disk has needles of this one; `Disk`.
+    pub async fn move_to(self: &Arc<Self>, volume: VolumeId, to: DiskId) -> Result<DiskMove, VolumeError> {
+        let set = Arc::clone(self);
+        blocking(move || {
+            let _creating = set.creating.lock();
+            let (volume, to) = (set.opened(volume)?, Arc::clone(set.table().get(to)?.1));
+            if set.moving.lock().is_some() || volume.disk.current().id == to.id {
+                return Err(refused("another volume is moving, or this one has moved"));
+            }
+            set.probe_disk(to.id)?;
+            to.remove_marked(&volume.disk.stem)?;
+            let files = Files::of_stem(&to.directory, &volume.disk.stem);
+            if open::holds_needles(&*to.device, &files)? {
+                return Err(refused(format!("{} is in the way", files.data.display())));
+            }
+            *set.moving.lock() = Some((volume.id(), to.id));
+            let begun = DiskMove { set: Arc::clone(&set), volume, to, has_caught_up: false };
+            begun.volume.disk.begin_move(&begun.to)?;
+            Ok(begun)
+        })
+        .await
+    }
+}
+
+impl DiskMove {
+    /// Copies up to 4 MiB, and returns the number of bytes. Returns `None` when the volume is on the new disk.
+    ///
+    /// # Errors
+    /// `DiskFull`, `Disk`: the volume is intact on one of the two disks.
+    pub async fn step(mut self) -> Result<Option<(Self, u64)>, VolumeError> {
+        blocking(move || {
+            let (files, from) = (&self.volume.disk, self.volume.disk.current());
+            if !has_room(&*self.to.device, &self.to.directory, 0) {
+                return Err(VolumeError::DiskFull(self.volume.id()));
+            }
+            if self.has_caught_up {
+                let _creating = self.set.creating.lock();
+                self.set.opened(self.volume.id())?;
+                if files.switch(&self.to)? {
+                    from.remove_marked(&files.stem)?;
+                    return self.volume.measure().map(|()| None);
+                }
+            }
+            let copied = files.step(&self.to)?;
+            self.has_caught_up = copied < STEP_BYTES;
+            Ok(Some((self, copied)))
+        })
+        .await
+    }
+}
+
+impl Drop for DiskMove {
+    fn drop(&mut self) {
+        self.volume.disk.end_move();
+        let _ = self.to.remove_marked(&self.volume.disk.stem); // if this fails, the next start removes the files
+        *self.set.moving.lock() = None;
+    }
+}

@@ -1,0 +1,140 @@
+// The data disks of this datacenter and the storage classes, with the forms that change them.
+
+import { badge, command, field, form, h, openDialog, table } from "./dom.js";
+import { count, counted, size } from "./format.js";
+
+/** @typedef {import("./app.js").Context} Context */
+
+/** @param {Record<string, string>} fields */
+const filled = (fields) => Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== ""));
+
+/** @param {Context} context @param {() => void} close @param {string} method @param {string} path @param {any} body */
+async function send(context, close, method, path, body) {
+  await context.api.admin(method, path, {}, body);
+  close();
+  context.refresh();
+}
+
+const USE = ["Use again", "undrain", "drain --undo", "New volumes are placed on it again."];
+/**
+ * For each state of a disk: the button, the action, the command and its effect.
+ * @type {Record<string, string[][]>}
+ */
+const ACTIONS = {
+  active: [["Drain", "drain", "drain", "Its volumes move to the other disks of the node. Then it can be removed."]],
+  draining: [USE],
+  drained: [["Remove", "remove", "remove", "It has no volumes."], USE],
+  failed: [
+    ["Use again", "add", "add", "Mount it first."],
+    ["Give up", "remove-lost", "remove --lost", "Only if it never returns. Its files can never be used again."],
+  ],
+};
+
+/** @param {Context} context @param {string} node @param {any} disk */
+function changeDisk(context, node, { path, state }) {
+  openDialog(`Change ${path} on ${node}`, (close) =>
+    ACTIONS[state].map(([button, action, verb, effect]) =>
+      form(
+        [h("p.note", {}, effect), command(`meridian disk ${verb} ${node} ${path}`)],
+        button,
+        () => send(context, close, "POST", "disks", { node, path, action }),
+        action === "remove-lost" ? "danger" : "primary",
+      ),
+    ),
+  );
+}
+
+/** @param {Context} context @param {string} node */
+function addDisk(context, node) {
+  openDialog("Add a disk", (close) =>
+    form(
+      [
+        field("Node", "node", { required: true, value: node }),
+        field("Directory", "path", { required: true }, "It must exist and be empty."),
+        field("Type", "type", {}, "ssd, hdd or any other tag."),
+        command("meridian disk add NODE PATH --type hdd"),
+      ],
+      "Add",
+      (fields) => send(context, close, "POST", "disks", { ...filled(fields), action: "add" }),
+    ),
+  );
+}
+
+/** @param {any} report */
+function health(report) {
+  if (!report) return "–";
+  return [
+    report.predicts_failure ? badge("bad", "predicts its failure") : badge("ok", "passed"),
+    report.wear_percent === null ? null : h("small", {}, `${report.wear_percent} % worn`),
+  ];
+}
+
+/** @param {any} listing @returns {any[]} */
+export const allDisks = (listing) =>
+  (listing?.nodes ?? []).flatMap((/** @type {any} */ { disks, ...node }) =>
+    disks.map((/** @type {any} */ disk) => ({ ...node, ...disk })),
+  );
+
+/** @param {Context} context @param {any[]} disks */
+export function diskTable(context, disks) {
+  const rows = disks.map((disk) => [
+    [h("strong", {}, disk.node), h("small", {}, disk.path)],
+    disk.type,
+    [
+      badge(disk.state === "active" ? "ok" : disk.state === "failed" ? "bad" : "busy", disk.state),
+      disk.reason ? h("small", {}, disk.reason) : null,
+      disk.state === "failed" ? h("small", {}, `${counted(disk.missing_volumes, "volume")} to rebuild`) : null,
+      disk.state === "draining" && disk.problem ? h("small", {}, disk.problem) : null,
+    ],
+    health(disk.smart),
+    count(disk.volumes),
+    size(disk.occupied_bytes),
+    disk.free_bytes === null ? "–" : size(disk.free_bytes),
+    h("button.small", { type: "button", onclick: () => changeDisk(context, disk.node, disk) }, "Change"),
+  ]);
+  return [
+    table(["Disk", "Type", "State", "SMART", "Volumes#", "Stored#", "Free#", ""], rows, "There are none."),
+    h("button", { type: "button", onclick: () => addDisk(context, disks[0]?.node ?? "") }, "Add a disk"),
+  ];
+}
+
+/** @param {Context} context @param {any} [old] Absent for a new class. */
+function editClass(context, old) {
+  const onlyNew = [
+    field("Name", "name", { required: true }),
+    field("Replica code", "replication", {}, "Empty: that of the bucket. It can't be changed later."),
+  ];
+  const places = old?.datacenters?.join(", ") ?? "";
+  openDialog(old ? `Change ${old.name}` : "New class", (close) =>
+    form(
+      [
+        old ? null : onlyNew,
+        field("Datacenters", "datacenters", { value: places }, "Only these store its bytes. None can be removed."),
+        field("Disk type", "disk_type", { required: true, value: old?.disk_type ?? "any" }),
+        field("Compression", "compression", { value: old?.compression ?? "unencrypted" }, "off, unencrypted or all."),
+        command(old ? `meridian class set ${old.name} --disk-type hdd` : "meridian class create NAME"),
+      ],
+      "Save",
+      (fields) => {
+        const body = { name: old?.name, ...filled(fields), datacenters: fields.datacenters.match(/[^\s,]+/g) };
+        return send(context, close, old ? "PUT" : "POST", "classes", body);
+      },
+    ),
+  );
+}
+
+/** @param {Context} context @param {any[]} classes */
+export function classTable(context, classes) {
+  const rows = classes.map((row) => [
+    h("strong", {}, row.name),
+    row.replication ?? "of the bucket",
+    row.datacenters?.join(", ") ?? "any",
+    row.disk_type ?? "any",
+    row.compression,
+    h("button.small", { type: "button", onclick: () => editClass(context, row) }, "Change"),
+  ]);
+  return [
+    table(["Class", "Code", "Datacenters", "Disks", "Compression", ""], rows, "There are none."),
+    h("button", { type: "button", onclick: () => editClass(context) }, "New class"),
+  ];
+}

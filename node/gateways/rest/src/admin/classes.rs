@@ -1,0 +1,123 @@
+//! Administration of storage classes, for `meridian class`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::Json;
+use axum::extract::State;
+use meridian_object::{ClassSettings, Compression, STANDARD_CLASS};
+use meridian_replication::VolumeListing;
+use meridian_types::{DatacenterId, ReplicaCode};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::AdminState;
+use super::handlers::{AdminRoutes, Refusal, Reply, Sent};
+
+/// The first digit of a replica code counts the other datacenters of a class.
+const DATACENTERS_MAX: usize = 10;
+
+/// A storage class. Field names are part of the API.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ClassInfo {
+    pub name: String,
+    /// `None`: the code of the bucket.
+    pub replication: Option<String>,
+    /// The only datacenters that store its bytes. `None`: any.
+    pub datacenters: Option<Vec<String>>,
+    pub disk_type: Option<String>,
+    /// `off`, `unencrypted` or `all`.
+    #[schema(value_type = String)]
+    pub compression: Compression,
+    /// The number of volumes that the responding datacenter has written.
+    pub volumes: u64,
+    /// The space that the reported copies of these volumes occupy, by datacenter.
+    pub occupied_bytes: BTreeMap<String, u64>,
+}
+
+/// The settings of a class. Absent ones keep their present or default values.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct ClassRequest {
+    #[schema(required = true)]
+    pub name: String,
+    pub replication: Option<String>,
+    pub datacenters: Option<Vec<String>>,
+    /// A type of disks, or `any`.
+    pub disk_type: Option<String>,
+    /// `off`, `unencrypted` or `all`.
+    #[schema(value_type = Option<String>)]
+    pub compression: Option<Compression>,
+}
+
+pub(super) fn routes(routes: AdminRoutes) -> AdminRoutes {
+    routes
+        .get("classes", list, "listClasses", "List the storage classes")
+        .post("classes", create, "createClass", "Create a storage class")
+        .put("classes", change, "changeClass", "Change a storage class")
+}
+
+async fn list(State(state): State<AdminState>) -> Reply<Vec<ClassInfo>> {
+    let rows = state.objects.buckets().classes().await?.0.into_iter();
+    let mut classes: BTreeMap<_, _> = rows.map(|row| (row.name, row.settings)).collect();
+    classes.entry(STANDARD_CLASS.to_owned()).or_default();
+    let volumes = state.replication.nodes.volumes().await;
+    Ok(Json(classes.into_iter().map(|(name, settings)| info(&state, name, settings, &volumes)).collect()))
+}
+
+async fn create(State(state): State<AdminState>, request: Sent<ClassRequest>) -> Reply<ClassInfo> {
+    put(&state, request.read()?, true).await
+}
+
+async fn change(State(state): State<AdminState>, request: Sent<ClassRequest>) -> Reply<ClassInfo> {
+    put(&state, request.read()?, false).await
+}
+
+async fn put(state: &AdminState, request: ClassRequest, is_new: bool) -> Reply<ClassInfo> {
+    let ClassRequest { name, replication, datacenters, disk_type, compression } = request;
+    let code = replication.map(|text| text.parse::<ReplicaCode>()).transpose().map_err(Refusal::bad_request)?;
+    let datacenters = datacenters.map(|names| datacenters_named(state, &names)).transpose()?;
+    let disk_type = disk_type.map(|tag| Some(tag).filter(|tag| tag != "any"));
+    if let Some(Some(tag)) = &disk_type {
+        let nodes = state.maintenance.disks.list().await.nodes;
+        if let Some(without) = nodes.iter().find(|node| node.disks.iter().all(|disk| disk.disk_type != *tag)) {
+            let reason = format!("{} has no disk of the type {tag:?}; see `meridian disk add --type`", without.node);
+            return Err(Refusal::bad_request(reason));
+        }
+    }
+    let change = |settings: &mut ClassSettings| {
+        settings.code = code.or(settings.code);
+        settings.datacenters = datacenters.unwrap_or_else(|| settings.datacenters.clone());
+        settings.disk_type = disk_type.unwrap_or_else(|| settings.disk_type.clone());
+        settings.compression = compression.unwrap_or(settings.compression);
+    };
+    let settings = state.objects.buckets().put_class(&name, is_new, change).await?;
+    Ok(Json(info(state, name, settings, &state.replication.nodes.volumes().await)))
+}
+
+fn datacenters_named(state: &AdminState, names: &[String]) -> Result<BTreeSet<DatacenterId>, Refusal> {
+    if !(1..=DATACENTERS_MAX).contains(&names.len()) {
+        return Err(Refusal::bad_request(format!("a class names 1 to {DATACENTERS_MAX} datacenters")));
+    }
+    let unknown = |name| Refusal::bad_request(format!("there is no datacenter {name:?}; see `meridian dc list`"));
+    names
+        .iter()
+        .map(|name| state.objects.buckets().home_named(name).ok().flatten().ok_or_else(|| unknown(name)))
+        .collect()
+}
+
+fn info(state: &AdminState, name: String, settings: ClassSettings, volumes: &[VolumeListing]) -> ClassInfo {
+    let own: Vec<_> = volumes.iter().filter(|volume| volume.class == name && volume.state != "dropped").collect();
+    let mut occupied_bytes = BTreeMap::new();
+    for copy in own.iter().flat_map(|volume| &volume.copies) {
+        *occupied_bytes.entry(copy.datacenter.clone()).or_default() += copy.occupied_bytes.unwrap_or(0);
+    }
+    ClassInfo {
+        replication: settings.code.map(|code| code.to_string()),
+        datacenters: (!settings.datacenters.is_empty()).then(|| state.objects.buckets().names_of(&settings)),
+        disk_type: settings.disk_type,
+        compression: settings.compression,
+        volumes: own.len() as u64,
+        occupied_bytes,
+        name,
+    }
+}

@@ -1,0 +1,284 @@
+//! The operator's view of the data disks in this datacenter, and the commands that change them (docs/design/disks.md).
+//!
+//! Invariant: each node decides about its own disks. A command for another node is forwarded to it.
+
+mod mover;
+mod smart;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use meridian_replication::{Local, Peers, Sibling, in_words, reason_of};
+use meridian_types::{DiskId, FeatureLevel};
+use meridian_volume::{DiskStatus, VolumeSet};
+use meridian_wire::call;
+use meridian_wire::replication::DisksRequest;
+use meridian_workers::Workers;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tonic::Code;
+use utoipa::ToSchema;
+
+pub use smart::SmartReport;
+
+/// An older release would not see the volumes on added disks.
+const DISKS_LEVEL: FeatureLevel = FeatureLevel(5);
+/// How long a command may take. A disk that returns opens all of its volumes.
+pub const DISK_COMMAND_DEADLINE: Duration = Duration::from_secs(120);
+/// The maximum length of the type of a disk and of the name of its device, in bytes.
+const TAG_LENGTH_MAX: usize = 32;
+
+/// The disks of a datacenter. Field names are part of the API.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct DiskListing {
+    pub nodes: Vec<NodeDisks>,
+    /// The nodes that did not report, with the reasons.
+    pub silent: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct NodeDisks {
+    pub node: String,
+    pub disks: Vec<DiskInfo>,
+    /// While a disk has failed: the volumes and mirrors that have no complete file on this node yet.
+    pub missing_volumes: u64,
+    /// Why volumes do not move between the disks as they should.
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct DiskInfo {
+    pub path: String,
+    #[serde(rename = "type")]
+    pub disk_type: String,
+    pub state: DiskCondition,
+    /// Why it has failed or is draining.
+    pub reason: Option<String>,
+    pub volumes: u64,
+    pub occupied_bytes: u64,
+    pub free_bytes: Option<u64>,
+    /// Disks of a node with the same number share a file system, and fail together.
+    pub device_number: Option<u64>,
+    /// Absent without a report of `smartctl`.
+    pub smart: Option<SmartReport>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DiskCondition {
+    Active,
+    Draining,
+    Drained,
+    Failed,
+}
+
+/// A change of one disk. It may be repeated.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DiskRequest {
+    /// The name of a node of this datacenter.
+    pub node: String,
+    /// The absolute path of a directory on that node.
+    pub path: String,
+    pub action: DiskAction,
+    /// Only with `add`: `ssd`, `hdd` or another tag.
+    #[serde(default, rename = "type")]
+    pub disk_type: Option<String>,
+    /// Only with `add`: the block device whose SMART report applies, such as `sdb`.
+    #[serde(default)]
+    pub device: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskAction {
+    Add,
+    Drain,
+    Undrain,
+    /// Removes a drained disk.
+    Remove,
+    /// Removes a failed disk whose volumes have been rebuilt.
+    RemoveLost,
+    /// Removes a failed disk, although it may have the only copy of some data.
+    ForceLost,
+}
+
+/// Why a disk was not changed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum DiskRefusal {
+    NotFound(String),
+    Invalid(String),
+    /// The node has not responded. It may have made the change.
+    Unavailable(String),
+}
+
+pub struct Disks {
+    local: Arc<Local>,
+    peers: Arc<Peers>,
+    volumes: Arc<VolumeSet>,
+    smart: Mutex<BTreeMap<DiskId, SmartReport>>,
+    problem: Mutex<Option<String>>,
+}
+
+impl Disks {
+    /// `smart_reports` is the directory with the output of `smartctl`.
+    pub(crate) fn start(
+        (local, peers): (&Arc<Local>, &Arc<Peers>),
+        volumes: &Arc<VolumeSet>,
+        smart_reports: PathBuf,
+        workers: &Workers,
+    ) -> Arc<Self> {
+        let (local, peers, volumes) = (Arc::clone(local), Arc::clone(peers), Arc::clone(volumes));
+        let disks = Arc::new(Self { local, peers, volumes, smart: Mutex::default(), problem: Mutex::default() });
+        workers.run("watch disks", |health| watch::run(Arc::clone(&disks.volumes), health));
+        workers.run("move volumes between disks", |health| mover::run(Arc::clone(&disks), health));
+        smart::start(&disks, smart_reports, workers);
+        disks
+    }
+
+    fn own_name(&self) -> String {
+        let own = self.local.control.nodes().into_iter().find(|node| node.id == self.local.node());
+        own.map_or_else(|| self.local.node().to_string(), |node| node.info.name.to_string())
+    }
+
+    /// The disks of this node.
+    pub fn own(&self) -> NodeDisks {
+        let info = |status: DiskStatus| DiskInfo {
+            path: shown(&status.path).display().to_string(),
+            state: match (&status.failure, &status.drain, status.volumes) {
+                (Some(_), ..) => DiskCondition::Failed,
+                (None, Some(_), 0) => DiskCondition::Drained,
+                (None, Some(_), _) => DiskCondition::Draining,
+                (None, None, _) => DiskCondition::Active,
+            },
+            disk_type: status.disk_type,
+            reason: status.failure.or(status.drain),
+            volumes: status.volumes,
+            occupied_bytes: status.occupied_bytes,
+            free_bytes: status.free_bytes,
+            device_number: status.device_number,
+            smart: self.smart.lock().get(&status.id).cloned(),
+        };
+        let missing = self.volumes.has_failed_disk().then(|| self.peers.incomplete_files(self.local.node()).len());
+        let (disks, problem) = (self.volumes.disks().into_iter().map(info).collect(), self.problem.lock().clone());
+        NodeDisks { node: self.own_name(), disks, missing_volumes: missing.unwrap_or(0) as u64, problem }
+    }
+
+    /// The disks of all nodes, by name.
+    pub async fn list(&self) -> DiskListing {
+        let requests =
+            self.peers.siblings().iter().map(async |it| (it.name.to_string(), self.forward(&it, None).await));
+        let mut listing = DiskListing { nodes: vec![self.own()], silent: BTreeMap::new() };
+        for (name, reply) in join_all(requests).await {
+            match reply {
+                Ok(node) => listing.nodes.push(node),
+                Err(
+                    DiskRefusal::NotFound(reason) | DiskRefusal::Invalid(reason) | DiskRefusal::Unavailable(reason),
+                ) => {
+                    listing.silent.insert(name, reason);
+                }
+            }
+        }
+        listing.nodes.sort_by(|one, other| one.node.cmp(&other.node));
+        listing
+    }
+
+    /// Changes a disk durably, and returns the disks of its node.
+    ///
+    /// # Errors
+    /// The refusal names the cause and the next step.
+    pub async fn change(&self, request: DiskRequest) -> Result<NodeDisks, DiskRefusal> {
+        match self.peers.siblings().iter().find(|sibling| sibling.name.as_str() == request.node) {
+            Some(sibling) => self.forward(&sibling, Some(request)).await,
+            None => self.change_own(request).await,
+        }
+    }
+
+    async fn forward(&self, sibling: &Sibling, change: Option<DiskRequest>) -> Result<NodeDisks, DiskRefusal> {
+        let unavailable = |reason: &str| DiskRefusal::Unavailable(format!("{} {reason}", sibling.name));
+        if !self.local.control.is_live(sibling.node) {
+            return Err(unavailable("is down"));
+        }
+        let deadline = if change.is_some() { DISK_COMMAND_DEADLINE } else { self.local.config.limits.call_deadline };
+        let change = serde_json::to_string(&change).expect("a request is JSON");
+        let (request, mut client) = (DisksRequest { caller: self.local.caller(), change }, sibling.client());
+        match call(deadline, request, |request| async move { client.disks(request).await }).await {
+            Ok(reply) => serde_json::from_str(&reply.outcome).map_err(|error| unavailable(&format!("sent {error}")))?,
+            Err(status) if status.code() == Code::Unimplemented => Err(unavailable("runs an older release")),
+            Err(status) => Err(unavailable(&format!("does not respond: {}", reason_of(&status)))),
+        }
+    }
+
+    /// Serves `forward` of another node.
+    pub(crate) async fn respond(self: Arc<Self>, change: String) -> String {
+        let outcome = match serde_json::from_str(&change) {
+            Ok(None) => Ok(self.own()),
+            Ok(Some(request)) => self.change_own(request).await,
+            Err(error) => Err(DiskRefusal::Invalid(error.to_string())),
+        };
+        serde_json::to_string(&outcome).expect("an outcome is JSON")
+    }
+
+    async fn change_own(&self, request: DiskRequest) -> Result<NodeDisks, DiskRefusal> {
+        let subject = format!("{} on {}", request.path, request.node);
+        let invalid = |reason| DiskRefusal::Invalid(format!("{subject}: {reason}"));
+        if request.node != self.own_name() {
+            return Err(DiskRefusal::NotFound(format!("no node {} here; see `meridian node list`", request.node)));
+        }
+        self.check(&request).map_err(invalid)?;
+        let DiskRequest { path, action, disk_type, device, .. } = request;
+        let known = self.volumes.disks().into_iter().find(|disk| shown(&disk.path) == Path::new(&path));
+        let (id, path) = match known {
+            Some(known) => (known.id, known.path),
+            None if action == DiskAction::Add => (DiskId(0), Path::new(&path).components().collect()),
+            None => return Err(DiskRefusal::NotFound(format!("no disk {subject}; see `meridian disk list`"))),
+        };
+        let volumes = Arc::clone(&self.volumes);
+        let changed = meridian_env::spawn_blocking(move || match action {
+            DiskAction::Add => volumes.add_disk(&path, disk_type, device),
+            DiskAction::Drain => volumes.drain_disk(id, Some("an operator has requested it".to_owned())),
+            DiskAction::Undrain => volumes.drain_disk(id, None),
+            DiskAction::Remove => volumes.remove_disk(id, false),
+            DiskAction::RemoveLost | DiskAction::ForceLost => volumes.remove_disk(id, true),
+        });
+        changed.await.map_err(in_words).and_then(|changed| changed.map_err(in_words)).map_err(invalid)?;
+        tracing::info!(disk = subject, ?action, "a data disk has changed");
+        Ok(self.own())
+    }
+
+    fn check(&self, request: &DiskRequest) -> Result<(), String> {
+        if self.local.control.feature_level() < DISKS_LEVEL {
+            return Err(format!("disks need feature level {DISKS_LEVEL}; upgrade all nodes of the datacenter first"));
+        }
+        for tag in request.disk_type.iter().chain(&request.device) {
+            if request.action != DiskAction::Add {
+                return Err("only `add` takes a type or a device".to_owned());
+            }
+            let is_plain = tag.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
+            if !is_plain || !(1..=TAG_LENGTH_MAX).contains(&tag.len()) {
+                return Err(format!("{tag:?} is not 1 to {TAG_LENGTH_MAX} lowercase letters, digits, `-` or `_`"));
+            }
+        }
+        match self.own().missing_volumes {
+            missing @ 1.. if request.action == DiskAction::RemoveLost => Err(format!(
+                "{missing} volumes are not rebuilt yet, and it may have their only copy; wait, or add --force"
+            )),
+            _ if request.action == DiskAction::RemoveLost && self.peers.may_have_last_mirrors() => {
+                Err("a datacenter is unreachable or gone, and this disk may have the last copy of its data; wait, or \
+                     add --force"
+                    .to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The data directory may be configured as a relative path. A simulated machine has no working directory.
+fn shown(path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).ok().filter(|_| !meridian_env::simulation::is_simulated());
+    absolute.unwrap_or_else(|| path.to_owned())
+}

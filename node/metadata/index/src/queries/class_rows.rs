@@ -1,0 +1,128 @@
+//! The rows of storage classes in the catalog (docs/design/classes.md). From feature level 5 on.
+//!
+//! Invariants: a row is never removed, because volumes refer to it. Of two rows of one class, the later one wins.
+
+use std::collections::BTreeSet;
+
+use meridian_types::{ClassId, DatacenterId, ReplicaCode, Stamp};
+use serde::{Deserialize, Serialize};
+
+use crate::error::IndexError;
+use crate::keys;
+use crate::kv::KvRead;
+use crate::queries::{collect, decode};
+use crate::rows::row;
+
+/// The class of data for which no other is named. It exists without a row.
+pub const STANDARD_CLASS: &str = "STANDARD";
+/// The maximum length of the name of a class, in bytes.
+const NAME_LENGTH_MAX: usize = 32;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassRow {
+    pub name: String,
+    pub settings: ClassSettings,
+    pub updated: Stamp,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<Setting>", into = "Vec<Setting>")]
+pub struct ClassSettings {
+    /// `None`: the code of the bucket.
+    pub code: Option<ReplicaCode>,
+    /// Unless it is empty, each of these datacenters stores the bytes, and no other does (class-names-datacenters).
+    pub datacenters: BTreeSet<DatacenterId>,
+    /// `None`: any disk.
+    pub disk_type: Option<String>,
+    pub compression: Compression,
+}
+
+/// Which objects are compressed, if their content shrinks. Discriminants are on disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Compression {
+    Off,
+    #[default]
+    Unencrypted,
+    All,
+}
+
+/// Settings are stored as a list, so that a later feature level can add some. Discriminants are on disk.
+#[derive(Serialize, Deserialize)]
+enum Setting {
+    Code(ReplicaCode),
+    Datacenter(DatacenterId),
+    DiskType(String),
+    Compression(Compression),
+}
+
+impl From<Vec<Setting>> for ClassSettings {
+    fn from(list: Vec<Setting>) -> Self {
+        let mut settings = Self::default();
+        for setting in list {
+            match setting {
+                Setting::Code(code) => settings.code = Some(code),
+                Setting::Datacenter(id) => _ = settings.datacenters.insert(id),
+                Setting::DiskType(tag) => settings.disk_type = Some(tag),
+                Setting::Compression(compression) => settings.compression = compression,
+            }
+        }
+        settings
+    }
+}
+
+impl From<ClassSettings> for Vec<Setting> {
+    fn from(ClassSettings { code, datacenters, disk_type, compression }: ClassSettings) -> Self {
+        let places = code.map(Setting::Code).into_iter().chain(datacenters.into_iter().map(Setting::Datacenter));
+        places.chain(disk_type.map(Setting::DiskType)).chain([Setting::Compression(compression)]).collect()
+    }
+}
+
+impl ClassSettings {
+    /// Whether a datacenter may store bytes of this class.
+    pub fn allows(&self, datacenter: DatacenterId) -> bool {
+        self.datacenters.is_empty() || self.datacenters.contains(&datacenter)
+    }
+}
+
+impl ClassRow {
+    /// What the volumes of the class are marked with.
+    pub fn id(&self) -> Option<ClassId> {
+        (self.name != STANDARD_CLASS).then(|| ClassId::derive(&self.name))
+    }
+}
+
+/// All classes that have a row, sorted by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassList(pub Vec<ClassRow>);
+
+impl ClassList {
+    /// # Errors
+    /// `IndexError` when the store fails or a row is damaged.
+    pub fn read(kv: &dyn KvRead) -> Result<Self, IndexError> {
+        let end = keys::successor(keys::CLASSES.to_vec());
+        collect(kv, keys::CLASSES, &end, usize::MAX, |key, value| decode(key, value).map(Some)).map(Self)
+    }
+
+    pub fn named(&self, name: &str) -> Option<&ClassRow> {
+        self.0.iter().find(|row| row.name == name)
+    }
+
+    /// The class of a volume.
+    pub fn of(&self, code: ReplicaCode) -> Option<&ClassRow> {
+        self.0.iter().find(|row| row.id() == code.class())
+    }
+
+    /// Whether a datacenter may get a copy of a volume. It may not while the volume's class has not arrived here.
+    pub fn allows(&self, code: ReplicaCode, datacenter: DatacenterId) -> bool {
+        code.class().is_none() || self.of(code).is_some_and(|row| row.settings.allows(datacenter))
+    }
+}
+
+/// Whether `name` can name a class: up to 32 letters, digits, `-` and `_`.
+pub fn is_class_name(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    (1..=NAME_LENGTH_MAX).contains(&name.len()) && name.bytes().all(is_plain)
+}
+
+row!(ClassRow, ClassRow, 1);

@@ -1,0 +1,245 @@
+//! Storage classes: their administration, and how the class of a write decides where its bytes go
+//! (docs/design/classes.md).
+//!
+//! Invariant: bytes are accepted only in a datacenter that both their own class and the default class of their bucket
+//! allow, and only if their class names no other datacenter than that of the bucket (class-names-datacenters).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use meridian_boxed::boxed;
+use meridian_chunks::{BodyStorage, is_compressed_already};
+use meridian_index::{
+    Attributes, BucketRow, ClassList, ClassRow, ClassSettings, Compression, DocumentKind, Operation, Outcome,
+    STANDARD_CLASS, SettingChange, is_class_name, query,
+};
+use meridian_rows::{ObjectError, meta_error, unexpected};
+use meridian_types::{BucketName, ClassId, FeatureLevel, PartitionId, Planted, ReplicaCode, Timestamp};
+
+use super::Buckets;
+
+/// From this feature level on, there are classes and compressed chunks.
+const CLASSES_LEVEL: FeatureLevel = FeatureLevel(5);
+/// The maximum number of classes. Each class that a node writes to keeps two volumes open there.
+pub const CLASSES_MAX: usize = 32;
+/// The classes of S3. Until an operator creates one, it is only a label.
+const LABELS: [&str; 7] =
+    ["REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "DEEP_ARCHIVE", "GLACIER_IR"];
+
+fn refused(message: String) -> ObjectError {
+    ObjectError::Refused { code: "InvalidStorageClass", message }
+}
+
+fn unknown(name: &str) -> ObjectError {
+    refused(format!("there is no storage class {name}; see `meridian class list`"))
+}
+
+impl Buckets {
+    /// The class of the objects that name none. `None` is the standard class.
+    pub fn default_class(bucket: &BucketRow) -> Option<&str> {
+        bucket.settings.document(DocumentKind::StorageClass)
+    }
+
+    /// The classes that have a row.
+    ///
+    /// # Errors
+    /// `Unavailable`, `Storage`.
+    #[boxed]
+    pub async fn classes(&self) -> Result<ClassList, ObjectError> {
+        self.rows.query(PartitionId::CATALOG, query::Classes {}).await
+    }
+
+    /// Creates a class if `is_new`, or else changes one. `change` gets the present or the default settings. Creating a
+    /// class again with the same settings succeeds.
+    ///
+    /// # Errors
+    /// `Refused` or `InvalidArgument` says what is wrong; `Busy` after a concurrent change; `Unavailable`, also below
+    /// feature level 5.
+    pub async fn put_class(
+        &self,
+        name: &str,
+        is_new: bool,
+        change: impl FnOnce(&mut ClassSettings),
+    ) -> Result<ClassSettings, ObjectError> {
+        let classes = self.classes().await?;
+        if classes.0.is_empty() {
+            self.rows.require_level(CLASSES_LEVEL, "have storage classes").await?;
+        }
+        let known = classes.named(name);
+        let before = known.map(|row| row.settings.clone()).or((name == STANDARD_CLASS).then(ClassSettings::default));
+        let mut settings = before.clone().filter(|_| !is_new).unwrap_or_default();
+        change(&mut settings);
+        match (before, is_new) {
+            (Some(before), _) if before == settings => return Ok(settings),
+            (Some(_), true) => return Err(refused(format!("class {name} exists; use `meridian class set`"))),
+            (Some(before), false) => self.check_change(&before, &settings)?,
+            (None, false) => return Err(unknown(name)),
+            (None, true) => self.check_new(name, &settings, &classes)?,
+        }
+        let (name, seen) = (name.to_owned(), known.map(|row| row.updated));
+        let operation = Operation::PutClass { name, settings: settings.clone(), seen };
+        match self.rows.propose(PartitionId::CATALOG, operation, Timestamp::ZERO).await.outcome? {
+            Outcome::UserStored => Ok(settings),
+            Outcome::UserRefused(_) => Err(ObjectError::Busy("the class was changed at the same time")),
+            outcome => Err(unexpected("a change of a class", &outcome)),
+        }
+    }
+
+    fn check_new(&self, name: &str, settings: &ClassSettings, classes: &ClassList) -> Result<(), ObjectError> {
+        let is_alike =
+            |other: &str| other.eq_ignore_ascii_case(name) || ClassId::derive(other) == ClassId::derive(name);
+        let mut names = classes.0.iter().map(|row| row.name.as_str()).chain([STANDARD_CLASS]);
+        Err(refused(match names.find(|other| is_alike(other)) {
+            _ if !is_class_name(name) => "the name of a class has up to 32 letters, digits, `-` and `_`".to_owned(),
+            Some(other) => format!("{name} could be mistaken for the class {other}; choose another name"),
+            None if classes.0.len() >= CLASSES_MAX => format!("a cluster has at most {CLASSES_MAX} classes"),
+            None if settings.code.is_some() && !settings.datacenters.is_empty() => {
+                "a class has a replica code or datacenters, but not both".to_owned()
+            }
+            None => return settings.code.map_or(Ok(()), |code| self.check_code(code)),
+        }))
+    }
+
+    /// Existing volumes can get further mirrors, but can't lose any.
+    fn check_change(&self, before: &ClassSettings, after: &ClassSettings) -> Result<(), ObjectError> {
+        let loses = before.datacenters.difference(&after.datacenters).any(|id| self.node.control.is_in_cluster(*id));
+        if loses || before.code != after.code || before.datacenters.is_empty() != after.datacenters.is_empty() {
+            let message = "the copies of a class can change only by adding to its list of datacenters; create another \
+                           class, and copy the objects into it";
+            return Err(refused(message.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The value of `DocumentKind::StorageClass` for a class.
+    ///
+    /// # Errors
+    /// `Refused` if there is no such class; `Unavailable`.
+    pub async fn class_document(&self, class: &str) -> Result<Option<String>, ObjectError> {
+        if class == STANDARD_CLASS {
+            return Ok(None);
+        }
+        self.classes().await?.named(class).map(|row| Some(row.name.clone())).ok_or_else(|| unknown(class))
+    }
+
+    /// Sets the class of a bucket's new objects.
+    ///
+    /// # Errors
+    /// Those of `class_document` and `change_bucket`.
+    pub async fn set_default_class(&self, name: &BucketName, class: &str) -> Result<Arc<BucketRow>, ObjectError> {
+        let (text, row) = (self.class_document(class).await?, self.bucket_row_linearizable(name).await?);
+        if text.as_deref() != Self::default_class(&row) {
+            self.change_bucket(name, SettingChange::Document(DocumentKind::StorageClass, text)).await?;
+        }
+        self.bucket_row_linearizable(name).await
+    }
+
+    /// Refuses a class that a client has named, unless it exists.
+    pub(crate) async fn check_class(&self, attributes: &Attributes) -> Result<(), ObjectError> {
+        match attributes.storage_class.as_deref().filter(|name| !LABELS.contains(name)) {
+            Some(name) if self.current_classes().await?.named(name).is_none() => {
+                Err(refused("The storage class you specified is not valid".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn current_classes(&self) -> Result<Arc<ClassList>, ObjectError> {
+        match self.rows.meta().is_current(PartitionId::CATALOG) {
+            true => self.rows.meta().classes().map_err(meta_error),
+            false => self.classes().await.map(Arc::new),
+        }
+    }
+
+    /// Decides how the bytes of a write are stored, and gives it the bucket's default class if it names none.
+    ///
+    /// # Errors
+    /// `Refused` if the bytes may not be stored here; `Unavailable` if the bucket's class has not arrived yet.
+    pub(crate) async fn storage(
+        &self,
+        bucket: &BucketRow,
+        attributes: &mut Attributes,
+    ) -> Result<BodyStorage, ObjectError> {
+        let name = Self::default_class(bucket);
+        attributes.storage_class = attributes.storage_class.take().or_else(|| name.map(str::to_owned));
+        let classes = match attributes.storage_class {
+            Some(_) => self.current_classes().await?,
+            None => self.rows.meta().classes().unwrap_or_default(),
+        };
+        let default = classes.named(name.unwrap_or(STANDARD_CLASS));
+        if let Some(name) = name.filter(|_| default.is_none()) {
+            return Err(ObjectError::unavailable(format!(
+                "the bucket's storage class {name} has not arrived here yet"
+            )));
+        }
+        let class = attributes.storage_class.as_deref().and_then(|name| classes.named(name)).or(default);
+        if let Some(class) = class.filter(|_| !Planted::ClassDatacentersIgnored.is_enabled()) {
+            self.check_datacenters(class, default)?;
+        }
+        let is_wanted = match class.map(|row| row.settings.compression).unwrap_or_default() {
+            Compression::Off => false,
+            Compression::Unencrypted => attributes.encryption.is_none(),
+            Compression::All => true,
+        };
+        let is_useless =
+            is_compressed_already(attributes.content_type.as_deref(), attributes.content_encoding.as_deref());
+        Ok(BodyStorage { code: self.code_in(bucket, class), compresses: is_wanted && !is_useless && self.has_level() })
+    }
+
+    fn check_datacenters(&self, class: &ClassRow, default: Option<&ClassRow>) -> Result<(), ObjectError> {
+        let only =
+            |row: &ClassRow| format!("{} is stored only in {}", row.name, self.names_of(&row.settings).join(", "));
+        let named = &class.settings.datacenters;
+        let limit = default.filter(|row| !row.settings.datacenters.is_empty());
+        if let Some(limit) = limit.filter(|limit| named.is_empty() || !named.is_subset(&limit.settings.datacenters)) {
+            return Err(refused(format!("The bucket's class {}, and {} is not", only(limit), class.name)));
+        }
+        if !class.settings.allows(self.rows.datacenter()) {
+            let message = format!("The storage class {}; send the request there", only(class));
+            return Err(ObjectError::Refused { code: "IllegalLocationConstraintException", message });
+        }
+        Ok(())
+    }
+
+    /// The names of those datacenters of a class that are still in the cluster.
+    pub fn names_of(&self, class: &ClassSettings) -> Vec<String> {
+        let present = class.datacenters.iter().filter(|id| self.node.control.is_in_cluster(**id));
+        present.map(|id| self.rows.name_of(*id)).collect()
+    }
+
+    /// A level never falls, so it is looked up only until it is reached.
+    fn has_level(&self) -> bool {
+        let reached = &self.node.has_classes_level;
+        if !reached.load(Ordering::Relaxed) && self.rows.others().feature_level() >= CLASSES_LEVEL {
+            reached.store(true, Ordering::Relaxed);
+        }
+        reached.load(Ordering::Relaxed)
+    }
+
+    fn with_default_class<T>(&self, bucket: &BucketRow, read: impl FnOnce(&ClassRow) -> T) -> Option<T> {
+        let name = Self::default_class(bucket)?;
+        self.rows.meta().classes().ok()?.named(name).map(read)
+    }
+
+    /// The region of a bucket: the one that was named at its creation, or else this datacenter. If the bucket's class
+    /// is not stored there, it is the first datacenter of the class.
+    pub fn region_of(&self, bucket: &BucketRow) -> String {
+        let region = bucket.settings.region.as_ref().unwrap_or_else(|| self.rows.region()).to_string();
+        let named = self.with_default_class(bucket, |class| self.names_of(&class.settings));
+        named.filter(|named| !named.contains(&region)).and_then(|named| named.into_iter().next()).unwrap_or(region)
+    }
+
+    /// The replica code for new data in a bucket that names no class (code-fits-machines).
+    pub(crate) fn code_of(&self, bucket: &BucketRow) -> ReplicaCode {
+        let of_class = self.with_default_class(bucket, |class| self.code_in(bucket, Some(class)));
+        of_class.unwrap_or_else(|| self.code_in(bucket, None))
+    }
+
+    /// The code of the class, or else of the bucket, or else of the cluster. Named datacenters set the first digit.
+    fn code_in(&self, bucket: &BucketRow, class: Option<&ClassRow>) -> ReplicaCode {
+        let code = class.and_then(|row| row.settings.code).or(bucket.settings.code).unwrap_or(self.node.default_code);
+        let others = class.and_then(|row| row.settings.datacenters.len().checked_sub(1));
+        let code = others.map_or(code, |others| code.with_other_datacenters(others as u8));
+        code.with_class(class.and_then(ClassRow::id))
+    }
+}

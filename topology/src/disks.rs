@@ -1,0 +1,184 @@
+//! Chooses among the disks of one node: where a new file is created, and which file moves next. It does no I/O.
+//!
+//! Invariants: a file moves only to a disk that has room for it. Without new data, repeated planning terminates.
+
+use meridian_types::{DiskId, VolumeId};
+
+/// A file that still grows counts as this many bytes more, so that new files, and their writes, spread over the disks.
+const EXPECTED_GROWTH_BYTES: u64 = 1 << 30;
+/// Two disks are balanced if their fill differs by at most this share of the higher fill.
+const UNEVEN_SHARE: f64 = 0.1;
+/// Balancing ignores smaller files, because moving them gains nothing.
+const BALANCED_BYTES_MIN: u64 = 256 << 10;
+
+/// A working disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedDisk {
+    pub id: DiskId,
+    /// `ssd`, `hdd` or another tag.
+    pub disk_type: String,
+    pub is_draining: bool,
+    /// The space that files may still take.
+    pub free_bytes: u64,
+    pub files: Vec<PlannedFile>,
+}
+
+/// The files of one volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedFile {
+    pub volume: VolumeId,
+    pub occupied_bytes: u64,
+    pub is_growing: bool,
+    /// False while a failed move waits for its next attempt.
+    pub may_move: bool,
+    /// The type of disks that its storage class names.
+    pub disk_type: Option<String>,
+}
+
+impl PlannedDisk {
+    fn occupied(&self) -> f64 {
+        // An empty sum of floats is negative zero, whose bits would sort last.
+        self.files.iter().map(|file| file.occupied_bytes).sum::<u64>() as f64
+    }
+
+    fn capacity(&self) -> f64 {
+        (self.occupied() + self.free_bytes as f64).max(1.0)
+    }
+
+    fn fill(&self) -> f64 {
+        self.occupied() / self.capacity()
+    }
+
+    fn expected_fill(&self) -> f64 {
+        let growing = self.files.iter().filter(|file| file.is_growing).count() as u64;
+        (self.occupied() + ((growing + 1) * EXPECTED_GROWTH_BYTES) as f64) / self.capacity()
+    }
+}
+
+/// The disk for a new file. A disk that is draining, full or of another type is chosen only if there is no better one.
+pub fn choose_disk(disks: &[PlannedDisk], disk_type: Option<&str>) -> Option<DiskId> {
+    let rank = |disk: &&PlannedDisk| {
+        (disk.is_draining, disk.free_bytes == 0, disk_type != Some(&disk.disk_type), disk.expected_fill().to_bits())
+    };
+    disks.iter().min_by_key(rank).map(|disk| disk.id)
+}
+
+/// The next file to move, and its new disk. Draining comes first, and prefers a disk of the same type. Next, files
+/// move to the type of their class. Then the disks of each type are balanced by occupied bytes, in proportion
+/// to their capacities.
+pub fn plan_disk_move(disks: &[PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+    let mut targets: Vec<&PlannedDisk> = disks.iter().filter(|disk| !disk.is_draining).collect();
+    // The bits of non-negative numbers have the same order as the numbers.
+    targets.sort_by_cached_key(|disk| disk.fill().to_bits());
+    let drained = disks.iter().filter(|disk| disk.is_draining).find_map(|from| draining_move(from, &targets));
+    drained.or_else(|| targets.iter().find_map(|from| class_move(from, &targets))).or_else(|| {
+        targets.iter().rev().find_map(|from| {
+            let to = targets.iter().find(|to| to.disk_type == from.disk_type)?;
+            Some((balancing_move(from, to)?, to.id))
+        })
+    })
+}
+
+fn draining_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+    let moves = from.files.iter().filter(|file| file.may_move).filter_map(|file| {
+        let roomy = emptiest_first.iter().filter(|to| to.free_bytes > file.occupied_bytes);
+        Some((file, roomy.min_by_key(|to| to.disk_type != *file.disk_type.as_ref().unwrap_or(&from.disk_type))?))
+    });
+    // Growing files go first, so that the disk gets no more writes.
+    moves.min_by_key(|(file, _)| !file.is_growing).map(|(file, to)| (file.volume, to.id))
+}
+
+fn class_move(from: &PlannedDisk, emptiest_first: &[&PlannedDisk]) -> Option<(VolumeId, DiskId)> {
+    from.files.iter().filter(|file| file.may_move).find_map(|file| {
+        let wanted = file.disk_type.as_ref().filter(|wanted| **wanted != from.disk_type)?;
+        let to = emptiest_first.iter().find(|to| to.disk_type == *wanted && to.free_bytes > file.occupied_bytes)?;
+        Some((file.volume, to.id))
+    })
+}
+
+fn balancing_move(from: &PlannedDisk, to: &PlannedDisk) -> Option<VolumeId> {
+    let difference = from.fill() - to.fill();
+    if difference <= from.fill() * UNEVEN_SHARE {
+        return None;
+    }
+    // Moving `even` bytes makes the fills equal. Twice as many would only reverse them.
+    let even = (difference / (1.0 / from.capacity() + 1.0 / to.capacity())) as u64;
+    let sizes = BALANCED_BYTES_MIN..(even + even / 2).min(to.free_bytes);
+    let files = from.files.iter().filter(|file| file.may_move && sizes.contains(&file.occupied_bytes));
+    files.min_by_key(|file| (file.is_growing, file.occupied_bytes.abs_diff(even))).map(|file| file.volume)
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_types::DatacenterId;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn disk(id: u32, disk_type: &str, capacity_mib: u64, files_mib: &[u64]) -> PlannedDisk {
+        let file = |(number, size): (u32, &u64)| PlannedFile {
+            volume: VolumeId::new(id * 1000 + number, DatacenterId::new(1).unwrap()).unwrap(),
+            occupied_bytes: size << 20,
+            is_growing: false,
+            may_move: true,
+            disk_type: None,
+        };
+        PlannedDisk {
+            id: DiskId(id.into()),
+            disk_type: disk_type.to_owned(),
+            is_draining: false,
+            free_bytes: capacity_mib.saturating_sub(files_mib.iter().sum()) << 20,
+            files: (1..).zip(files_mib).map(file).collect(),
+        }
+    }
+
+    /// Carries out all moves, and returns the number of files on each disk.
+    fn settled(mut disks: Vec<PlannedDisk>) -> Vec<usize> {
+        for _ in 0..1000 {
+            let Some((volume, to)) = plan_disk_move(&disks) else {
+                return disks.iter().map(|disk| disk.files.len()).collect();
+            };
+            let from = disks.iter_mut().find(|disk| disk.files.iter().any(|file| file.volume == volume)).unwrap();
+            let file = from.files.extract_if(.., |file| file.volume == volume).next().unwrap();
+            from.free_bytes += file.occupied_bytes;
+            let to = disks.iter_mut().find(|disk| disk.id == to && !disk.is_draining).unwrap();
+            to.free_bytes = to.free_bytes.checked_sub(file.occupied_bytes).expect("the file fits");
+            to.files.push(file);
+        }
+        panic!("the moves do not end");
+    }
+
+    #[test]
+    fn disks_of_one_type_fill_in_proportion_to_their_capacities() {
+        let disks = vec![disk(0, "hdd", 1000, &[10; 12]), disk(1, "hdd", 2000, &[]), disk(2, "ssd", 1000, &[])];
+        assert_eq!(settled(disks), [4, 8, 0]);
+    }
+
+    #[test]
+    fn a_draining_disk_uses_other_types_only_for_what_does_not_fit() {
+        let draining = PlannedDisk { is_draining: true, ..disk(0, "hdd", 1000, &[10, 10, 10, 900]) };
+        assert_eq!(settled(vec![draining, disk(1, "ssd", 500, &[]), disk(2, "hdd", 25, &[])]), [1, 1, 2]);
+    }
+
+    #[test]
+    fn a_new_file_avoids_draining_full_and_busy_disks() {
+        let mut disks = vec![disk(0, "hdd", 9000, &[]), disk(1, "hdd", 9000, &[1]), disk(2, "hdd", 9000, &[100])];
+        disks[0].is_draining = true;
+        disks[1].files[0].is_growing = true;
+        assert_eq!(choose_disk(&disks, None), Some(DiskId(2)));
+        disks[2].free_bytes = 0;
+        assert_eq!(choose_disk(&disks, None), Some(DiskId(1)));
+    }
+
+    proptest! {
+        #[test]
+        fn moves_fit_and_end(
+            drawn in prop::collection::vec((1..3000u64, prop::collection::vec(0..300u64, 0..12), 0..4), 1..7)
+        ) {
+            let disks = (0..).zip(drawn).map(|(id, (capacity, files, state))| {
+                PlannedDisk { is_draining: state == 0, ..disk(id, "hdd", capacity, &files) }
+            });
+            settled(disks.collect());
+        }
+    }
+}
