@@ -18,6 +18,7 @@ const RULE: &str = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Sta
 
 pub fn all() -> Vec<Scenario> {
     vec![
+        scenario!(clock_step_during_a_start, shape(1, 3)),
         scenario!(reclaim_after_a_clock_jump, shape(3, 1)),
         scenario!(expiry_during_a_clock_jump, shape(2, 1)),
         scenario!(forwarded_write_during_a_clock_jump, shape(2, 1).with("timing", "session_wait_ms", 10_000)),
@@ -251,4 +252,17 @@ async fn write_after_a_read_from_a_fast_clock(scene: Scene<'_>) -> Result<()> {
         scene.expect("dc-a,dc-b", key, Some(2)).await?;
     }
     Ok(())
+}
+
+/// The clock steps after one peer has confirmed it, while the start still waits for the other one.
+async fn clock_step_during_a_start(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    let cut = scene.cut_off(&scene.at("dc-a-2"))?;
+    scene.restart("dc-a").await?;
+    pass(2).await;
+    scene.jump("dc-a-1", 600_000);
+    pass(20).await;
+    scene.jump("dc-a-1", -600_000);
+    scene.heal_links(cut)?;
+    scene.insist("dc-a-3", put("key", 1)).await.map(drop)
 }
