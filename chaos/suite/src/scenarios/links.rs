@@ -28,6 +28,7 @@ pub fn all() -> Vec<Scenario> {
         scenario!(one_way_cuts, shape(3, 1)),
         scenario!(relay_during_a_cut_of_one_pair, shape(3, 1), RelayClosesLog),
         scenario!(flapping_link, shape(3, 1).partitions(2), CursorBeforeRows),
+        scenario!(forgetting_after_a_survivor_was_away_longer_than_the_logs, short_logs.clone()),
         scenario!(cut_longer_than_the_logs, short_logs, CopyWithoutTombstones),
         scenario!(loss_budget_during_a_cut, shape(2, 1)),
         scenario!(wait_for_the_bytes, shape(2, 1)),
@@ -134,6 +135,24 @@ async fn flapping_link(scene: Scene<'_>) -> Result<()> {
         sleep(PHASE).await;
     }
     converge(scene, SIZES).await
+}
+
+/// Only dc-c has the last writes of the lost dc-a, and no longer as a log. So dc-b must copy the rows of dc-c.
+async fn forgetting_after_a_survivor_was_away_longer_than_the_logs(scene: Scene<'_>) -> Result<()> {
+    scene.begin().await?;
+    scene.put("dc-a", "deleted", 1000).await?;
+    scene.settle().await?;
+    scene.kill("dc-b").await?;
+    scene.delete("dc-a", "deleted").await?;
+    scene.put_all("dc-a", "key", 100..250).await?;
+    pass(90).await;
+    scene.kill("dc-a").await?;
+    scene.start("dc-b");
+    pass(20).await;
+    ensure!(scene.list("dc-b", "key").await?.is_empty(), "the logs were not cut");
+    scene.forget("dc-c", "dc-a").await?;
+    scene.expect("dc-b", "deleted", None).await?;
+    scene.expect_all("dc-b", "key", 100..250).await
 }
 
 /// Both sides of a cut truncate their logs, and must copy each other's rows. Both restart during that copy.

@@ -25,7 +25,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use meridian_control::{PeerRecord, RememberedBoot};
-use meridian_index::RemoteOutcome;
+use meridian_index::{DatacenterState, RemoteOutcome};
 use meridian_partitions::MetaError;
 use meridian_replicator::{Batch, Cursor, Effect, Event, HoldReason, Stream, StreamState};
 use meridian_types::limits::LOG_BATCH_SIZE_MAX;
@@ -492,6 +492,10 @@ impl MetadataLane {
             Ok(Refusal::NotServing) => {
                 via.not_served(PartitionId(batch.partition as u16));
                 return Event::PullFailed { reason: detail() };
+            }
+            // A lost source never returns, so only the rows of a survivor can replace the entries that it has cut.
+            Ok(Refusal::NeedsFullSync) if self.lanes.local.state_of(self.source.id()) == DatacenterState::Lost => {
+                return Event::NeedsFullSync;
             }
             // A relay's refusal only fails this pull, and does not put the stream into the state `Held`. Only the
             // source itself can determine that its log does not match the entries applied here.
