@@ -152,14 +152,22 @@ pub struct InitArgs {
     /// Number of datacenters. They are named dc-a, dc-b, dc-c and so on.
     #[arg(long, default_value_t = 3)]
     pub datacenters: u16,
-    /// Number of nodes in each datacenter.
+    /// The names of the datacenters, such as ams,fra,lon. Their nodes are named ams-1, ams-2 and so on.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "datacenters")]
+    pub sites: Vec<String>,
+    /// A file with one line for each node: its datacenter, its host, and optionally its rack. Datacenters may differ in
+    /// size. All nodes use the ports from --port-base on, unless they share a host.
+    #[arg(long, value_name = "F")]
+    #[arg(conflicts_with_all = ["datacenters", "sites", "nodes", "racks", "same_ports", "address"])]
+    pub hosts: Option<PathBuf>,
+    /// Number of nodes in each datacenter, at most 128.
     #[arg(long, default_value_t = 1)]
     pub nodes: u16,
     /// Number of racks in each datacenter. The nodes are distributed over them.
     #[arg(long, default_value_t = 1)]
     pub racks: u16,
-    /// The first port. The ports of consecutive datacenters are 100 apart, and the ports of consecutive nodes are 10
-    /// apart.
+    /// The first port. The ports of consecutive nodes are 10 apart. Those of consecutive datacenters are 100 apart, or
+    /// a multiple of 100 if they have more than ten nodes.
     #[arg(long, default_value_t = 9000)]
     pub port_base: u16,
     /// All nodes use the same five ports, starting at --port-base. Each node then needs its own host, so --address must

@@ -14,6 +14,7 @@
 
 pub mod new_datacenter;
 pub mod new_node;
+pub mod sites;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -33,14 +34,7 @@ use crate::config::{
 };
 use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::pki::{Authority, VALID_DAYS, Validity};
-
-/// The number of ports reserved for one datacenter. The ports of node j of datacenter i start at
-/// `port_base + 100 * i + 10 * j`.
-pub const DATACENTER_PORTS: u16 = 100;
-pub const NODE_PORTS: u16 = 10;
-/// Maximum number of nodes whose ports fit into the 100 ports of a datacenter.
-pub const NODES_MAX: u16 = DATACENTER_PORTS / NODE_PORTS;
-pub const DATACENTERS_MAX: u16 = 26;
+use crate::setup::sites::{NODE_PORTS, Site};
 
 /// The content of the `FOUNDING_MARK` file: a note for operators.
 const FOUNDING_TEXT: &[u8] = b"The node deletes this file when it has started. Do not restore it with a lost disk.\n";
@@ -50,21 +44,15 @@ const FOUNDING_TEXT: &[u8] = b"The node deletes this file when it has started. D
 pub struct ClusterPlan {
     pub directory: PathBuf,
     pub name: String,
-    pub datacenters: u16,
-    pub nodes: u16,
-    pub racks: u16,
+    pub sites: Vec<Site>,
     pub port_base: u16,
-    /// All nodes use the same ports, starting at `port_base`. Each node needs its own host.
-    pub same_ports: bool,
     pub partitions: u16,
     /// `None` selects the default for this number of datacenters, nodes and racks.
     pub code: Option<ReplicaCode>,
-    /// The host at which nodes are reached. `{node}` and `{datacenter}` are replaced with the names of the node and of
-    /// its datacenter.
-    pub address: String,
-    /// The host for connections from other datacenters, if it differs from `address`.
+    /// The host for connections from other datacenters, if it differs from a node's own. `{node}` and `{datacenter}`
+    /// are replaced with the names of the node and of its datacenter.
     pub wan_address: Option<String>,
-    /// The host for clients in `ready.json`, if it differs from `address`.
+    /// The host for clients in `ready.json`, if it differs from a node's own.
     pub public_address: Option<String>,
     pub limits: LimitsSection,
     pub rest: RestSection,
@@ -122,30 +110,19 @@ pub fn read_ready(path: &Path) -> Result<ReadyFile> {
 
 impl ClusterPlan {
     fn check(&self) -> Result<ReplicaCode> {
-        if self.datacenters == 0 || self.datacenters > DATACENTERS_MAX {
-            bail!("--datacenters {}: choose 1 to {DATACENTERS_MAX}", self.datacenters);
-        }
-        if self.nodes == 0 || self.nodes > NODES_MAX {
-            bail!("--nodes {}: choose 1 to {NODES_MAX}", self.nodes);
-        }
-        if self.racks == 0 || self.racks > self.nodes {
-            bail!("--racks {}: choose 1 to the number of nodes ({})", self.racks, self.nodes);
-        }
-        if self.same_ports && [self.address.as_str(), self.wan_address()].iter().any(|host| !host.contains("{node}")) {
-            bail!("--same-ports: each node needs a host of its own, such as --address '{{node}}.example.com'");
-        }
-        if u32::from(self.port_base) + u32::from(DATACENTER_PORTS) * u32::from(self.datacenters) > 65_536 {
-            bail!("--port-base {}: the ports of {} datacenters do not fit above it", self.port_base, self.datacenters);
-        }
-        for datacenter in 0..self.datacenters {
-            self.members(datacenter, &self.address)?;
-            self.members(datacenter, self.wan_address())?;
+        Site::check_all(&self.sites)?;
+        self.datacenters(None)?;
+        let mut outside = BTreeSet::new();
+        for node in self.datacenters(self.wan_address.as_deref())?.into_iter().flat_map(|it| it.nodes) {
+            if !outside.insert(node.grpc) {
+                bail!("--wan-address: each node needs a host of its own, such as '{{node}}.example.com'");
+            }
         }
         let code = self.code();
         let members: BTreeSet<DatacenterId> =
-            (1..=self.datacenters).map(|id| DatacenterId::new(id as u8)).collect::<Result<_, _>>()?;
-        for (index, datacenter) in members.iter().enumerate() {
-            let tree = self.tree(index as u16, *datacenter, None)?;
+            (1..=self.sites.len()).map(|id| DatacenterId::new(id as u8)).collect::<Result<_, _>>()?;
+        for (site, datacenter) in self.sites.iter().zip(&members) {
+            let tree = tree(site, *datacenter, None)?;
             let policy = Policy::new(code, 0);
             let local = policy.select_local(&tree, *datacenter, None).map(drop);
             local
@@ -158,43 +135,40 @@ impl ClusterPlan {
     /// The default replica code of the cluster: a copy in every datacenter, and a second copy in the datacenter that
     /// accepts the write. There is one exception. In a datacenter of three nodes in two racks, one rack has a single
     /// node. If each rack had to store a copy, the loss of that node would stop all writes. So such a datacenter gets
-    /// the second copy only if it is the only datacenter of the cluster.
+    /// the second copy only if it is the only datacenter of the cluster. If the datacenters differ, the smallest
+    /// decides.
     pub fn code(&self) -> ReplicaCode {
         self.code.unwrap_or_else(|| {
-            let with_second = ReplicaCode::for_shape(self.datacenters as u8, self.nodes, self.racks);
-            let is_safe = self.datacenters == 1 || self.nodes < 3 || self.writes_without_any_node(with_second);
-            if is_safe { with_second } else { ReplicaCode::for_shape(self.datacenters as u8, 1, 1) }
+            let (datacenters, nodes) = (self.sites.len() as u8, self.nodes_min());
+            let racks = self.sites.iter().map(Site::rack_count).min().unwrap_or(1);
+            let with_second = ReplicaCode::for_shape(datacenters, nodes as u16, racks as u16);
+            let is_safe = datacenters == 1 || nodes < 3 || self.writes_without_any_node(with_second);
+            if is_safe { with_second } else { ReplicaCode::for_shape(datacenters, 1, 1) }
         })
     }
 
-    /// Whether a datacenter accepts writes after the loss of any one of its nodes.
-    fn writes_without_any_node(&self, code: ReplicaCode) -> bool {
-        let Ok(first) = DatacenterId::new(1) else { return false };
-        let is_met = |lost| {
-            let tree = self.tree(0, first, Some(lost));
-            tree.is_ok_and(|tree| Policy::new(code, 0).select_local(&tree, first, None).is_ok())
-        };
-        // With fewer than three nodes, the raft groups lose their majority when one node fails.
-        self.nodes >= 3 && (1..=u32::from(self.nodes)).all(is_met)
+    /// The number of nodes in the smallest datacenter.
+    fn nodes_min(&self) -> usize {
+        self.sites.iter().map(|site| site.nodes.len()).min().unwrap_or(1)
     }
 
-    /// The racks and nodes of a datacenter, as the tree that is used to choose nodes for copies. The node `lost`, if
-    /// given, is marked as not live.
-    fn tree(&self, index: u16, datacenter: DatacenterId, lost: Option<u32>) -> Result<Tree> {
-        let mut tree = Tree::default();
-        tree.add_datacenter(datacenter, Self::datacenter_name(index).parse()?);
-        for node in self.members(index, &self.address)? {
-            let live = lost != Some(node.id);
-            tree.add_node(datacenter, &node.rack, NodeId(node.id), Node { live, free_bytes: 0 })?;
-        }
-        Ok(tree)
+    /// Whether each datacenter accepts writes after the loss of any one of its nodes.
+    fn writes_without_any_node(&self, code: ReplicaCode) -> bool {
+        let Ok(first) = DatacenterId::new(1) else { return false };
+        let is_met = |site, lost| {
+            tree(site, first, Some(lost))
+                .is_ok_and(|tree| Policy::new(code, 0).select_local(&tree, first, None).is_ok())
+        };
+        // With fewer than three nodes, the raft groups lose their majority when one node fails.
+        self.nodes_min() >= 3 && self.sites.iter().all(|site| (0..site.nodes.len()).all(|lost| is_met(site, lost)))
     }
 
     /// Describes in one line which losses the cluster survives with its default replica code.
     pub fn survives(&self) -> String {
         let code = self.code();
         let writes_go_on = self.writes_without_any_node(code);
-        let node = match (self.nodes, code.other_racks() + code.same_rack()) {
+        let nodes_max = self.sites.iter().map(|site| site.nodes.len()).max().unwrap_or(1);
+        let node = match (nodes_max, code.other_racks() + code.same_rack()) {
             (1, _) => None,
             (_, 0) if code.other_datacenters() > 0 => {
                 Some("any one node may fail, and its objects come from elsewhere")
@@ -203,8 +177,8 @@ impl ClusterPlan {
             _ if writes_go_on => Some("any one node of a datacenter may fail, and reads and writes go on"),
             _ => Some("any one node of a datacenter may fail, and reads go on; writes may wait for it"),
         };
-        let datacenter = match (self.datacenters, code.other_datacenters()) {
-            (1, _) if self.nodes == 1 => Some("nothing: with one node there is one copy of each object"),
+        let datacenter = match (self.sites.len(), code.other_datacenters()) {
+            (1, _) if nodes_max == 1 => Some("nothing: with one node there is one copy of each object"),
             (1, _) => None,
             (_, 0) => Some("no datacenter may fail without its objects being unreadable until it is back"),
             (_, 1) => Some("any one datacenter may fail, and the others go on"),
@@ -215,41 +189,33 @@ impl ClusterPlan {
         format!("Replica code {code} survives: {}.", all.join("; "))
     }
 
-    fn wan_address(&self) -> &str {
-        self.wan_address.as_deref().unwrap_or(&self.address)
+    /// The datacenters, as seen by peers that reach the nodes at `host`, or else at their own hosts.
+    fn datacenters(&self, host: Option<&str>) -> Result<Vec<DatacenterSection>> {
+        let section = |(site, id): (&Site, u8)| {
+            let nodes = (0..site.nodes.len()).map(|index| self.member(site, index, host)).collect::<Result<_>>()?;
+            Ok(DatacenterSection { id, name: site.name.clone(), nodes })
+        };
+        self.sites.iter().zip(1..).map(section).collect()
     }
 
-    fn datacenter_name(index: u16) -> String {
-        format!("dc-{}", char::from(b'a' + index as u8))
-    }
-
-    fn datacenter(&self, index: u16, host: &str) -> Result<DatacenterSection> {
-        let (name, nodes) = (Self::datacenter_name(index), self.members(index, host)?);
-        Ok(DatacenterSection { id: index as u8 + 1, name, nodes })
-    }
-
-    /// The nodes of a datacenter, as seen by peers that reach them at `host`.
-    fn members(&self, datacenter: u16, host: &str) -> Result<Vec<MemberSection>> {
-        (0..self.nodes)
-            .map(|node| {
-                let offset = if self.same_ports { 0 } else { DATACENTER_PORTS * datacenter + NODE_PORTS * node };
-                let base = self.port_base + offset;
-                let name = format!("{}-{}", Self::datacenter_name(datacenter), node + 1);
-                let host = host.replace("{node}", &name);
-                let host = host.replace("{datacenter}", &Self::datacenter_name(datacenter));
-                let address = |offset: u16| Address::new(&host, base + offset);
-                Ok(MemberSection {
-                    id: u32::from(node) + 1,
-                    name,
-                    rack: format!("rack-{}", node % self.racks + 1),
-                    s3: address(0)?,
-                    rest: address(1)?,
-                    grpc: address(2)?,
-                    bulk: address(3)?,
-                    gossip: address(4)?,
-                })
-            })
-            .collect()
+    fn member(&self, site: &Site, index: usize, host: Option<&str>) -> Result<MemberSection> {
+        let (node, name) = (&site.nodes[index], site.node_name(index));
+        let host = host.unwrap_or(&node.host).replace("{node}", &name).replace("{datacenter}", &site.name);
+        let base = u16::try_from(node.port_offset).ok().and_then(|offset| self.port_base.checked_add(offset));
+        let Some(base) = base.filter(|base| base.checked_add(NODE_PORTS - 1).is_some()) else {
+            bail!("--port-base {}: the ports of node {name} do not fit above it", self.port_base);
+        };
+        let address = |offset: u16| Address::new(&host, base + offset);
+        Ok(MemberSection {
+            id: index as u32 + 1,
+            rack: node.rack.clone(),
+            s3: address(0)?,
+            rest: address(1)?,
+            grpc: address(2)?,
+            bulk: address(3)?,
+            gossip: address(4)?,
+            name,
+        })
     }
 
     /// Writes the cluster.
@@ -281,10 +247,7 @@ impl ClusterPlan {
             gossip_key: hex::encode(entropy::secret::<32>()),
             cluster_key: hex::encode(entropy::secret::<32>()),
         };
-        let inside = (0..self.datacenters).map(|index| self.datacenter(index, &self.address));
-        let inside: Vec<DatacenterSection> = inside.collect::<Result<_>>()?;
-        let outside = (0..self.datacenters).map(|index| self.datacenter(index, self.wan_address()));
-        let outside: Vec<DatacenterSection> = outside.collect::<Result<_>>()?;
+        let (inside, outside) = (self.datacenters(None)?, self.datacenters(self.wan_address.as_deref())?);
         for (index, datacenter) in inside.iter().enumerate() {
             // A node uses internal addresses for the nodes of its own datacenter, and WAN addresses for the nodes of
             // other datacenters.
@@ -359,7 +322,8 @@ impl ClusterPlan {
         datacenter: &DatacenterSection,
     ) -> Result<ClientTlsSection> {
         let named = |host: &str| host.replace("{node}", &node.name).replace("{datacenter}", &datacenter.name);
-        let hosts = [Some(self.address.as_str()), self.wan_address.as_deref(), self.public_address.as_deref()];
+        let own = node.s3.host();
+        let hosts = [Some(own.as_str()), self.wan_address.as_deref(), self.public_address.as_deref()];
         let mut names: BTreeSet<String> = hosts.into_iter().flatten().map(named).collect();
         names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
         write_client_certificate(authority, home, names)
@@ -394,6 +358,18 @@ impl ClusterPlan {
     }
 }
 
+/// The racks and nodes of a datacenter, as the tree that is used to choose nodes for copies. The node at the index
+/// `lost`, if given, is marked as not live.
+fn tree(site: &Site, datacenter: DatacenterId, lost: Option<usize>) -> Result<Tree> {
+    let mut tree = Tree::default();
+    tree.add_datacenter(datacenter, site.name.parse()?);
+    for (index, node) in site.nodes.iter().enumerate() {
+        let state = Node { live: lost != Some(index), free_bytes: 0 };
+        tree.add_node(datacenter, &node.rack, NodeId(index as u32 + 1), state)?;
+    }
+    Ok(tree)
+}
+
 /// Writes a certificate for the client ports into the node directory `home`. The certificate is valid for the host
 /// names in `names`.
 pub fn write_client_certificate(
@@ -411,142 +387,4 @@ pub fn write_client_certificate(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::NodeConfig;
-
-    fn plan(directory: &Path) -> ClusterPlan {
-        ClusterPlan {
-            directory: directory.to_owned(),
-            name: "test".into(),
-            datacenters: 3,
-            nodes: 1,
-            racks: 1,
-            port_base: 9000,
-            same_ports: false,
-            partitions: 4,
-            code: None,
-            address: "127.0.0.1".into(),
-            wan_address: None,
-            public_address: None,
-            limits: LimitsSection::default(),
-            rest: RestSection::default(),
-            tls: false,
-        }
-    }
-
-    #[test]
-    fn internal_wan_and_public_addresses_may_differ() {
-        let dir = tempfile::tempdir().unwrap();
-        let named = |address: &str| ClusterPlan {
-            address: address.into(),
-            wan_address: Some("{node}.wan.example".into()),
-            public_address: Some("127.0.0.1".into()),
-            ..plan(dir.path())
-        };
-        assert!(named("no host").write().unwrap_err().to_string().contains("write host:port"));
-        let ready = named("{node}.{datacenter}.example").write().unwrap();
-        assert_eq!(ready.datacenters[1].s3, "http://127.0.0.1:9100");
-        let config = NodeConfig::load(&node_files(dir.path()).unwrap()[1]).unwrap();
-        assert_eq!(config.member.grpc.to_string(), "dc-b-1.dc-b.example:9102");
-        assert_eq!(config.others[0].nodes[0].bulk.to_string(), "dc-a-1.wan.example:9003");
-    }
-
-    #[test]
-    fn nodes_with_hosts_of_their_own_may_share_the_ports() {
-        let dir = tempfile::tempdir().unwrap();
-        let same = ClusterPlan { same_ports: true, nodes: 3, ..plan(dir.path()) };
-        assert!(same.clone().write().unwrap_err().to_string().contains("a host of its own"));
-        let same = ClusterPlan { address: "{node}.example".into(), ..same };
-        let published = ClusterPlan {
-            directory: dir.path().join("other"),
-            public_address: Some("{datacenter}.s3".into()),
-            ..same.clone()
-        };
-        assert_eq!(published.write().unwrap().datacenters[1].nodes[2].rest, "http://dc-b.s3:9001");
-        let ready = same.write().unwrap();
-        let all: Vec<&str> = ready.datacenters.iter().flat_map(|dc| dc.nodes.iter().map(|it| it.s3.as_str())).collect();
-        assert_eq!((all.len(), all[0], all[8]), (9, "http://dc-a-1.example:9000", "http://dc-c-3.example:9000"));
-    }
-
-    #[test]
-    fn a_written_cluster_loads_and_has_the_documented_ports() {
-        let dir = tempfile::tempdir().unwrap();
-        let ready = plan(dir.path()).write().unwrap();
-        assert_eq!(ready.datacenters[1].s3, "http://127.0.0.1:9100");
-        assert_eq!(ready.datacenters[2].nodes[0].rest, "http://127.0.0.1:9201");
-        let files = node_files(dir.path()).unwrap();
-        assert_eq!(files.len(), 3);
-        let config = NodeConfig::load(&files[2]).unwrap();
-        assert_eq!((config.datacenter.name.as_str(), config.code.to_string().as_str()), ("dc-c", "200"));
-        assert_eq!(config.secrets.access_key, ready.access_key);
-        assert!(plan(dir.path()).write().unwrap_err().to_string().contains("already holds"));
-    }
-
-    #[test]
-    fn the_client_ports_get_certificates_if_tls_is_requested() {
-        let dir = tempfile::tempdir().unwrap();
-        let ready = ClusterPlan { tls: true, ..plan(dir.path()) }.write().unwrap();
-        assert_eq!(ready.datacenters[1].nodes[0].rest, "https://127.0.0.1:9101");
-        assert!(ready.ca_pem.unwrap().starts_with("-----BEGIN CERTIFICATE-----"));
-        for path in node_files(dir.path()).unwrap() {
-            let config = NodeConfig::load(&path).unwrap();
-            assert!(config.client_tls.as_ref().unwrap().certificate.starts_with(dir.path()));
-            crate::client_ports::ClientPorts::open(&config).unwrap().tls.unwrap();
-        }
-    }
-
-    #[test]
-    fn the_error_for_an_unsatisfiable_replica_code_names_what_is_missing() {
-        let dir = tempfile::tempdir().unwrap();
-        let refusal = |code: &str| {
-            let plan = ClusterPlan { code: Some(code.parse().unwrap()), ..plan(dir.path()) };
-            plan.write().unwrap_err().to_string()
-        };
-        assert!(refusal("300").contains("300 needs three copies in other datacenters; the cluster has two"));
-        assert!(refusal("010").contains("010 needs a second rack in dc-a; it has one"));
-        assert!(refusal("001").contains("001 needs a second node in any one rack of dc-a; it has one"));
-    }
-
-    #[test]
-    fn a_plan_describes_which_losses_the_cluster_survives() {
-        let dir = tempfile::tempdir().unwrap();
-        let survives = |datacenters, nodes, racks, code: Option<&str>| {
-            let code = code.map(|code| code.parse().unwrap());
-            ClusterPlan { datacenters, nodes, racks, code, ..plan(dir.path()) }.survives()
-        };
-        for (datacenters, nodes, racks, code, expected) in [
-            (1, 1, 1, None, "nothing"),
-            (1, 3, 1, None, "001 survives: any one node of a datacenter may fail, and reads and writes go on."),
-            (1, 3, 1, Some("000"), "no node may fail"),
-            (1, 2, 1, None, "writes may wait"),
-            (1, 3, 2, None, "writes may wait"), // the second rack has one node
-            (3, 3, 3, None, "210 survives: any one node of a datacenter may fail, and reads and writes go on; any two"),
-            (
-                3,
-                3,
-                2,
-                None,
-                "200 survives: any one node may fail, and its objects come from elsewhere; any two datacenters",
-            ),
-            (2, 1, 1, None, "100 survives: any one datacenter may fail"),
-        ] {
-            let line = survives(datacenters, nodes, racks, code);
-            assert!(line.contains(expected), "{line}");
-        }
-    }
-
-    #[test]
-    fn nodes_get_racks_round_robin_and_ports_by_node_number() {
-        let dir = tempfile::tempdir().unwrap();
-        let plan = ClusterPlan { nodes: 5, racks: 2, code: Some("111".parse().unwrap()), ..plan(dir.path()) };
-        let ready = plan.write().unwrap();
-        assert_eq!(ready.datacenters[1].nodes[4].s3, "http://127.0.0.1:9140");
-        let files = node_files(dir.path()).unwrap();
-        assert_eq!(files.len(), 15);
-        let config = NodeConfig::load(&files[9]).unwrap();
-        assert_eq!((config.member.name.as_str(), config.member.id), ("dc-b-5", NodeId(5)));
-        let racks: Vec<_> = config.datacenter.nodes.iter().map(|node| node.rack.as_str()).collect();
-        assert_eq!(racks, ["rack-1", "rack-2", "rack-1", "rack-2", "rack-1"]);
-    }
-}
+mod tests;

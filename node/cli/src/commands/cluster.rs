@@ -9,6 +9,7 @@ use meridian_maintenance::{NodeVerification, VerificationListing};
 use meridian_rest::{NodeSummary, Readiness, ShortVolume, Status};
 use meridian_server::UsageError;
 use meridian_server::config::{LimitsSection, RestSection};
+use meridian_server::setup::sites::{EqualSites, Site};
 use meridian_server::setup::{ClusterPlan, read_ready};
 use serde::Deserialize;
 
@@ -26,14 +27,10 @@ pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
     let plan = ClusterPlan {
         directory: args.dir.clone(),
         name: args.name.clone(),
-        datacenters: args.datacenters,
-        nodes: args.nodes,
-        racks: args.racks,
+        sites: sites(args).map_err(|error| UsageError(format!("{error:#}")))?,
         port_base: args.port_base,
-        same_ports: args.same_ports,
         partitions: args.partitions,
         code: args.replication,
-        address: args.address.clone(),
         wan_address: args.wan_address.clone(),
         public_address: args.public_address.clone(),
         limits: LimitsSection::default(),
@@ -57,6 +54,16 @@ pub fn init(args: &InitArgs, json: bool) -> Result<ExitCode> {
         args.dir.join("ready.json").display()
     ))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn sites(args: &InitArgs) -> Result<Vec<Site>> {
+    if let Some(path) = &args.hosts {
+        let sites = std::fs::read_to_string(path).map_err(Into::into).and_then(|text| Site::parse_hosts(&text));
+        return sites.with_context(|| format!("--hosts {}", path.display()));
+    }
+    let numbered = EqualSites::numbered(args.datacenters, args.nodes, args.racks, &args.address)?;
+    let names = if args.sites.is_empty() { numbered.names.clone() } else { args.sites.clone() };
+    EqualSites { names, same_ports: args.same_ports, ..numbered }.sites()
 }
 
 /// Prints whether the node serves requests. The command is meant for health checks and scripts.

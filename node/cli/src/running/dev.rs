@@ -12,6 +12,7 @@ use meridian_server::config::{BlobAuthSetting, LimitsSection, NodeConfig, RestSe
 use meridian_server::node::{ProcessMemory, RunningNode};
 use meridian_server::private_files;
 use meridian_server::private_files::write_atomically;
+use meridian_server::setup::sites::EqualSites;
 use meridian_server::setup::{ClusterPlan, ReadyFile, node_files, read_ready};
 
 use super::panic_if_requested;
@@ -109,17 +110,14 @@ fn open_or_create(args: &DevArgs, directory: &Path) -> Result<ReadyFile> {
         }
         return Ok(ready);
     }
+    let sites = EqualSites::numbered(args.datacenters, args.nodes, args.racks, "127.0.0.1").and_then(|it| it.sites());
     let plan = ClusterPlan {
         directory: directory.to_owned(),
         name: "dev".into(),
-        datacenters: args.datacenters,
-        nodes: args.nodes,
-        racks: args.racks,
+        sites: sites.map_err(|error| UsageError(error.to_string()))?,
         port_base: args.port_base,
-        same_ports: false,
         partitions: args.partitions,
         code: None,
-        address: "127.0.0.1".into(),
         wan_address: None,
         public_address: None,
         limits: LimitsSection::default(),

@@ -8,6 +8,7 @@ use meridian_sigv4::{Credentials, PayloadClaim, PayloadHash, SecretKey};
 
 use super::*;
 use crate::config::RestSection;
+use crate::setup::sites::EqualSites;
 use crate::setup::{ClusterPlan, node_files};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -16,17 +17,14 @@ async fn serve_and_stop() {
     let directory = tempfile::tempdir().unwrap();
     // The process has a loopback address of its own, so that its ports are free.
     let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let address = format!("127.{}.{middle}.{low}", high + 128);
     let plan = ClusterPlan {
         directory: directory.path().to_owned(),
         name: "test".into(),
-        datacenters: 1,
-        nodes: 1,
-        racks: 1,
+        sites: EqualSites::numbered(1, 1, 1, &address).unwrap().sites().unwrap(),
         port_base: 7300,
-        same_ports: false,
         partitions: 2,
         code: None,
-        address: format!("127.{}.{middle}.{low}", high + 128),
         wan_address: None,
         public_address: None,
         limits: LimitsSection::default(),

@@ -20,7 +20,8 @@ use crate::config::address::Address;
 use crate::config::{DatacenterSection, MemberSection, NodeFile, NodeSection};
 use crate::private_files::write_atomically;
 use crate::setup::new_node::{ModelNode, load_authority, member, write_client_tls, write_identity};
-use crate::setup::{DATACENTER_PORTS, NODE_PORTS, NODES_MAX, ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
+use crate::setup::sites::{DATACENTER_PORTS, NODE_PORTS, NODES_MAX, datacenter_ports};
+use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
 
 /// The name, size and addresses of a new datacenter. Missing values are derived from the other datacenters.
 #[derive(Debug, Clone)]
@@ -89,7 +90,7 @@ impl ClusterFiles {
         let (first, last) = (ports.first().copied().unwrap_or(9000), ports.last().copied().unwrap_or(9000));
         let behind = first.checked_add(((last - first) / DATACENTER_PORTS + 1).saturating_mul(DATACENTER_PORTS));
         let base = plan.port_base.or_else(|| if hosts.contains(&address) { behind } else { Some(first) });
-        let base = base.filter(|base| *base <= u16::MAX - DATACENTER_PORTS);
+        let base = base.filter(|base| *base <= u16::MAX - datacenter_ports(plan.nodes));
         let base = base.ok_or_else(|| refused("no ports are free; give the first one with --port-base".to_owned()))?;
         // If every node has its own host, all nodes may use the same ports (`init --same-ports`).
         let step = if address.contains("{node}") && ports.len() == 1 { 0 } else { NODE_PORTS };
@@ -222,24 +223,21 @@ mod tests {
     use super::*;
     use crate::config::{LimitsSection, NodeConfig, RestSection};
     use crate::setup::ClusterPlan;
+    use crate::setup::sites::EqualSites;
 
     fn cluster(directory: &Path, address: &str) -> ClusterFiles {
         let plan = ClusterPlan {
             directory: directory.to_owned(),
             name: "test".into(),
-            datacenters: 3,
-            nodes: 2,
-            racks: 1,
+            sites: EqualSites::numbered(3, 2, 1, address).unwrap().sites().unwrap(),
             port_base: 9000,
             partitions: 4,
             code: None,
-            address: address.into(),
             wan_address: None,
             public_address: None,
             limits: LimitsSection::default(),
             rest: RestSection::default(),
             tls: true,
-            same_ports: false,
         };
         plan.write().unwrap();
         ClusterFiles::open(directory).unwrap()
@@ -279,7 +277,7 @@ mod tests {
         let named = DatacenterPlan { address: Some("{node}.example".into()), ..plan() };
         let entry = files.entry(&named).unwrap();
         assert_eq!(entry.nodes[0].grpc, "dc-d-1.example:9002");
-        for (nodes, racks) in [(0, 1), (11, 1), (2, 3), (2, 2)] {
+        for (nodes, racks) in [(0, 1), (NODES_MAX + 1, 1), (2, 3), (2, 2)] {
             assert!(files.entry(&DatacenterPlan { nodes, racks, ..named.clone() }).is_err());
         }
     }

@@ -18,7 +18,8 @@ use crate::config::address::Address;
 use crate::config::{ClientTlsSection, DatacenterSection, MemberSection, NodeFile, NodeSection, Secrets};
 use crate::private_files::{create_directory, write_atomically};
 use crate::secrets::pki::{Authority, VALID_DAYS, Validity};
-use crate::setup::{NODE_PORTS, ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
+use crate::setup::sites::NODE_PORTS;
+use crate::setup::{ReadyDatacenter, ReadyFile, ReadyNode, read_ready};
 
 /// The addresses of the new node. Missing values are derived from the existing nodes.
 #[derive(Debug, Clone, Default)]
@@ -138,7 +139,9 @@ impl ClusterDirectory {
             Some(wanted) => dc.name == wanted,
             None => ready.datacenters.len() == 1 || name.starts_with(&format!("{}-", dc.name)),
         };
-        let found = ready.datacenters.iter().position(is_meant).ok_or_else(|| {
+        // The node eu-west-4 belongs to eu-west, and not to eu.
+        let meant = ready.datacenters.iter().enumerate().filter(|(_, dc)| is_meant(dc));
+        let found = meant.max_by_key(|(_, dc)| dc.name.len()).map(|(index, _)| index).ok_or_else(|| {
             let names: Vec<&str> = ready.datacenters.iter().map(|dc| dc.name.as_str()).collect();
             UsageError(format!("name the datacenter of {name} with --datacenter: {}", names.join(", ")))
         })?;
