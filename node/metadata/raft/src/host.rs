@@ -372,18 +372,19 @@ impl RaftHost {
         let state = StateMachine::open(self.store.clone(), group, machine.clone(), progress, copies.clone(), hold);
         let state = state.map_err(|error| failed(&error))?;
         let candidacy = Arc::new(Candidacy::default());
+        let plan = Arc::new(MemberPlan::new(members.clone()));
         let network = Network {
             peers: self.peers.clone(),
             group,
             lease: lease.clone(),
             candidacy: candidacy.clone(),
             copies: copies.clone(),
+            plan: plan.clone(),
         };
         let id = u64::from(self.config.local.node.0);
         let raft = Raft::new(id, config, network.clone(), log, state).await.map_err(|error| failed(&error))?;
         let (publish, leadership) = watch::channel(Leadership::default());
         let node = self.config.local.node;
-        let plan = Arc::new(MemberPlan::new(members.clone()));
         let restore_preferred_leader = preferred_leader::restore_preferred_leader(
             group,
             raft.clone(),

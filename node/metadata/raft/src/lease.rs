@@ -122,8 +122,10 @@ impl Lease {
     pub fn renewals(&self, only_overdue: bool, is_wanted: impl Fn(NodeId) -> bool) -> Vec<(NodeId, (Renewal, u64))> {
         let mut state = self.state.lock();
         let (now, awaited) = (self.leases.now(), self.awaited.load(Ordering::Relaxed));
-        let is_due =
-            |node| !only_overdue || awaited > 0 && (state.may_miss(node, awaited, now) || !state.has_promised(node));
+        let is_due = |node| match only_overdue {
+            true => awaited > 0 && (state.may_miss(node, awaited, now) || !state.has_promised(node)),
+            false => !state.is_resting(node, now),
+        };
         let is_running = !self.is_stopped.load(Ordering::Acquire);
         let nodes: Vec<_> = state.followers().filter(|node| is_running && is_wanted(*node) && is_due(*node)).collect();
         let grants = self.leases.are_enabled.load(Ordering::Relaxed);
@@ -142,6 +144,18 @@ impl Lease {
         state.ticket(self.leases.now()).filter(|_| self.leases.are_enabled.load(Ordering::Relaxed))
     }
 
+    /// See `LeaseState::read_index`.
+    pub fn read_index(&self) -> Option<u64> {
+        let state = self.state.lock();
+        state.read_index(self.leases.now()).filter(|_| self.leases.are_enabled.load(Ordering::Relaxed))
+    }
+
+    /// A read is counted when it succeeds at once, or else when it goes on to `read`.
+    fn count_read(&self) {
+        let mut state = self.state.lock();
+        state.count_read(self.leases.now());
+    }
+
     /// Checks the ticket again after `view`, because a replica that stops may delete its rows.
     fn view<V>(&self, ticket: Ticket, view: impl FnOnce() -> V) -> Option<V> {
         let admits = || self.state.lock().admits(ticket);
@@ -150,11 +164,12 @@ impl Lease {
 
     /// Calls `view` if the lease shows that the applied state is current.
     pub fn read_at_once<V>(&self, view: impl FnOnce() -> V) -> Option<V> {
-        self.view(self.ticket()?, view)
+        self.view(self.ticket()?, view).inspect(|_| self.count_read())
     }
 
     /// Like `read_at_once`, but waits briefly for entries that are being committed.
     pub async fn read<V>(&self, view: impl FnOnce() -> V) -> Option<V> {
+        self.count_read();
         let (ticket, mut applied) = (self.ticket()?, self.applied());
         let caught_up = applied.wait_for(|applied| applied.is_some_and(|(_, index)| index >= ticket.index));
         timeout(APPLY_WAIT_MAX, caught_up).await.ok()?.ok()?;

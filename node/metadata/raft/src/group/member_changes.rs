@@ -94,6 +94,11 @@ impl MemberPlan {
         self.wanted.borrow().members.first()
     }
 
+    /// Whether `node` is to be a learner.
+    pub(crate) fn has_learner(&self, node: NodeId) -> bool {
+        self.wanted.borrow().members.learners().contains(&node)
+    }
+
     pub(crate) fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Acquire)
     }

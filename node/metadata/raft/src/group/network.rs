@@ -11,6 +11,7 @@ use std::future::Future;
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -38,7 +39,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::group::candidacy::Candidacy;
-use crate::group::member_changes::Members;
+use crate::group::member_changes::{MemberPlan, Members};
 use crate::lease::Lease;
 use crate::storage::copies::Copies;
 use crate::storage::record::io_error;
@@ -63,6 +64,10 @@ const PART_DEADLINE: Duration = Duration::from_secs(100);
 
 /// The deadline of a message that only announces a commit.
 const NOTICE_DEADLINE: Duration = Duration::from_millis(500);
+
+/// A learner that has all entries gets only one of this many heartbeats. It starts no election, and no quorum needs its
+/// response.
+const BEATS_PER_LEARNER_BEAT: u8 = 10;
 
 /// Calls the other nodes of the datacenter.
 #[derive(Clone)]
@@ -145,6 +150,7 @@ pub(crate) struct Network {
     pub lease: Arc<Lease>,
     pub candidacy: Arc<Candidacy>,
     pub copies: Arc<Copies>,
+    pub plan: Arc<MemberPlan>,
 }
 
 impl Network {
@@ -164,7 +170,7 @@ impl Network {
     }
 
     fn to(&self, node: NodeId) -> Connection {
-        Connection { network: self.clone(), target: u64::from(node.0), delivered: Mutex::default() }
+        Connection { network: self.clone(), target: u64::from(node.0), delivered: Mutex::default(), spared: None }
     }
 }
 
@@ -172,7 +178,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, _node: &()) -> Connection {
-        Connection { network: self.clone(), target, delivered: Mutex::default() }
+        Connection { network: self.clone(), target, delivered: Mutex::default(), spared: None }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &()) -> Connection {
+        Connection { spared: Some(AtomicU8::new(0)), ..self.new_client(target, node).await }
     }
 }
 
@@ -182,6 +192,8 @@ pub(crate) struct Connection {
     network: Network,
     target: u64,
     delivered: Mutex<Delivered>,
+    /// If it sends heartbeats: how many were left out since the last one.
+    spared: Option<AtomicU8>,
 }
 
 /// What a member has got over one `Connection`.
@@ -248,6 +260,22 @@ impl Connection {
         response.map_err(|error| self.error(RPCTypes::AppendEntries, deadline, error))
     }
 
+    /// Whether `rpc` is a heartbeat that would tell a learner nothing new, and is left out.
+    fn spares(&self, rpc: &Append) -> bool {
+        let Some(spared) = &self.spared else { return false };
+        let node = NodeId(self.to());
+        let Delivered { stored, committed } = *self.delivered.lock();
+        let is_spared = stored.is_some_and(|(vote, _)| vote == rpc.vote)
+            && committed >= rpc.leader_commit
+            && self.network.plan.has_learner(node)
+            && self.network.lease.update(|state, _| state.is_learner(node))
+            && spared.fetch_add(1, Ordering::Relaxed) + 1 < BEATS_PER_LEARNER_BEAT;
+        if !is_spared {
+            spared.store(0, Ordering::Relaxed);
+        }
+        is_spared
+    }
+
     /// Sends the next of `requests`. After the first, a request without entries would only announce a commit, too
     /// early, and is skipped. Also returns whether more may be sent.
     async fn append_next(
@@ -259,6 +287,9 @@ impl Connection {
         let mut rpc = requests.next().await?;
         while !is_first && rpc.entries.is_empty() {
             rpc = requests.next().await?;
+        }
+        if self.spares(&rpc) {
+            return None; // openraft counts a heartbeat without a response as failed
         }
         let (previous, last) = (rpc.prev_log_id, last_of(&rpc));
         let response = self.append(rpc, option).await;

@@ -87,15 +87,18 @@ impl RaftHost {
     fn beat(&self) -> bool {
         let mut has_peers = false;
         for running in self.groups.lock().running.values_mut().flatten() {
-            let (leads, is_alone) = {
+            let (leads, is_alone, is_learner) = {
                 let metrics = running.raft.server_metrics();
                 let metrics = metrics.borrow_watched();
                 let is_alone = metrics.membership_config.nodes().map(|(id, ())| *id).eq([metrics.id]);
-                (metrics.state == ServerState::Leader, is_alone)
+                (metrics.state == ServerState::Leader, is_alone, metrics.state == ServerState::Learner)
             };
             has_peers |= !is_alone;
             running.silent_beats = running.silent_beats.saturating_add(1);
-            running.raft.runtime_config().tick(!leads && !is_alone && running.silent_beats > SILENT_BEATS_MAX);
+            // A voter must still be able to win an election until its removal from the voters is committed.
+            let is_learner = is_learner && running.lease.update(|state, _| state.is_learner(self.peers.local.node));
+            let may_elect = !leads && !is_alone && !is_learner;
+            running.raft.runtime_config().tick(may_elect && running.silent_beats > SILENT_BEATS_MAX);
             if leads && !is_alone {
                 // This is pending only if the group's queue is full of proposals, which then serve as heartbeats.
                 tokio::task::coop::unconstrained(running.raft.trigger().heartbeat()).now_or_never();

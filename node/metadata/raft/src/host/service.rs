@@ -145,6 +145,9 @@ impl RaftService {
     }
 
     async fn serve_read_index(&self, request: GroupRequest) -> Result<ReadIndexReply, Status> {
+        if let Some(index) = self.host.lease(GroupId(request.group)).and_then(|lease| lease.read_index()) {
+            return Ok(ReadIndexReply { index, ..ReadIndexReply::default() });
+        }
         Ok(match confirm(&self.group(request.group)?).await {
             Ok(index) => ReadIndexReply { index, ..ReadIndexReply::default() },
             Err(error) => {

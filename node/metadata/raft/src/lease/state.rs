@@ -19,6 +19,12 @@ pub(crate) const LEASE_MS: u64 = 1000;
 pub(crate) const MARGIN_MS: u64 = 100;
 /// A member whose reply takes longer gets no lease, because every write would wait for it.
 const ROUND_TRIP_MS_MAX: u64 = 200;
+/// A learner wants a lease for `WANTED_MS` after this many reads within `LEASE_MS`. For fewer reads, their read indexes
+/// cost the leader less than the renewals.
+const READS_FOR_LEASE_MIN: u32 = 4;
+const WANTED_MS: u64 = 10_000;
+/// How often a learner that wants no lease is asked again.
+const UNWANTED_RENEWAL_MS: u64 = 3000;
 
 /// The members of a group, as of a log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -77,6 +83,15 @@ pub(crate) struct LeaseState {
     released: u64,
     term: Term,
     promised_until: u64,
+    demand: Demand,
+}
+
+/// How much this replica is read.
+#[derive(Debug, Default)]
+struct Demand {
+    counted_since: u64,
+    reads: u32,
+    wanted_until: u64,
 }
 
 /// What begins anew with each term.
@@ -119,7 +134,8 @@ impl LeaseState {
         let promised_until = now + LEASE_MS + MARGIN_MS;
         let term = Term { earlier_until: promised_until, ..Term::default() };
         let (session, roster) = (Some(session), Roster::default());
-        Self { own, session, roster, applied: 0, applied_term: 0, released: 0, term, promised_until }
+        let demand = Demand::default();
+        Self { own, session, roster, applied: 0, applied_term: 0, released: 0, term, promised_until, demand }
     }
 
     /// A vote in `term` is durable. Call this before any other node learns of the vote.
@@ -180,6 +196,34 @@ impl LeaseState {
         self.roster.members.iter().copied().filter(|node| self.leads() && *node != self.own)
     }
 
+    /// Whether `node` has no vote, and no entry is under way that would give it one.
+    pub fn is_learner(&self, node: NodeId) -> bool {
+        self.is_roster_current() && self.roster.voters.iter().all(|voters| !voters.contains(&node))
+    }
+
+    fn is_roster_current(&self) -> bool {
+        self.applied_term == self.term.number && self.term.roster_appended <= self.applied
+    }
+
+    /// Counts a read of this replica, with or without a lease.
+    pub fn count_read(&mut self, now: u64) {
+        let demand = &mut self.demand;
+        if now >= demand.counted_since + LEASE_MS {
+            (demand.counted_since, demand.reads) = (now, 0);
+        }
+        demand.reads = demand.reads.saturating_add(1);
+        if demand.reads >= READS_FOR_LEASE_MIN {
+            demand.wanted_until = now + WANTED_MS;
+        }
+    }
+
+    /// Whether `node` is a learner that has recently declined a lease. Leaving out a renewal is always safe.
+    pub fn is_resting(&self, node: NodeId, now: u64) -> bool {
+        let has_declined = |reply: Reply| reply.promise.session.is_none() && now < reply.sent + UNWANTED_RENEWAL_MS;
+        self.term.followers.get(&node).and_then(|follower| follower.reply).is_some_and(has_declined)
+            && self.is_learner(node)
+    }
+
     /// The next renewal for one of `followers`. Without `grants`, it only announces the entries and asks for a promise.
     pub fn renewal(&mut self, node: NodeId, grants: bool, now: u64) -> Renewal {
         self.promised_until = now + LEASE_MS + MARGIN_MS;
@@ -208,7 +252,8 @@ impl LeaseState {
         self.promised_until = now + LEASE_MS + MARGIN_MS;
         self.term.known = self.term.known.max(renewal.appended);
         self.term.held = renewal.grant.filter(|grant| Some(grant.session) == self.session).or(self.term.held);
-        Some(Promise { session: self.session, clock: now, earlier_ms: self.term.earlier_until.saturating_sub(now) })
+        let session = self.session.filter(|_| now < self.demand.wanted_until || !self.is_learner(self.own));
+        Some(Promise { session, clock: now, earlier_ms: self.term.earlier_until.saturating_sub(now) })
     }
 
     /// `node` has replied to a renewal that was made at `sent` or later. A node has one renewal in flight at a time.
@@ -261,7 +306,7 @@ impl LeaseState {
 
     /// When the leader's own lease ends.
     fn leader_until(&self) -> u64 {
-        if self.applied_term != self.term.number || self.term.roster_appended > self.applied {
+        if !self.is_roster_current() {
             return 0;
         }
         let own = self.promised_until - MARGIN_MS;
@@ -288,6 +333,11 @@ impl LeaseState {
             false => (self.term.held.filter(|held| held.roster == self.roster.index)?.until, self.term.known),
         };
         (now < until).then_some(Ticket { index, term: self.term.number, roster: self.roster.index })
+    }
+
+    /// A read index that needs no quorum, if this replica leads and has a lease. No replica has applied a later entry.
+    pub fn read_index(&self, now: u64) -> Option<u64> {
+        self.ticket(now).filter(|_| self.leads()).map(|_| self.released)
     }
 
     /// Whether the state has every entry that any replica had applied when the ticket was issued.

@@ -32,6 +32,7 @@ impl Group {
             group.replicas.push(replica);
         }
         group.time = 5000;
+        group.read_much(0);
         for node in [2, 3, 0, 2, 3, 0] {
             group.replicas[1].stored(id(node), 1, 1);
             group.renew(1, node, [0, 0]);
@@ -55,6 +56,10 @@ impl Group {
         let Some(promise) = self.at(node, |state, now| state.promise(sent.0, now)) else { return };
         self.time += delays[1];
         self.at(leader, |state, now| state.promised(id(node), sent, promise, now));
+    }
+
+    fn read_much(&mut self, node: usize) {
+        (0..4).for_each(|_| self.at(node, LeaseState::count_read));
     }
 
     /// The replicas that would serve a read at once.
@@ -172,4 +177,40 @@ fn a_member_that_is_slow_or_behind_gets_no_lease() {
     group.renew(1, 2, [0, 0]);
     let granted = [0, 2, 3].map(|node| group.at(1, |state, now| state.renewal(id(node), true, now).grant.is_some()));
     assert_eq!(granted, [true, false, false]);
+}
+
+#[test]
+fn a_learner_that_is_rarely_read_has_no_lease_and_few_renewals_until_it_is_read_more() {
+    let mut group = Group::new([100; 4]);
+    let rounds = |group: &mut Group, count: u64| {
+        let mut renewals = 0;
+        for _ in 0..count {
+            group.time += 300;
+            group.at(0, LeaseState::count_read);
+            group.time += 100;
+            for node in [2, 3, 0] {
+                if !group.at(1, |state, now| state.is_resting(id(node), now)) {
+                    renewals += u64::from(node == 0);
+                    group.renew(1, node, [0, 0]);
+                }
+            }
+        }
+        (renewals, group.readers())
+    };
+    rounds(&mut group, 40);
+    assert_eq!(rounds(&mut group, 40), (5, vec![1, 2, 3]));
+    group.read_much(0);
+    assert_eq!(rounds(&mut group, 10).1, [0, 1, 2, 3]);
+}
+
+#[test]
+fn only_a_leader_with_a_lease_gives_a_read_index_and_it_covers_what_is_released() {
+    let mut group = Group::new([100; 4]);
+    let index = |group: &mut Group, node| group.at(node, |state, now| state.read_index(now));
+    assert_eq!((index(&mut group, 1), index(&mut group, 2)), (Some(1), None));
+    group.commit(1, false);
+    [0, 2].into_iter().for_each(|node| group.renew(1, node, [0, 0]));
+    assert_eq!((group.release(1), index(&mut group, 1)), (0, Some(2)));
+    group.time += LEASE_MS;
+    assert_eq!(index(&mut group, 1), None);
 }
