@@ -9,8 +9,8 @@ SHELL := /bin/bash
 SEEDS ?= 100
 MINUTES ?= 20
 SEED ?=
-PART ?= large latency chaos chaos-planted chaos-cores fuzz compose-test dist-test helm-test callgrind advisories \
-    full-size
+PART ?= large latency chaos chaos-large chaos-planted chaos-cores fuzz compose-test dist-test helm-test callgrind \
+    advisories full-size
 ARGS ?=
 DIR ?=
 
@@ -120,6 +120,10 @@ chaos: build ## run whole clusters in the simulation: SEEDS=n or SEED=k; ARGS=--
 	. .ci/env.sh
 	"$$CARGO_TARGET_DIR/debug/meridian-chaos" $(if $(SEED),--seed $(SEED),--seeds $(SEEDS) --shrink-seconds 300) $(ARGS)
 
+chaos-large: build ## run the simulation with datacenters in which a node follows only its neighbours
+	. .ci/env.sh
+	"$$CARGO_TARGET_DIR/debug/meridian-chaos" --shape 2x11 --seeds 3
+
 chaos-planted: build ## check that the scenarios catch their planted bugs
 	. .ci/env.sh
 	"$$CARGO_TARGET_DIR/debug/meridian-chaos" --scenarios --planted --keep-going
@@ -170,4 +174,4 @@ compose-test: build ## run and check the tour of compose/README.md in containers
 
 .PHONY: help install build release dist-binary dev test test-slow large latency full-size advisories fuzz unit e2e \
     reference test-clients check callgrind bench bench-kernels chaos dist dist-image dist-test helm-test compose-image \
-    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores bench-peers
+    compose-test chaos-planted chaos-processes chaos-coverage chaos-cores chaos-large bench-peers

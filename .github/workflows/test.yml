@@ -19,8 +19,8 @@ jobs:
       matrix:
         part: >-
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name) && '["main"]' ||
-          '["large", "latency", "full-size", "chaos", "chaos-planted", "chaos-cores", "fuzz", "compose-test",
-          "dist-test", "helm-test", "callgrind", "advisories"]') }}
+          '["large", "latency", "full-size", "chaos", "chaos-large", "chaos-planted", "chaos-cores", "fuzz",
+          "compose-test", "dist-test", "helm-test", "callgrind", "advisories"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     # Tests mount file systems and create network namespaces, so they run as root in a privileged container.

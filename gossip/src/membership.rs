@@ -166,6 +166,11 @@ impl ChitchatMembership {
         self.address
     }
 
+    /// What `read` finds in the entry of one node. Unlike `members`, this copies nothing.
+    pub fn read_member<T>(&self, node: NodeId, read: impl FnOnce(&Member) -> Option<T>) -> Option<T> {
+        self.members.borrow().iter().find(|member| member.node == node).and_then(read)
+    }
+
     pub fn counters(&self) -> &Arc<GossipCounters> {
         &self.counters
     }

@@ -453,6 +453,16 @@ impl Cluster {
         self.processes.iter().find(|process| process.name == name)?.pid()
     }
 
+    /// User and system time of a node since its start.
+    pub fn processor_time(&self, name: &str) -> Result<Duration> {
+        /// Clock ticks per second in /proc. The value is the same on every Linux system.
+        const TICKS_PER_S: u64 = 100;
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid(name).context("it runs")?))?;
+        let (_, fields) = stat.rsplit_once(')').context("a name")?;
+        let ticks = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
+        Ok(Duration::from_millis(ticks.sum::<Result<u64, _>>()? * 1000 / TICKS_PER_S))
+    }
+
     /// Sends SIGKILL and waits until the process has ended.
     pub fn kill(&mut self, name: &str) -> Result<()> {
         self.end(name, Signal::KILL)

@@ -4,6 +4,7 @@ mod datacenters;
 mod forgotten_datacenter;
 mod leaving_datacenter;
 mod lost_datacenter;
+mod many_nodes;
 mod membership;
 mod missing_copies;
 mod rebuilt_datacenter;

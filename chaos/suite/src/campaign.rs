@@ -30,7 +30,7 @@ struct Arguments {
     #[arg(long)]
     minutes: Option<u64>,
     /// Run all named scenarios instead of random plans
-    #[arg(long, conflicts_with_all = ["scenario", "processes", "without"])]
+    #[arg(long, conflicts_with_all = ["scenario", "processes", "without", "shape"])]
     scenarios: bool,
     /// Run each scenario with the bugs that it must catch. Only a run that does not fail is a violation
     #[arg(long, requires = "scenarios", conflicts_with = "plant")]

@@ -152,7 +152,8 @@ impl<'o> Operator<'o> {
     }
 
     fn new_node_name(&self) -> String {
-        format!("{}-{}", self.node.datacenter.name, 10 + self.cluster.new_number())
+        let first = (self.cluster.settings.nodes + 1).max(10);
+        format!("{}-{}", self.node.datacenter.name, first + self.cluster.new_number() as u64)
     }
 
     async fn run(&mut self, node: Option<&Node>, line: &str) -> Result<()> {

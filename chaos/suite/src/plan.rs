@@ -158,9 +158,9 @@ impl Settings {
         self
     }
 
-    fn draw(random: &mut Random) -> Self {
+    fn draw(random: &mut Random, shape: Option<(u64, u64)>) -> Self {
         // Small clusters are more frequent, because they run many times faster.
-        let (datacenters, nodes) = match random.below(32) {
+        let drawn = match random.below(32) {
             0 => (1, 1),
             1..=4 => (1, 3),
             5 => (1, 5),
@@ -171,6 +171,7 @@ impl Settings {
             29 => (3, 3),
             _ => (4, 1),
         };
+        let (datacenters, nodes) = shape.unwrap_or(drawn);
         let remote = (datacenters - 1).min(*pick(random, &[0, 1, 1, 1, 1, 2, 2, 3]));
         let (racks, same_rack) = if nodes == 1 { (0, 0) } else { *pick(random, &[(0, 0), (0, 1), (0, 1), (1, 0)]) };
         let mut options = Self::SHORT_WAITS.to_vec();
@@ -237,10 +238,10 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The plan of a seed, with faults from `possible`.
-    pub fn draw(seed: u64, possible: &[Fault]) -> Self {
+    /// The plan of a seed, with faults from `possible`. `shape` fixes the number of datacenters, and of nodes in each.
+    pub fn draw(seed: u64, possible: &[Fault], shape: Option<(u64, u64)>) -> Self {
         let random = &mut Random::new(seed);
-        let mut plan = Self { settings: Settings::draw(random), rounds: Vec::new() };
+        let mut plan = Self { settings: Settings::draw(random, shape), rounds: Vec::new() };
         let mut groups = Operation::GROUPS.map(<[_]>::to_vec).to_vec();
         groups.iter_mut().for_each(|group| group.retain(|operation| plan.settings.allows(*operation)));
         groups.push(groups.concat());

@@ -6,6 +6,7 @@ mod clocks;
 mod datacenters;
 mod disks;
 mod imports;
+mod large;
 mod leases;
 mod links;
 mod nodes;
@@ -46,7 +47,7 @@ macro_rules! scenario {
 use scenario;
 
 pub fn all() -> Vec<Scenario> {
-    let of_clusters = [clocks::all, datacenters::all, disks::all, leases::all, links::all, nodes::all];
+    let of_clusters = [clocks::all, datacenters::all, disks::all, large::all, leases::all, links::all, nodes::all];
     let of_data = [classes::all, imports::all, objects::all, reclaim::all, renames::all, webhooks::all];
     of_clusters.into_iter().chain(of_data).flat_map(|all| all()).collect()
 }

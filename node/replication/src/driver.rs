@@ -22,7 +22,7 @@ use crate::full_copy::{CopyStarter, FullCopy};
 use crate::lanes::Lanes;
 use crate::local::Local;
 use crate::nodes::Nodes;
-use crate::peers::{ClockCheck, KnownFiles, Peers, ReportFetch, Sibling};
+use crate::peers::{CHOICE_INTERVAL, ClockCheck, KnownFiles, Peers, ReportFetch, Sibling};
 use crate::progress::{PeriodicClosing, Progress, SiblingVolumes};
 use crate::renames::Renames;
 use crate::report::Reporter;
@@ -86,6 +86,11 @@ impl Replication {
         workers.spawn(ClockCheck::new(peers));
         workers.run("changes of volumes", |_| Arc::clone(&progress.changes).follow(Arc::clone(local)));
         replication.follow(siblings);
+        let choosing = Arc::clone(peers);
+        workers.every("choice of followed nodes", CHOICE_INTERVAL, move || {
+            choosing.choose_followed();
+            std::future::ready(Ok(()))
+        });
         lanes.start(workers);
         let reporter = Arc::clone(reporter);
         progress.stable.start(workers, move |age_ms_max| reporter.recent_report(age_ms_max));

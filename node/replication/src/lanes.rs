@@ -23,13 +23,14 @@ use crate::full_copy::FullCopy;
 use crate::lanes::arrival_traces::ArrivalTraces;
 use crate::local::Local;
 use crate::peers::{Peers, Source};
-use crate::progress::{Progress, Watermarks};
+use crate::progress::{Progress, VolumeChanges, Watermarks};
 
 /// What the lanes of all sources share.
 pub struct Lanes {
     local: Arc<Local>,
     peers: Arc<Peers>,
     watermarks: Arc<Watermarks>,
+    changes: Arc<VolumeChanges>,
     full_copy: Arc<FullCopy>,
     layout: Arc<dyn VolumeLayout>,
     files: GrowingFiles,
@@ -51,6 +52,7 @@ impl Lanes {
             local: Arc::clone(local),
             peers: Arc::clone(peers),
             watermarks: Arc::clone(&progress.watermarks),
+            changes: Arc::clone(&progress.changes),
             full_copy: Arc::clone(full_copy),
             layout,
             files,
@@ -61,6 +63,11 @@ impl Lanes {
 
     /// Starts the work that does not belong to one source.
     pub(crate) fn start(self: &Arc<Self>, workers: &Workers) {
+        let lanes = Arc::clone(self);
+        workers.now_and_every("announce deletes", delete_sets::ANNOUNCE_INTERVAL, move || {
+            delete_sets::announce(&lanes);
+            std::future::ready(Ok(()))
+        });
         workers.run("deletes of siblings", |health| delete_sets::follow_siblings(Arc::clone(self), health));
         workers.run("deletes after a rebuild", |health| {
             delete_sets::follow_mirrors(Arc::clone(self), self.local.own(), health)

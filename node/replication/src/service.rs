@@ -6,6 +6,7 @@
 mod bulk_server;
 mod logs;
 mod long_poll;
+mod own_files;
 mod port_body;
 mod volume_lists;
 

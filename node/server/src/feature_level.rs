@@ -43,6 +43,5 @@ pub fn announce(gossip: &ChitchatMembership, own: FeatureLevel) -> Result<(), Va
 
 /// The feature level of a live node; `None` until it has announced one.
 pub fn of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<FeatureLevel> {
-    let members = gossip.live();
-    members.iter().find(|member| member.node == node)?.values.get(KEY)?.parse().ok().map(FeatureLevel)
+    gossip.read_member(node, |member| member.values.get(KEY).filter(|_| member.live)?.parse().ok().map(FeatureLevel))
 }

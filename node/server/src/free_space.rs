@@ -92,6 +92,5 @@ pub fn too_little(free: u64) -> String {
 
 /// The free space that a node has announced. `None` if it has not announced a value yet.
 pub fn of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> {
-    let members = gossip.members();
-    members.iter().find(|member| member.node == node)?.values.get(KEY)?.parse().ok()
+    gossip.read_member(node, |member| member.values.get(KEY)?.parse().ok())
 }

@@ -23,8 +23,6 @@ const OBJECT_SIZE: usize = 530 << 10;
 const WRITES_AT_ONCE: usize = 2;
 /// Timeout of a write, including its retries.
 const WRITTEN: Duration = Duration::from_secs(30);
-/// Clock ticks per second in /proc. The value is the same on every Linux system.
-const TICKS_PER_S: u64 = 100;
 /// How long the CPU usage of an idle node is measured.
 const REST: Duration = Duration::from_secs(20);
 
@@ -87,16 +85,6 @@ async fn read(cluster: &Cluster, datacenter: &str, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// User and system time of a node since its start.
-fn processor_time(cluster: &Cluster, node: &str) -> Result<Duration> {
-    let pid = cluster.pid(node).context("it runs")?;
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let (_, fields) = stat.rsplit_once(')').context("a name")?;
-    let ticks = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
-    let ticks = ticks.collect::<Result<Vec<_>, _>>()?.into_iter().sum::<u64>();
-    Ok(Duration::from_millis(ticks * 1000 / TICKS_PER_S))
-}
-
 /// Measures each request that the web console makes.
 async fn use_console(cluster: &Cluster, allowed: Duration) -> Result<()> {
     let rest = Rest::new(&cluster.rest("dc-a")).signed(cluster.keys());
@@ -150,11 +138,11 @@ async fn nodes_with_more_volume_files_than_descriptors_work_and_use_little_cpu_w
         read(&cluster, datacenter, count).await?;
     }
 
-    let before = DATACENTERS.map(|node| processor_time(&cluster, node));
+    let before = DATACENTERS.map(|node| cluster.processor_time(node));
     let began = Instant::now();
     tokio::time::sleep(REST).await;
     for (node, before) in DATACENTERS.into_iter().zip(before) {
-        let used = processor_time(&cluster, node)? - before?;
+        let used = cluster.processor_time(node)? - before?;
         let percent = 100.0 * used.as_secs_f64() / began.elapsed().as_secs_f64();
         println!("{node} with {volumes} volumes: {percent:.1} % of a core at rest");
         ensure!(percent < percent_max, "{node} uses {percent:.1} % of a core at rest, with {volumes} volumes");

@@ -23,7 +23,7 @@ use crate::testbed::simulated::{NodeLogs, Simulated};
 
 /// The check of a run that has hung, was killed, or could not start. It proves nothing about a planted bug.
 pub const NO_REPORT: &str = "no report";
-/// A run that takes longer in real time hangs.
+/// A run that takes longer in real time hangs. With `--shape`, the time applies to every 25 nodes.
 const RUN_TIME_MAX: Duration = Duration::from_secs(900);
 /// The futures of the commands are large without optimisation.
 const STACK_BYTES: usize = 64 << 20;
@@ -36,6 +36,9 @@ pub struct Case {
     /// Run this named scenario instead of a random plan
     #[arg(long, conflicts_with = "processes")]
     pub scenario: Option<String>,
+    /// Run this many datacenters of this many nodes, such as 1x100, instead of a small random cluster
+    #[arg(long, value_parser = shape, conflicts_with = "scenario")]
+    pub shape: Option<(u64, u64)>,
     /// Leave out the steps with these numbers
     #[arg(long, value_delimiter = ',', conflicts_with = "scenario")]
     pub without: Vec<usize>,
@@ -50,6 +53,12 @@ pub struct Case {
     pub processes: Option<PathBuf>,
 }
 
+fn shape(text: &str) -> Result<(u64, u64), &'static str> {
+    let count = |text: &str| text.parse().ok().filter(|count| *count > 0);
+    let counts = text.split_once('x').and_then(|(datacenters, nodes)| count(datacenters).zip(count(nodes)));
+    counts.ok_or("write the datacenters and the nodes of each, such as 2x12")
+}
+
 fn planted_bug(name: &str) -> Result<Planted, &'static str> {
     if !cfg!(debug_assertions) {
         return Err("an optimised build has no planted bugs");
@@ -62,7 +71,7 @@ impl Case {
     pub fn plan(&self) -> Result<(Plan, Option<Script>)> {
         let Some(name) = &self.scenario else {
             let faults = if self.processes.is_some() { processes::FAULTS } else { Fault::value_variants() };
-            let plan = Plan::draw(self.seed, faults);
+            let plan = Plan::draw(self.seed, faults, self.shape);
             let steps = plan.steps().count();
             ensure!(self.without.iter().all(|step| *step < steps), "--without: the steps are 0 to {}", steps - 1);
             return Ok((plan.without(&self.without), None));
@@ -77,6 +86,7 @@ impl Case {
         let without = self.without.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
         let options = [
             self.scenario.as_ref().map(|name| format!("--scenario={name}")),
+            self.shape.map(|(datacenters, nodes)| format!("--shape={datacenters}x{nodes}")),
             (!without.is_empty()).then(|| format!("--without={without}")),
             self.plant.map(|bug| format!("--plant={bug:?}")),
         ];
@@ -113,7 +123,8 @@ impl Case {
         }
         let (mut child, began) =
             (command.current_dir(&directory).stdout(File::create(&output)?).spawn()?, Instant::now());
-        while child.try_wait()?.is_none() && began.elapsed() < RUN_TIME_MAX {
+        let shares = self.shape.map_or(1, |(datacenters, nodes)| datacenters.saturating_mul(nodes).div_ceil(25));
+        while child.try_wait()?.is_none() && began.elapsed() < RUN_TIME_MAX * shares.min(200) as u32 {
             std::thread::sleep(Duration::from_millis(20));
         }
         child.kill()?;

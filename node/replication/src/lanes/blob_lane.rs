@@ -125,7 +125,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
             sealed_known,
             map_known: lanes.local.control.map_version(source.id()),
             origin: if is_relayed { u32::from(source.id().get()) } else { 0 },
-            fence: None,
+            ..VolumesRequest::default()
         };
         let link = via.link();
         let mut client = link.client();
@@ -143,6 +143,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, source: Arc<Source>, workers: Workers
             }
             Ok(reply) => {
                 take_map(&lanes, &source, &workers, &reply.cluster_map);
+                super::delete_sets::take_tokens(&source, &reply.deletes_tokens);
                 if is_relayed {
                     let relay = MirrorRelay::new(Arc::clone(&via), &reply.volumes);
                     source.set_mirror_relay(Some(relay.and(source.mirror_relay().as_deref())));

@@ -1,18 +1,21 @@
 //! Replicates the deletes of each volume to every node that holds a copy: mirrors in other datacenters, and the other
 //! replicas of the volume's own datacenter.
 //!
-//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node asks all nodes that hold
-//! replicas how many deletes each volume has. It then fetches the deletes that it has not applied yet. After a restart
-//! a node fetches all deletes again, which is harmless, because applying a delete twice changes nothing. So a copy has
-//! every delete soon after a network partition ends, however long the partition lasted.
+//! The deletes of a volume are a set that only grows (`deletes-travel-first`). Each node announces a token, which is a
+//! hash of its counts of deletes, with the lists of volumes. When the token of a node changes or is not known, the
+//! others ask that node how many deletes each volume has. They then fetch the deletes that they have not applied yet.
+//! After a restart a node fetches all deletes again, which is harmless, because applying a delete twice changes
+//! nothing. So a copy has every delete soon after a network partition ends, however long the partition lasted.
 //!
 //! While the owner of a volume can't be reached, and after it was lost, the deletes also come from the mirrors of the
 //! other datacenters. So a delete survives if it has reached one mirror.
 //!
-//! Invariants: a failed fetch is retried; nothing is fetched while nothing has changed.
+//! Invariants: a failed fetch is retried; nothing is fetched while nothing has changed; each node is also asked in
+//! turn, so deletes arrive even if no token does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -21,14 +24,19 @@ use meridian_control::RebuildStage;
 use meridian_replicas::PeerClient;
 use meridian_types::{DatacenterId, FileGeneration, NeedleKey, Planted, Timestamp, VolumeId};
 use meridian_volume::{DELETES_IN_MESSAGE_MAX, DeleteCount, VolumeLayout, decode_deletes};
+use meridian_wire::replication::DeletesToken;
 use meridian_workers::Health;
 
 use crate::lanes::Lanes;
-use crate::peers::{Source, delete_counts_path, deletes_path};
+use crate::peers::{Link, Source, delete_counts_path, deletes_path};
 
 /// The pause between two rounds is this value times the number of queried nodes, and at least `ROUND_MIN`.
 const ROUND_PER_NODE: Duration = Duration::from_millis(20);
 const ROUND_MIN: Duration = Duration::from_secs(1);
+/// Once in this many rounds, the next node in turn is queried whatever its token says.
+const ROUNDS_PER_TURN: usize = 5;
+/// How often a node computes its token.
+pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Deadline of one request.
 const DEADLINE: Duration = Duration::from_secs(20);
 /// The maximum size of a list of counts. It is enough for four million volumes on one node.
@@ -40,22 +48,44 @@ const TOKEN_SIZE: usize = 8;
 /// token, which is a hash of the list. `known` is the token of the list that the requesting node already has. If the
 /// two tokens are equal, the list is unchanged and only the token is encoded.
 pub(crate) fn encode_counts(counts: &[DeleteCount], known: u64, owner: Option<u8>) -> Bytes {
-    let is_listed = |it: &&DeleteCount| owner.map_or(!it.mirror, |owner| it.volume.datacenter().get() == owner);
-    let own = || counts.iter().filter(is_listed);
-    let token = own().fold(1u64, |token, counted| {
-        let DeleteCount { volume, generation, count, .. } = counted;
-        [u64::from(volume.get()), u64::from(generation.0), *count]
-            .into_iter()
-            .fold(token, |token, word| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    });
+    let token = token_of(listed(counts, owner));
     let mut encoded = BytesMut::new();
     encoded.put_u64_le(token);
-    for DeleteCount { volume, generation, count, .. } in own().filter(|_| token != known) {
+    for DeleteCount { volume, generation, count, .. } in listed(counts, owner).filter(|_| token != known) {
         encoded.put_u32_le(volume.get());
         encoded.put_u32_le(generation.0);
         encoded.put_u64_le(*count);
     }
     encoded.freeze()
+}
+
+fn listed(counts: &[DeleteCount], owner: Option<u8>) -> impl Iterator<Item = &DeleteCount> {
+    counts.iter().filter(move |it| owner.map_or(!it.mirror, |owner| it.volume.datacenter().get() == owner))
+}
+
+/// Never 0.
+fn token_of<'c>(counts: impl Iterator<Item = &'c DeleteCount>) -> u64 {
+    counts.fold(1u64, |token, DeleteCount { volume, generation, count, .. }| {
+        [u64::from(volume.get()), u64::from(generation.0), *count]
+            .into_iter()
+            .fold(token, |token, word| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+    })
+}
+
+/// Publishes the token that a request for the counts of this datacenter's volumes would get from this node.
+pub(super) fn announce(lanes: &Lanes) {
+    if !lanes.peers.siblings().is_empty() || !lanes.peers.sources().is_empty() {
+        let counts = lanes.layout.delete_counts();
+        lanes.changes.set_deletes_token(token_of(listed(&counts, Some(lanes.local.own().get()))));
+    }
+}
+
+/// Records the tokens that came with a list of the source's volumes.
+pub(super) fn take_tokens(source: &Source, tokens: &[DeletesToken]) {
+    let tokens: BTreeMap<u32, u64> = tokens.iter().map(|it| (it.node, it.token)).collect();
+    for link in source.links_in_turn() {
+        link.deletes_token.store(tokens.get(&link.node.0).copied().unwrap_or(0), Ordering::Relaxed);
+    }
 }
 
 /// Decodes the output of `encode_counts`: the token, and the number of deletes of each volume. Returns `None` if the
@@ -86,6 +116,8 @@ struct Holder {
     owner: DatacenterId,
     bulk: Arc<PeerClient>,
     has_mirrors: bool,
+    /// The token that the node has announced; 0 if none is known.
+    announced: u64,
     /// The token of the last list of counts that was processed completely, with all its deletes fetched.
     known: u64,
     /// How far the deletes of each volume were fetched from the holder since the local node started.
@@ -96,7 +128,8 @@ struct Holder {
 pub(crate) async fn follow_source(lanes: Arc<Lanes>, source: Arc<Source>, health: Health) {
     let mut holders = Holders::new(source.id(), false);
     loop {
-        health.note(&holders.round(&lanes, links_of(&source)).await);
+        holders.pause().await;
+        health.note(&holders.round(&lanes, links_of(&source, source.responds())).await);
     }
 }
 
@@ -104,7 +137,8 @@ pub(crate) async fn follow_source(lanes: Arc<Lanes>, source: Arc<Source>, health
 pub(crate) async fn follow_siblings(lanes: Arc<Lanes>, health: Health) {
     let mut holders = Holders::new(lanes.local.own(), false);
     loop {
-        let links = lanes.peers.siblings().iter().map(|sibling| Arc::clone(&sibling.bulk)).collect();
+        holders.pause().await;
+        let links = lanes.peers.siblings().iter().map(|it| (Arc::clone(&it.bulk), it.known_deletes())).collect();
         health.note(&holders.round(&lanes, links).await);
     }
 }
@@ -127,8 +161,10 @@ pub(crate) async fn follow_mirrors(lanes: Arc<Lanes>, owner: DatacenterId, healt
             tokio::time::sleep(ROUND_MIN).await;
             continue;
         }
+        holders.pause().await;
         let others = lanes.peers.sources().all().into_iter().filter(|source| source.id() != owner);
-        let links: Vec<_> = others.flat_map(|source| links_of(&source)).collect();
+        // The tokens of a datacenter do not cover its mirrors.
+        let links: Vec<_> = others.flat_map(|source| links_of(&source, false)).collect();
         let has_links = !links.is_empty();
         let outcome = holders.round(&lanes, links).await;
         is_complete = is_final && has_links && outcome.is_ok();
@@ -136,12 +172,16 @@ pub(crate) async fn follow_mirrors(lanes: Arc<Lanes>, owner: DatacenterId, healt
     }
 }
 
-/// A client for each node of a datacenter, unless it is forgotten.
-fn links_of(source: &Source) -> Vec<Arc<PeerClient>> {
+/// A client for a node, and the token that the node has announced, or 0.
+type Announced = (Arc<PeerClient>, u64);
+
+/// The nodes of a datacenter, unless it is forgotten.
+fn links_of(source: &Source, with_tokens: bool) -> Vec<Announced> {
     if source.choice.lock().is_forgotten() {
         return Vec::new();
     }
-    source.links_in_turn().iter().map(|link| Arc::clone(&link.mirrors)).collect()
+    let token = |link: &Link| if with_tokens { link.deletes_token.load(Ordering::Relaxed) } else { 0 };
+    source.links_in_turn().iter().map(|link| (Arc::clone(&link.mirrors), token(link))).collect()
 }
 
 /// The nodes that are queried for the deletes of one datacenter's volumes.
@@ -151,27 +191,40 @@ struct Holders {
     all: Vec<Holder>,
     /// `VolumeStates::replacements` at the last round.
     replacements: u64,
+    rounds: usize,
+    /// The number of nodes that the last round has queried.
+    queried: usize,
 }
 
 impl Holders {
     fn new(owner: DatacenterId, has_mirrors: bool) -> Self {
-        Self { owner, has_mirrors, all: Vec::new(), replacements: 0 }
+        Self { owner, has_mirrors, all: Vec::new(), replacements: 0, rounds: 0, queried: 0 }
     }
 
-    /// Pauses, and then fetches the new deletes of each node in `links`.
-    async fn round(&mut self, lanes: &Lanes, links: Vec<Arc<PeerClient>>) -> Result<(), String> {
+    async fn pause(&self) {
+        tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * self.queried as u32)).await;
+    }
+
+    /// Fetches the new deletes of each node in `links`.
+    async fn round(&mut self, lanes: &Lanes, links: Vec<Announced>) -> Result<(), String> {
         let Self { owner, has_mirrors, .. } = *self;
         if std::mem::replace(&mut self.replacements, lanes.local.volumes.replacements()) != self.replacements {
             self.all.clear(); // a disk may have returned with files that miss deletes
         }
-        self.all.retain(|holder| links.iter().any(|bulk| Arc::ptr_eq(bulk, &holder.bulk)));
-        for bulk in links {
-            if !self.all.iter().any(|holder| Arc::ptr_eq(&bulk, &holder.bulk)) {
-                self.all.push(Holder { owner, bulk, has_mirrors, known: 0, taken: BTreeMap::new() });
+        self.all.retain(|holder| links.iter().any(|(bulk, _)| Arc::ptr_eq(bulk, &holder.bulk)));
+        for (bulk, announced) in links {
+            match self.all.iter_mut().find(|holder| Arc::ptr_eq(&bulk, &holder.bulk)) {
+                Some(holder) => holder.announced = announced,
+                None => self.all.push(Holder { owner, bulk, has_mirrors, announced, known: 0, taken: BTreeMap::new() }),
             }
         }
-        tokio::time::sleep(ROUND_MIN.max(ROUND_PER_NODE * self.all.len() as u32)).await;
-        let outcomes = join_all(self.all.iter_mut().map(|holder| holder.query(lanes))).await;
+        self.rounds += 1;
+        let turn = self.rounds % (self.all.len() * ROUNDS_PER_TURN).max(1);
+        let due = self.all.iter_mut().enumerate();
+        let due =
+            due.filter(|(index, it)| it.known == 0 || it.known != it.announced || index * ROUNDS_PER_TURN == turn);
+        let outcomes = join_all(due.map(|(_, holder)| holder.query(lanes))).await;
+        self.queried = outcomes.len();
         for reason in outcomes.iter().filter_map(|outcome| outcome.as_ref().err()) {
             tracing::debug!(%owner, reason, "can't fetch the deletes of volumes; will retry");
         }

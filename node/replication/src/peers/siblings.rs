@@ -1,59 +1,45 @@
 //! The other nodes of this datacenter, called *siblings*. This node requests object bytes and volume states from its
 //! siblings.
 //!
-//! Each node receives reports on the volumes of all its siblings by long polling. So any node can report every volume
-//! of this datacenter to another datacenter. If a sibling stops responding, its last report is kept, because a report
-//! can be outdated but never wrong.
+//! Each node has a list of the files of all its siblings, which it keeps current by long polling. So any node can
+//! report every volume of this datacenter to another datacenter. If a sibling stops responding, its last list is kept,
+//! because a list can be outdated but never wrong.
 //!
 //! Invariants: the state of a volume comes from its primary; a node is queried only for what is on its own disks; the
 //! location of a volume is looked up in the control group, and never guessed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use meridian_control::VolumeRecord;
 use meridian_replicas::PeerClient;
-use meridian_types::{Epoch, FileGeneration, NodeId, NodeName, ReplicaCode, Timestamp, VolumeId};
+use meridian_types::{NodeId, NodeName, Timestamp, VolumeId};
 use meridian_wire::comparison::comparison_client::ComparisonClient;
-use meridian_wire::replication::NodeVolumesReply;
 use meridian_wire::replication::replication_client::ReplicationClient;
+use meridian_wire::replication::{NodeChanges, ToldLag};
 use meridian_wire::tls::{Identity, server_name};
-use meridian_wire::{comparison_client, fields, replication_client};
+use meridian_wire::{comparison_client, replication_client};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use crate::config::{PeerNode, ReplicationConfig};
 use crate::error::ReplicationError;
-use crate::peers::ClockOffset;
+use crate::peers::file_list::{Change, Changes, FileList, NodeFacts, NodeVolume, Version, Volumes};
+use crate::peers::neighbours::{DIRECT_NODES_MAX, followed};
+use crate::peers::report_messages::changes_message;
+use crate::peers::{ClockOffset, Peers};
 
-/// A volume's file on a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NodeVolume {
-    pub generation: FileGeneration,
-    pub epoch: Epoch,
-    /// `None` if the node runs an older release, which does not report the code.
-    pub code: Option<ReplicaCode>,
-    pub committed: u64,
-    pub closed: Timestamp,
-    pub mirror: bool,
-    pub sealed: bool,
-    pub live_bytes: u64,
-    pub occupied_bytes: u64,
-    pub needles: u64,
-    pub deletes: u64,
-}
-
-impl NodeVolume {
-    /// The state with the space figures set to zero. Other datacenters need not be notified when only those figures
-    /// change.
-    fn without_space(self) -> Self {
-        Self { live_bytes: 0, occupied_bytes: 0, needles: 0, deletes: 0, ..self }
-    }
-}
-
-/// The files on a node.
-pub(crate) type Volumes = BTreeMap<VolumeId, NodeVolume>;
+/// How often a node chooses the siblings that it follows.
+pub(crate) const CHOICE_INTERVAL: Duration = Duration::from_secs(1);
+/// The connection to a sibling that is not followed is closed after this many choices without a call. An open
+/// connection costs both nodes its pings.
+const IDLE_CHOICES_MAX: u32 = 10;
+/// The maximum age of a lag report that is passed on to the other nodes of this datacenter. An older report is not
+/// passed on, because the destination that sent it may have stopped responding since then.
+pub(crate) const TOLD_AGE_MS_MAX: u64 = 500;
 
 /// One other node of this datacenter.
 pub struct Sibling {
@@ -61,76 +47,129 @@ pub struct Sibling {
     pub name: NodeName,
     peer: PeerNode,
     pub bulk: Arc<PeerClient>,
-    channel: Channel,
+    /// The channel, and the number of choices since its last use. `None` if it was never used.
+    channel: Mutex<(Channel, Option<u32>)>,
     /// The files on that node, once it has reported them.
-    volumes: Mutex<Option<Volumes>>,
+    files: Mutex<Option<FileList>>,
+    /// The lags that came with its last changes, and when they arrived.
+    lags: Mutex<(Vec<ToldLag>, u64)>,
     /// Readings of the node's wall clock. A delayed response, such as one from a frozen process, makes the clock seem
     /// behind. So the greatest of several readings is used.
     clock: Mutex<ClockOffset>,
     /// Set when a request gets no response. Reads then try other nodes first. The next list of its volumes
     /// clears the flag.
     failing: AtomicBool,
-    /// See `NodeVolumesReply::has_failed_disk`.
-    has_failed_disk: AtomicBool,
+    /// Whether this node is to follow the sibling.
+    is_chosen: watch::Sender<bool>,
+    /// Whether the sibling has responded to the last long poll, and the next is under way.
+    is_followed: AtomicBool,
 }
 
 impl Sibling {
     fn new(peer: &PeerNode, config: &ReplicationConfig, identity: &Identity) -> Result<Self, ReplicationError> {
         let ReplicationConfig { datacenter_name, timings, dialer, .. } = config;
         let name = server_name(&peer.name, datacenter_name);
-        let channel = dialer.channel(&peer.grpc, identity, &name, timings)?;
         let bulk = PeerClient::new(peer.bulk.clone(), name, (dialer, identity), timings.connect_timeout)?;
         Ok(Self {
             node: peer.node,
             name: peer.name.clone(),
             peer: peer.clone(),
             bulk: Arc::new(bulk),
-            channel,
-            volumes: Mutex::default(),
+            channel: Mutex::new((channel_to(peer, config, identity)?, None)),
+            files: Mutex::default(),
+            lags: Mutex::default(),
             clock: Mutex::default(),
             failing: AtomicBool::new(false),
-            has_failed_disk: AtomicBool::new(false),
+            is_chosen: watch::Sender::new(true),
+            is_followed: AtomicBool::new(false),
         })
     }
 
+    fn channel(&self) -> Channel {
+        let mut channel = self.channel.lock();
+        channel.1 = Some(0);
+        channel.0.clone()
+    }
+
+    /// A new channel connects only when it is used. Calls in progress keep the old connection open until they end.
+    fn close_if_idle(&self, config: &ReplicationConfig, identity: &Identity) {
+        let mut channel = self.channel.lock();
+        channel.1 = channel.1.map(|choices| choices + 1);
+        if channel.1 > Some(IDLE_CHOICES_MAX)
+            && let Ok(unused) = channel_to(&self.peer, config, identity)
+        {
+            *channel = (unused, None);
+        }
+    }
+
     pub fn client(&self) -> ReplicationClient<Channel> {
-        replication_client(self.channel.clone())
+        replication_client(self.channel())
     }
 
     pub fn comparison_client(&self) -> ComparisonClient<Channel> {
-        comparison_client(self.channel.clone())
+        comparison_client(self.channel())
     }
 
     /// The files on the node, as last reported.
     pub fn volumes(&self) -> Vec<NodeVolume> {
-        self.volumes.lock().iter().flat_map(BTreeMap::values).copied().collect()
+        self.files.lock().iter().flat_map(FileList::files).map(|(_, file)| file).collect()
     }
 
     /// The state of the sibling's file for `volume`. `None` if the sibling has not reported yet, or has no such file.
     pub fn volume(&self, volume: VolumeId) -> Option<NodeVolume> {
-        self.volumes.lock().as_ref()?.get(&volume).copied()
+        self.files.lock().as_ref()?.file(volume)
     }
 
-    /// Stores a report. If `is_whole` is true, the report lists all files. Otherwise it may omit sealed files.
-    pub(crate) fn take(&self, listed: Volumes, is_whole: bool, has_failed_disk: bool) -> Change {
-        let mut volumes = self.volumes.lock();
-        self.has_failed_disk.store(has_failed_disk, Ordering::Relaxed);
-        let Some(known) = volumes.as_mut().filter(|_| !is_whole) else {
-            let has_grown = volumes.as_ref().is_some_and(|before| committed(before) != committed(&listed));
-            let before = volumes.replace(listed.clone());
-            let without_space = |volumes: Volumes| volumes.into_iter().map(|(id, volume)| (id, volume.without_space()));
-            let is_same = before.is_some_and(|before| without_space(before).eq(without_space(listed)));
-            return Change { is_any: !is_same, has_grown };
+    /// The version of its list. `None` if the sibling has not reported yet, or runs an older release.
+    pub(crate) fn version(&self) -> Option<Version> {
+        self.files.lock().as_ref()?.version()
+    }
+
+    fn facts(&self) -> NodeFacts {
+        self.files.lock().as_ref().map(FileList::facts).unwrap_or_default()
+    }
+
+    /// Stores the list of a node with an older release. Unless `is_whole`, the list may omit sealed files.
+    pub(crate) fn take_list(&self, listed: &Volumes, is_whole: bool, has_failed_disk: bool) -> Change {
+        let mut files = self.files.lock();
+        files.take_if(|files| files.version().is_some()); // the node went back to that release
+        let is_first = files.is_none();
+        let change =
+            files.get_or_insert_default().record(listed, is_whole, NodeFacts { has_failed_disk, deletes_token: 0 });
+        if is_first { Change { is_any: true, has_grown: false } } else { change }
+    }
+
+    /// Returns `None` if the changes are known already.
+    pub(crate) fn take_changes(&self, changes: Changes, lags: &[ToldLag], now_ms: u64) -> Option<Change> {
+        let mut files = self.files.lock();
+        let change = match &mut *files {
+            Some(files) => files.apply(changes)?,
+            None => {
+                let mut first = FileList::default();
+                first.apply(changes)?;
+                *files = Some(first);
+                Change { is_any: true, has_grown: false }
+            }
         };
-        let count = known.len();
-        known.retain(|volume, state| state.sealed || listed.contains_key(volume));
-        let mut change = Change { is_any: known.len() != count, has_grown: false };
-        for (volume, state) in listed {
-            let before = known.insert(volume, state);
-            change.is_any |= before.map(NodeVolume::without_space) != Some(state.without_space());
-            change.has_grown |= before.map_or(0, |before| before.committed) != state.committed;
-        }
-        change
+        *self.lags.lock() = (lags.to_vec(), now_ms);
+        Some(change)
+    }
+
+    /// The sibling's changes for a node that has the version `known` of its list.
+    pub(crate) fn changes_after(&self, known: Version, now_ms: u64) -> Option<NodeChanges> {
+        let changes = self.files.lock().as_ref()?.changes_after(known)?;
+        let (lags, arrived_ms) = &*self.lags.lock();
+        let lags = if now_ms.saturating_sub(*arrived_ms) <= TOLD_AGE_MS_MAX { lags.clone() } else { Vec::new() };
+        Some(changes_message(self.node, &changes, lags))
+    }
+
+    pub(crate) fn is_chosen(&self) -> bool {
+        *self.is_chosen.borrow()
+    }
+
+    /// Waits until this node is to follow the sibling, or the sibling is removed.
+    pub(crate) async fn chosen(&self) {
+        let _ = self.is_chosen.subscribe().wait_for(|is_chosen| *is_chosen).await;
     }
 
     /// The sibling's wall clock minus this node's wall clock, in milliseconds. `None` without a fresh reading.
@@ -138,16 +177,18 @@ impl Sibling {
         self.clock.lock().offset_ms(now_ms, wall_unix_ms)
     }
 
-    /// Records a response, which carried the node's clock `wall`.
+    /// Records the response to a long poll, which carried the node's clock `wall`.
     pub(crate) fn responded(&self, now_ms: u64, wall: Timestamp) {
         self.failing.store(false, Ordering::Relaxed);
+        self.is_followed.store(true, Ordering::Relaxed);
         if wall > Timestamp::ZERO {
             self.clock.lock().read(now_ms, wall.unix_ms());
         }
     }
 
-    /// Discards the clock readings, because the node's clock may be reset before it responds again.
-    pub(crate) fn forget_clock(&self) {
+    /// Also discards the clock readings, because the node's clock may be reset before it responds again.
+    pub(crate) fn not_followed(&self) {
+        self.is_followed.store(false, Ordering::Relaxed);
         *self.clock.lock() = ClockOffset::default();
     }
 
@@ -156,7 +197,17 @@ impl Sibling {
     }
 
     pub(crate) fn has_failed_disk(&self) -> bool {
-        self.has_failed_disk.load(Ordering::Relaxed)
+        self.facts().has_failed_disk
+    }
+
+    /// The token of the sibling's counts of deletes; 0 if it is not known, or may be outdated.
+    pub(crate) fn known_deletes(&self) -> u64 {
+        if self.is_failing() { 0 } else { self.facts().deletes_token }
+    }
+
+    /// Whether a long poll shows that the sibling can be reached. Of a sibling that is not followed, nothing is known.
+    pub(crate) fn is_reached(&self) -> bool {
+        self.is_followed.load(Ordering::Relaxed) && !self.is_failing()
     }
 
     pub fn is_failing(&self) -> bool {
@@ -165,17 +216,15 @@ impl Sibling {
 
     /// Whether the sibling has responded since this node started.
     pub fn is_known(&self) -> bool {
-        self.volumes.lock().is_some()
+        self.files.lock().is_some()
     }
 }
 
-/// What a report of a node has changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Change {
-    pub is_any: bool,
-    /// The node's committed bytes have changed since its previous report. Always false for its first report.
-    pub has_grown: bool,
+fn channel_to(peer: &PeerNode, config: &ReplicationConfig, identity: &Identity) -> Result<Channel, ReplicationError> {
+    let name = server_name(&peer.name, &config.datacenter_name);
+    Ok(config.dialer.channel(&peer.grpc, identity, &name, &config.timings)?)
 }
+
 type ById = BTreeMap<NodeId, Arc<Sibling>>;
 
 /// All other nodes of this datacenter.
@@ -206,6 +255,12 @@ impl Siblings {
             siblings.insert(peer.node, sibling);
         }
         *self.0.write() = Arc::new(siblings);
+        for sibling in known.values() {
+            // The worker of a removed node must wake to end. For the others, the next choice counts.
+            sibling
+                .is_chosen
+                .send_if_modified(|is_chosen| !self.includes(sibling) && !std::mem::replace(is_chosen, true));
+        }
         Ok(added)
     }
 
@@ -215,6 +270,11 @@ impl Siblings {
 
     pub fn is_empty(&self) -> bool {
         self.0.read().is_empty()
+    }
+
+    /// Whether the datacenter is so large that a node follows only some siblings.
+    pub(crate) fn are_many(&self) -> bool {
+        self.0.read().len() >= DIRECT_NODES_MAX
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Arc<Sibling>> + use<> {
@@ -237,26 +297,30 @@ impl Siblings {
     }
 }
 
-fn committed(volumes: &Volumes) -> u64 {
-    volumes.values().map(|volume| volume.committed).sum()
-}
-
-pub(crate) fn listed_volumes(reply: &NodeVolumesReply) -> Result<Volumes, String> {
-    let checked = reply.volumes.iter().map(|volume| {
-        let state = NodeVolume {
-            generation: FileGeneration(volume.generation),
-            epoch: Epoch(volume.epoch),
-            code: fields::code("code", &volume.code).ok(),
-            committed: volume.committed_bytes,
-            closed: Timestamp::from_raw(volume.closed),
-            mirror: volume.mirror,
-            sealed: volume.sealed,
-            live_bytes: volume.live_bytes,
-            occupied_bytes: volume.occupied_bytes,
-            needles: volume.needles,
-            deletes: volume.deletes,
+impl Peers {
+    /// Chooses the siblings that this node follows.
+    pub(crate) fn choose_followed(&self) {
+        let (own, registered) = (self.local.node(), self.local.control.nodes());
+        // The lock keeps a removed sibling from being left out after `set` has woken its worker.
+        let siblings = self.siblings.0.read();
+        let boots: BTreeMap<NodeId, u64> = registered.iter().map(|node| (node.id, node.boot_counter)).collect();
+        // After a restart, a node may run an older release, whose list nobody passes on.
+        let is_current = |sibling: &Sibling| {
+            sibling
+                .version()
+                .is_some_and(|version| boots.get(&sibling.node).is_none_or(|boot| version.boot_counter >= *boot))
         };
-        Ok((fields::volume("volume", volume.volume).map_err(|error| error.to_string())?, state))
-    });
-    checked.collect()
+        let in_doubt = siblings.values().filter(|sibling| sibling.is_failing() || !is_current(sibling));
+        let in_doubt: BTreeSet<NodeId> = in_doubt.map(|sibling| sibling.node).collect();
+        let mut nodes: Vec<NodeId> = siblings.keys().copied().chain([own]).collect();
+        nodes.sort_unstable();
+        let chosen = followed(&nodes, own, &in_doubt);
+        for sibling in siblings.values() {
+            let is_chosen = chosen.contains(&sibling.node);
+            sibling.is_chosen.send_if_modified(|before| std::mem::replace(before, is_chosen) != is_chosen);
+            if !is_chosen {
+                sibling.close_if_idle(&self.local.config, &self.identity);
+            }
+        }
+    }
 }

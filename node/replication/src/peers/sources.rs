@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use meridian_env::{Backoff, HybridClock};
@@ -50,6 +50,8 @@ pub struct Link {
     pub mirrors: Arc<PeerClient>,
     /// When the last call ended, if it got no response. The other nodes are tried first.
     failed_at: Mutex<Option<Instant>>,
+    /// The token of the node's counts of deletes in its datacenter's last list of volumes; 0 if that had none.
+    pub(crate) deletes_token: AtomicU64,
 }
 
 impl Link {
@@ -130,6 +132,7 @@ impl Dialing {
             bulk: Arc::new(bulk()?),
             mirrors: Arc::new(bulk()?),
             failed_at: Mutex::default(),
+            deletes_token: AtomicU64::new(0),
         })
     }
 }

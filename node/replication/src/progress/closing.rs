@@ -124,11 +124,18 @@ pub(crate) struct PeriodicClosing {
     /// A change of this total counts as activity. Sealing a volume changes the total too.
     bytes: u64,
     closed_at: Instant,
+    /// The time of the last check, in idle intervals of the wall clock.
+    period: u64,
 }
 
 impl PeriodicClosing {
     pub fn new(closing: &Arc<Closing>) -> Self {
-        Self { closing: Arc::clone(closing), bytes: closing.local.volumes.growing_bytes(), closed_at: Instant::now() }
+        Self {
+            closing: Arc::clone(closing),
+            bytes: closing.local.volumes.growing_bytes(),
+            closed_at: Instant::now(),
+            period: 0,
+        }
     }
 
     async fn close_if_due(&mut self) {
@@ -144,7 +151,12 @@ impl PeriodicClosing {
         // next report. The destination reports only after it has received something new, such as a closed timestamp. So
         // keep closing while writes are delayed.
         let has_moved = bytes_now != self.bytes || others_moved || closing.lags.write_delay().is_some();
-        if !has_moved && self.closed_at.elapsed() < closing.local.config.limits.close_interval_idle {
+        // The idle nodes of a large datacenter close at about the same time, so that their changes travel together.
+        let interval = closing.local.config.limits.close_interval_idle;
+        let period = closing.local.clock.wall().unix_ms() / (interval.as_millis() as u64).max(1);
+        let is_new_period =
+            std::mem::replace(&mut self.period, period) != period && closing.peers.siblings().are_many();
+        if !has_moved && !is_new_period && self.closed_at.elapsed() < interval {
             return;
         }
         (self.bytes, self.closed_at) = (bytes_now, Instant::now());

@@ -10,12 +10,8 @@ use meridian_types::{DatacenterId, Timestamp};
 use parking_lot::Mutex;
 
 use crate::local::Local;
-use crate::peers::Peers;
+use crate::peers::{Peers, TOLD_AGE_MS_MAX};
 use crate::progress::VolumeChanges;
-
-/// The maximum age of a lag report that is passed on to the other nodes of this datacenter. An older report is not
-/// passed on, because the destination that sent it may have stopped responding since then.
-const TOLD_AGE_MS_MAX: u64 = 500;
 
 /// The replication lags that other datacenters report for this datacenter's writes.
 pub struct Lags {

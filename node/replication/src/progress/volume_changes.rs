@@ -1,7 +1,7 @@
 //! Notifies the long polls of other nodes and datacenters when the volumes here change.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -18,6 +18,10 @@ pub(crate) struct VolumeChanges {
     of_datacenter: watch::Sender<u64>,
     /// Incremented when a volume of this node changes in a way that the other nodes of this datacenter must learn.
     of_node: watch::Sender<u64>,
+    /// Incremented with `of_node`, and when the changes of another node have arrived.
+    of_all_nodes: watch::Sender<u64>,
+    /// See `NodeFacts::deletes_token`.
+    deletes_token: AtomicU64,
     /// A raw timestamp at or after the last write to this datacenter's volumes, as far as this node knows.
     pub(super) bytes_moved_at: AtomicU64,
     /// Set when another node's volumes have grown since this node last advanced the closed timestamps of its own
@@ -27,8 +31,9 @@ pub(crate) struct VolumeChanges {
 
 impl VolumeChanges {
     pub(super) fn new() -> Self {
-        let (of_datacenter, of_node) = (watch::Sender::new(1), watch::Sender::new(1));
-        Self { of_datacenter, of_node, bytes_moved_at: AtomicU64::new(0), siblings_moved: AtomicBool::new(false) }
+        let [of_datacenter, of_node, of_all_nodes] = [1; 3].map(watch::Sender::new);
+        let (deletes_token, bytes_moved_at, siblings_moved) = Default::default();
+        Self { of_datacenter, of_node, of_all_nodes, deletes_token, bytes_moved_at, siblings_moved }
     }
 
     pub(super) fn notify_datacenters(&self) {
@@ -37,6 +42,28 @@ impl VolumeChanges {
 
     pub(super) fn notify_siblings(&self) {
         self.of_node.send_modify(|version| *version += 1);
+        self.notify_relayed();
+    }
+
+    pub(super) fn notify_relayed(&self) {
+        self.of_all_nodes.send_modify(|version| *version += 1);
+    }
+
+    /// Publishes the token of this node's counts of deletes.
+    pub fn set_deletes_token(&self, token: u64) {
+        if self.deletes_token.swap(token, Ordering::Relaxed) != token {
+            self.notify_siblings();
+            self.notify_datacenters();
+        }
+    }
+
+    pub fn deletes_token(&self) -> u64 {
+        self.deletes_token.load(Ordering::Relaxed)
+    }
+
+    /// The version of all lists of files that this node has.
+    pub fn of_all_nodes(&self) -> watch::Receiver<u64> {
+        self.of_all_nodes.subscribe()
     }
 
     /// The version of this datacenter's list of volumes.
@@ -63,7 +90,7 @@ impl VolumeChanges {
         }
     }
 
-    /// Reports a single change at once, and lasting writes less and less often. Each report is a call from every other
+    /// Reports a single change at once, and lasting writes less and less often. Each report reaches every other
     /// node. Watermarks do not wait for the pauses, because closed timestamps are reported at once.
     async fn follow_files(&self, local: &Local) {
         let mut volumes = local.volumes.changed();

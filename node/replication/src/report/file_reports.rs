@@ -2,8 +2,8 @@
 //! `FileCensus` (`count-what-exists`).
 //!
 //! Invariants: a file is readable only if its node has responded for this report, or is merely slow: gossip considers
-//! it alive and no request to it has failed. Every replica and mirror that the control group has assigned is listed,
-//! even if its node has no such file.
+//! it alive, this node follows it, and no request to it has failed. Every replica and mirror that the control group has
+//! assigned is listed, even if its node has no such file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -116,8 +116,8 @@ impl Reporter {
         if is_gone || self.local.control.node_state(node) == Some(NodeState::Removed) {
             return missing; // without a length: the operator has given up the bytes that only this node had
         }
-        let last = sibling.filter(|_| !has_responded).and_then(|it| Some((it.volume(volume)?, it.is_failing())));
-        let Some((last, is_failing)) = last else {
+        let last = sibling.filter(|_| !has_responded).and_then(|it| Some((it.volume(volume)?, it.is_reached())));
+        let Some((last, is_reached)) = last else {
             return VolumeFile { length_bytes: record.and_then(|record| record.sealed_length).unwrap_or(0), ..missing };
         };
         let facts = FileFacts {
@@ -130,7 +130,7 @@ impl Reporter {
             is_filling: false,
         };
         let file = facts.listed(volume, node, record);
-        match self.local.control.is_live(node) && !is_failing {
+        match self.local.control.is_live(node) && is_reached {
             true => VolumeFile {
                 has_lost_bytes: file.has_lost_bytes || self.local.control.is_fetched_again(volume),
                 ..file

@@ -7,21 +7,27 @@ use std::time::Duration;
 
 use meridian_control::VolumeState;
 use meridian_types::{DatacenterId, Timestamp, VolumeId};
-use meridian_volume::{VolumeStates, VolumeStatus};
-use meridian_wire::replication::{NodeVolume, NodeVolumesReply, ToldLag, VolumeInfo, VolumesReply, VolumesRequest};
+use meridian_wire::replication::{
+    DeletesToken, KnownLists, NodeChanges, NodeVolumesReply, ToldLag, VolumeInfo, VolumesReply, VolumesRequest,
+};
 use meridian_wire::{Peer, fields};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::long_poll::LongPoll;
+use super::own_files::{OwnFiles, list_files, token};
 use crate::local::Local;
+use crate::peers::report_messages::{changes_message, file_message, version_of};
 use crate::peers::{Peers, Source};
 use crate::progress::{Lags, Progress, VolumeChanges};
 
 /// How long a volume list waits for further changes before it is sent. This does not delay the bytes of the volumes,
 /// because mirrors fetch them with separate long polls.
 const LIST_LINGER: Duration = Duration::from_millis(20);
+/// The same for the changes of all nodes, which are many more.
+const RELAY_LINGER: Duration = Duration::from_millis(50);
 
 /// Responds to requests for lists of volumes.
 pub(super) struct VolumeLists {
@@ -29,6 +35,7 @@ pub(super) struct VolumeLists {
     peers: Arc<Peers>,
     changes: Arc<VolumeChanges>,
     lags: Arc<Lags>,
+    own_files: Mutex<OwnFiles>,
 }
 
 impl VolumeLists {
@@ -38,6 +45,7 @@ impl VolumeLists {
             peers: Arc::clone(peers),
             changes: Arc::clone(&progress.changes),
             lags: Arc::clone(&progress.lags),
+            own_files: Mutex::new(OwnFiles::new(local.config.boot_counter)),
         }
     }
 
@@ -54,7 +62,7 @@ impl VolumeLists {
         if let Some(reason) = self.local.unknown_volumes() {
             return Err(Status::unavailable(reason));
         }
-        let version = self.await_version(self.changes.of_datacenter(), request.known_version, request.wait_ms).await?;
+        let version = self.await_version(self.changes.of_datacenter(), request.known_version, &request).await?;
         let registry = self.local.control.registry();
         let (records, registry_closed) = (registry.volumes(), registry.closed());
         let sealed_token = sealed_token(records);
@@ -92,44 +100,60 @@ impl VolumeLists {
         let map = if is_newer { self.local.control.map() } else { None };
         let cluster_map = map.map(|map| map.encode().into()).unwrap_or_default();
         let registry_closed = registry_closed.raw();
-        Ok(VolumesReply { version, registry_closed, volumes, sealed_token, cluster_map, origin: 0 })
+        let tokens = self.peers.siblings().iter().map(|sibling| (sibling.node, sibling.known_deletes()));
+        let tokens = tokens.chain([(self.local.node(), self.changes.deletes_token())]);
+        let deletes_tokens = tokens.map(|(node, token)| DeletesToken { node: node.0, token }).collect();
+        Ok(VolumesReply { version, registry_closed, volumes, sealed_token, cluster_map, origin: 0, deletes_tokens })
     }
 
     pub async fn of_node(&self, request: VolumesRequest) -> Result<NodeVolumesReply, Status> {
         if let Some(fence) = request.fence {
             self.peers.transfers().fence(fence).await;
         }
-        let version = self.await_version(self.changes.of_node(), request.known_version, request.wait_ms).await?;
+        let relays = request.known_lists.as_ref().is_some_and(|known| known.relays);
+        let watched = if relays { self.changes.of_all_nodes() } else { self.changes.of_node() };
+        let version = self.await_version(watched, request.known_version, &request).await?;
         let report = self.lags.recent_lags().into_iter();
         let lags = report.map(|(id, durable_through)| ToldLag { datacenter: u32::from(id.get()), durable_through });
-        let had_failed_disk = self.local.volumes.has_failed_disk();
-        let (volumes, sealed_token) = node_volumes(&self.local.volumes, request.sealed_known);
-        let volumes = volumes.into_iter().map(|state| NodeVolume {
-            volume: state.header.volume.get(),
-            generation: state.header.generation.0,
-            committed_bytes: state.committed,
-            closed: state.closed.raw(),
-            mirror: state.mirror,
-            sealed: state.sealed,
-            live_bytes: state.space.live_bytes,
-            occupied_bytes: state.space.occupied_bytes,
-            code: state.header.code.encode(),
-            epoch: state.header.epoch.0,
-            needles: state.needles,
-            deletes: self.local.volumes.delete_count(state.header.volume),
-        });
-        let (volumes, lags) = (volumes.collect(), lags.collect());
-        let wall = self.local.clock.wall().raw();
-        let has_failed_disk = had_failed_disk || self.local.volumes.has_failed_disk();
-        Ok(NodeVolumesReply { version, volumes, lags, wall, sealed_token, has_failed_disk })
+        let mut reply = NodeVolumesReply { version, lags: lags.collect(), ..NodeVolumesReply::default() };
+        if let Some(known) = &request.known_lists {
+            (reply.has_changes, reply.changes) = (true, self.changes_after(known, &reply.lags));
+        } else {
+            let listed = list_files(&self.local.volumes, request.sealed_known);
+            reply.volumes = listed.files.iter().map(|(volume, file)| file_message(*volume, 0, file)).collect();
+            (reply.sealed_token, reply.has_failed_disk) = (listed.sealed_token, listed.has_failed_disk);
+        }
+        Ok(NodeVolumesReply { wall: self.local.clock.wall().raw(), ..reply })
+    }
+
+    /// The changes of this node, and those of its siblings if they are requested.
+    fn changes_after(&self, known: &KnownLists, lags: &[ToldLag]) -> Vec<NodeChanges> {
+        let (own, now_ms) = (self.local.node(), self.local.monotonic_ms());
+        let versions: BTreeMap<_, _> = known.versions.iter().map(version_of).collect();
+        let changes = {
+            let mut files = self.own_files.lock();
+            let list = files.current(&self.local.volumes, &self.changes, !lags.is_empty());
+            list.changes_after(versions.get(&own).copied().unwrap_or_default())
+        };
+        let own = changes.map(|changes| changes_message(own, &changes, lags.to_vec()));
+        let others = versions.into_iter().filter(|_| known.relays);
+        let others =
+            others.filter_map(|(node, version)| self.peers.siblings().get(node)?.changes_after(version, now_ms));
+        own.into_iter().chain(others).collect()
     }
 
     /// Waits until the version differs from `known`, and returns it. The caller reads the volumes afterwards, so a
     /// change in between may be reported twice, but is never missed.
-    async fn await_version(&self, mut version: watch::Receiver<u64>, known: u64, wait_ms: u32) -> Result<u64, Status> {
-        let poll = LongPoll::new(&self.local, wait_ms);
+    async fn await_version(
+        &self,
+        mut version: watch::Receiver<u64>,
+        known: u64,
+        request: &VolumesRequest,
+    ) -> Result<u64, Status> {
+        let poll = LongPoll::new(&self.local, request.wait_ms);
+        let relays = request.known_lists.as_ref().is_some_and(|known| known.relays);
         while *version.borrow_and_update() == known && poll.changed(&mut version).await? {
-            poll.linger_until(Instant::now() + LIST_LINGER).await;
+            poll.linger_until(Instant::now() + if relays { RELAY_LINGER } else { LIST_LINGER }).await;
         }
         Ok(*version.borrow())
     }
@@ -144,7 +168,7 @@ impl VolumeLists {
     ) -> Result<VolumesReply, Status> {
         // Relayed versions begin at 1, because a caller that knows none sends 0.
         let known = request.known_version.wrapping_sub(1);
-        let version = self.await_version(origin.moved(), known, request.wait_ms).await? + 1;
+        let version = self.await_version(origin.moved(), known, request).await? + 1;
         let (registry_closed, mut volumes) = match self.peers.adopted().contains(origin.id()) {
             true => (0, BTreeMap::new()), // a forgotten origin: list only the local mirrors
             false => origin.known_volumes.lock().list(),
@@ -181,6 +205,7 @@ impl VolumeLists {
             sealed_token,
             cluster_map: bytes::Bytes::new(),
             origin,
+            deletes_tokens: Vec::new(),
         })
     }
 }
@@ -223,27 +248,4 @@ fn sealed_token(records: &[meridian_control::VolumeRecord]) -> u64 {
         let mirrors = record.mirrors.iter().fold(0_u64, |set, id| set | 1_u64.rotate_left(u32::from(id.get())));
         Some([u64::from(record.id.get()), u64::from(record.epoch.0), place, length, mirrors])
     }))
-}
-
-/// Identifies a list by a hash; never 0.
-fn token<const N: usize>(entries: impl Iterator<Item = [u64; N]>) -> u64 {
-    let mix = |token: u64, word: u64| (token.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    entries.flatten().fold(0, mix) | 1
-}
-
-/// Returns this node's volumes, and a hash (token) of the sealed volumes among them. If `sealed_known` equals that
-/// token, the sealed volumes are omitted.
-fn node_volumes(volumes: &VolumeStates, sealed_known: u64) -> (Vec<VolumeStatus>, u64) {
-    // Read the unsealed volumes before computing the token. If a volume is sealed between these two steps, it is
-    // not missed: it appears in the list, or it changes the token.
-    let growing = volumes.growing_lengths();
-    let sealed_token = token(volumes.sealed_lengths().into_iter().map(|(volume, generation, length)| {
-        let space = volumes.space(volume).unwrap_or_default();
-        [volume.get().into(), generation.0.into(), length, space.live_bytes, space.occupied_bytes]
-    }));
-    let listed = match sealed_known == sealed_token {
-        true => growing.into_keys().filter_map(|volume| volumes.state(volume)).collect(),
-        false => volumes.states(),
-    };
-    (listed, sealed_token)
 }

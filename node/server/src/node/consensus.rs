@@ -312,7 +312,8 @@ fn liveness(config: &NodeConfig, gossip: &Arc<ChitchatMembership>) -> Liveness {
     let (own, gossip) = (config.member.id, Arc::downgrade(gossip));
     let (members, announced, own_level) = (gossip.clone(), gossip.clone(), config.feature_level);
     Liveness::new(move |node| {
-        node == own || gossip.upgrade().is_some_and(|gossip| gossip.live().iter().any(|member| member.node == node))
+        node == own
+            || gossip.upgrade().and_then(|gossip| gossip.read_member(node, |member| Some(member.live))) == Some(true)
     })
     .with_free_bytes(move |node| free_space::of(&members.upgrade()?, node))
     .with_feature_levels(move |node| {

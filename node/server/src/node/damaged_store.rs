@@ -118,5 +118,5 @@ pub(super) fn announce(workers: &Workers, gossip: &Arc<ChitchatMembership>, stor
 
 /// Whether a node has announced that its store is damaged.
 pub(super) fn is_announced(gossip: &ChitchatMembership, node: NodeId) -> bool {
-    gossip.members().iter().find(|member| member.node == node).is_some_and(|member| member.values.contains_key(KEY))
+    gossip.read_member(node, |member| member.values.get(KEY).map(drop)).is_some()
 }

@@ -209,8 +209,7 @@ pub fn announce_expiry(workers: &Workers, gossip: &Arc<ChitchatMembership>, iden
 
 /// The expiry time that `node` has announced for its certificate.
 pub fn expiry_of(gossip: &Arc<ChitchatMembership>, node: NodeId) -> Option<u64> {
-    let members = gossip.members();
-    members.iter().find(|member| member.node == node)?.values.get(EXPIRY_KEY)?.parse().ok()
+    gossip.read_member(node, |member| member.values.get(EXPIRY_KEY)?.parse().ok())
 }
 
 /// Splits a PEM text into its certificates, and returns each with its fingerprint.

@@ -242,12 +242,13 @@ impl SecretExchange {
     }
 
     /// All nodes of the cluster. The flag is true for the local node.
-    fn nodes(&self) -> Vec<(Datacenter, Member, bool)> {
+    fn nodes(&self) -> Vec<(Arc<Datacenter>, Member, bool)> {
         let local = &self.0.local;
         let is_own = |datacenter: &Datacenter, node: NodeId| (datacenter.id, node) == (local.datacenter, local.node);
         let datacenters = self.0.nodes.read();
         let nodes = datacenters.iter().flat_map(|datacenter| {
-            datacenter.nodes.iter().map(move |node| (datacenter.clone(), node.clone(), is_own(datacenter, node.id)))
+            let shared = Arc::new(datacenter.clone());
+            datacenter.nodes.iter().map(move |node| (Arc::clone(&shared), node.clone(), is_own(datacenter, node.id)))
         });
         nodes.collect()
     }
@@ -260,7 +261,7 @@ impl SecretExchange {
     async fn each<T, F: Future<Output = Result<T, String>>>(
         &self,
         places: Vec<NodePlace>,
-        send: impl Fn(Self, Datacenter, Member, bool) -> F,
+        send: impl Fn(Self, Arc<Datacenter>, Member, bool) -> F,
     ) -> Responses<T> {
         let mut nodes: BTreeMap<NodePlace, _> =
             self.nodes().into_iter().map(|node| (place(&node.0, &node.1), node)).collect();
